@@ -89,7 +89,8 @@ struct msg_session {
   /* The engine sets these two for a host's session on a server. See msg_health_check. */
   bool (*holds_write_lock)(const void *caller);
   const void *caller;
-  bool checks_commit; /* While the engine sets this, write_timeout_ms applies to reads too. */
+  bool checks_commit;   /* While the engine sets this, write_timeout_ms applies to reads too. */
+  bool repeats_timeout; /* The engine sets this while it repeats a delivery that has timed out. */
 };
 
 #endif

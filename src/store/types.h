@@ -182,8 +182,9 @@ typedef struct msg_unit {
   msg_signal *signals;
   size_t signal_count;
   const msg_receipt *receipt; /* NULL unless the unit comes from the outbox */
-  bool reached; /* out of a failed apply: something of it may be in the store all the same.
+  bool reached;   /* out of a failed apply: something of it may be in the store all the same.
                  * In an undo it says that the call has timed out. */
+  bool contended; /* A failed apply sets this if another writer has been in its way. */
 } msg_unit;
 
 /* What an update or a removal expects of its message. The store tests this and writes in one step,

@@ -9,6 +9,7 @@
 #include "store/mongo/catalog/settle_split.h"
 #include "store/mongo/client/clock.h"
 #include "store/mongo/client/events.h"
+#include "store/mongo/client/fail.h"
 #include "store/mongo/client/pool.h"
 #include "store/mongo/consumer/settle.h"
 #include "store/mongo/lifecycle/compensation.h"
@@ -208,12 +209,9 @@ static int signal_one(msg_mongo_txn *t, const msg_unit *unit, msg_signal signal,
 }
 
 static int signal_all(msg_mongo_txn *t, const msg_unit *unit, msg_err *err) {
-  enum { PROGRESS = 100 }; /* The timeout starts again after so many signals. */
   int rc = MSG_OK;
   for (size_t i = 0; rc == MSG_OK && i < unit->signal_count; i++) {
     rc = signal_one(t, unit, unit->signals[i], err);
-    if (rc == MSG_OK && (i + 1) % PROGRESS == 0)
-      msg_mongo_restart_timeout(t->u);
   }
   return rc;
 }
@@ -331,10 +329,12 @@ static int write_unit(msg_mongo_session *s, const msg_actor *actor, msg_unit *un
   int rc = msg_mongo_take_bounded(s, "commit", &u, err);
   if (rc != MSG_OK)
     return rc;
+  u.delivers = unit->receipt != NULL;
   rc = prepare(s, &u, &a, err);
   if (rc == MSG_OK) {
     rc = msg_mongo_transact(s, &u, "commit", work, &a, err);
     unit->reached = rc != MSG_OK && (a.worked || !s->store->replicated);
+    unit->contended = msg_mongo_is_conflict(rc, err);
   }
   if (rc == MSG_OK) {
     msg_mongo_compensations_forget(s, unit);

@@ -64,6 +64,7 @@ static void store_close(msg_store *base) {
   msg_mongo_places_free(store);
   msg_mongo_queues_free(store);
   msg_free(store->met);
+  msg_free(store->orphan_check.idle);
   msg_free(store->warnings);
   msg_mongo_tend_free(store->tend);
   msg_cond_free(store->worker.changed);

@@ -261,10 +261,9 @@ static void a_time_limit_stays_within_its_range(void **state) {
   assert_int_equal(msg_mongo_take(store, "test", &u, NULL), MSG_OK);
   assert_int_equal(msg_mongo_get_int(msg_mongo_write_opts(&u, NULL), "maxTimeMS", 0),
                    MSG_MONGO_SOCKET_MS);
-  u.bounded = true;
-  u.until_ms = msg_clock_mono_ms();
+  msg_mongo_set_timeout(&u, 0);
   assert_int_equal(msg_mongo_get_int(msg_mongo_write_opts(&u, NULL), "maxTimeMS", 0), 1000);
-  u.until_ms += INT64_C(2) * INT32_MAX;
+  msg_mongo_set_timeout(&u, INT64_C(2) * INT32_MAX);
   assert_int_equal(msg_mongo_get_int(msg_mongo_write_opts(&u, NULL), "maxTimeMS", 0), INT32_MAX);
   msg_mongo_give(&u);
   close_store(store);

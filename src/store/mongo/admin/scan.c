@@ -217,8 +217,6 @@ int msg_mongo_scan_next(msg_mongo_scan *scan, const msg_filter *f, msg_message *
     if (++scan->read < BATCH_MAX && !f->id_count)
       mongoc_cursor_set_batch_size(scan->rows.cursor,
                                    (uint32_t)(FIRST_BATCH + scan->read * BATCH_GROWTH));
-    if (scan->u.bounded)
-      msg_mongo_restart_timeout(&scan->u);
     rc = msg_mongo_is_acked(scan->s, &scan->u, &scan->acked, doc, &acked, err);
     if (acked)
       continue;

@@ -264,8 +264,6 @@ static int ensure_as(msg_mongo_session *s, msg_mongo_use *u, const char *collect
     if (is_wanted(s, &want[i], *narrow) && (!(there >> i & 1) || (building && is_ours(&want[i]))))
       missing |= (uint64_t)1 << i;
   int rc = missing ? create(u, collection, want, n, missing, narrow, err) : MSG_OK;
-  if (rc == MSG_OK && missing) /* New indexes are progress. */
-    msg_mongo_restart_timeout(u);
   if (rc != MSG_LOCKED)
     return rc;
 

@@ -8,6 +8,8 @@
 #include "base/mem.h"
 #include "base/platform/library.h"
 #include "store/mongo/client/fail.h"
+#include "store/mongo/client/timeout.h"
+#include "store/mongo/client/transaction_leftovers.h"
 
 /* A server that refused a connection is tried again after this time; libmongoc would wait 10 s. */
 #define HEARTBEAT_MS 1000
@@ -37,6 +39,7 @@ static entry *entries; /* The global lock guards this list. */
 /* ---- closing ---- */
 
 static void destroy_pools(entry *e) {
+  mongoc_client_pool_destroy(e->cluster.long_transactions);
   mongoc_client_pool_destroy(e->cluster.cursors);
   mongoc_client_pool_destroy(e->cluster.operations);
 }
@@ -157,12 +160,31 @@ static mongoc_client_pool_t *new_pool(const mongoc_uri_t *base, bool poppydb, in
   if (pool) {
     mongoc_apm_callbacks_t *callbacks = mongoc_apm_callbacks_new();
     mongoc_apm_set_server_heartbeat_started_cb(callbacks, on_heartbeat);
+    msg_mongo_timeout_callbacks(callbacks);
     mongoc_client_pool_set_apm_callbacks(pool, callbacks, NULL);
     mongoc_apm_callbacks_destroy(callbacks);
     mongoc_client_pool_set_error_api(pool, MONGOC_ERROR_API_VERSION_2);
   }
   mongoc_uri_destroy(uri);
   return pool;
+}
+
+int msg_mongo_cluster_open_long(msg_mongo_store *store, const char *what, msg_err *err) {
+  if (store->cluster->long_transactions)
+    return MSG_OK;
+  bson_error_t error = {0};
+  mongoc_uri_t *uri = mongoc_uri_copy(store->uri);
+  char *name = bson_strdup_printf("%s" MSG_MONGO_LONG_SUFFIX, mongoc_uri_get_appname(uri));
+  mongoc_uri_set_appname(uri, name);
+  bson_free(name);
+  mongoc_client_pool_t *pool = new_pool(uri, false, MSG_MONGO_SOCKET_MS, &error), *none = NULL;
+  mongoc_uri_destroy(uri);
+  if (!pool)
+    return msg_mongo_fail(store, what, &error, NULL, err);
+  mongoc_client_pool_max_size(pool, INT32_MAX); /* Each user holds a client for operations too. */
+  if (!atomic_compare_exchange_strong(&store->cluster->long_transactions, &none, pool))
+    mongoc_client_pool_destroy(pool);
+  return MSG_OK;
 }
 
 static int fill_entry(entry *e, const msg_mongo_store *store, const char *key,

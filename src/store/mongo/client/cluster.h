@@ -13,6 +13,7 @@
 
 typedef struct msg_mongo_cluster {
   mongoc_client_pool_t *operations, *cursors;
+  mongoc_client_pool_t *_Atomic long_transactions; /* This is NULL until it is needed. */
   bool poppydb; /* The pools send no heartbeats, which PoppyDB refuses. */
   msg_mongo_clock clock;
 } msg_mongo_cluster;
@@ -25,6 +26,9 @@ void msg_mongo_driver_start(void);
  *  Errors: MSG_NOMEM, MSG_BACKEND no thread, those of an SRV look-up. */
 int msg_mongo_cluster_acquire(msg_mongo_store *store, const char *key, const mongoc_uri_t *uri,
                               msg_err *err);
+
+/** Creates the pool `long_transactions` unless it exists. The errors are those of an SRV look-up. */
+int msg_mongo_cluster_open_long(msg_mongo_store *store, const char *what, msg_err *err);
 
 /** Give these pools to no further store, and close them as soon as they are unused. */
 void msg_mongo_cluster_retire(msg_mongo_cluster *cluster);

@@ -58,6 +58,17 @@ bool msg_mongo_is_passing(const bson_error_t *error, const bson_t *reply) {
          (is_of_server(error) && is_retryable_code(error->code));
 }
 
+/* A lock times out while a rival creates an index, or waits to do so. */
+bool msg_mongo_is_conflict_code(int64_t code) {
+  enum { LOCK_TIMEOUT = 24 };
+  return code == MSG_MONGO_WRITE_CONFLICT || code == LOCK_TIMEOUT;
+}
+
+bool msg_mongo_is_conflict(int rc, const msg_err *err) {
+  return rc == MSG_UNAVAILABLE && err && err->domain == MSG_DOMAIN_SERVER &&
+         msg_mongo_is_conflict_code(err->native);
+}
+
 bool msg_mongo_is_gone(int64_t code) {
   enum { NAMESPACE_NOT_FOUND = 26, QUERY_PLAN_KILLED = 175, INDEX_BUILD_ABORTED = 276 };
   return code == NAMESPACE_NOT_FOUND || code == QUERY_PLAN_KILLED || code == INDEX_BUILD_ABORTED;
@@ -82,6 +93,7 @@ static int rc_of_server(uint32_t code) {
   case 50:    /* MaxTimeMSExpired */
   case 64:    /* WriteConcernFailed: it may be there all the same */
   case 100:   /* UnsatisfiableWriteConcern */
+  case 290:   /* TransactionExceededLifetimeLimitSeconds */
   case 11601: /* Interrupted: a part of the write may have been applied */
   case MSG_MONGO_WRITE_CONFLICT: return MSG_UNAVAILABLE;
   default: return MSG_BACKEND;

@@ -22,6 +22,10 @@ bool msg_mongo_is_duplicate(const bson_error_t *error, const bson_t *reply);
 /** Is the outcome of the write unknown, or was it refused before it began: may an idempotent one
  *  be tried again? Network errors, stepdowns. */
 bool msg_mongo_is_passing(const bson_error_t *error, const bson_t *reply);
+/** Returns whether the server's code says that a transaction has met a rival. */
+bool msg_mongo_is_conflict_code(int64_t code);
+/** Returns the same for the result of a call. `err` may be NULL. */
+bool msg_mongo_is_conflict(int rc, const msg_err *err);
 bool msg_mongo_has_label(const bson_t *reply, const char *label);
 /** Returns whether the server's code says that a collection was dropped or renamed during the
  *  command, as happens to lanes. A retry finds no collection, or a new one of that name. */

@@ -11,7 +11,6 @@ int64_t msg_mongo_plain_now_ms(msg_mongo_use *u) {
   bson_t *hello = BCON_NEW("hello", BCON_INT32(1)), reply;
   bson_iter_t it;
   int64_t now_ms = msg_mongo_now_ms(u->store) - msg_clock_shifted(); /* expressions add it */
-  msg_mongo_bound(u);
   if (mongoc_client_command_simple(u->client, "admin", hello, NULL, &reply, NULL) &&
       bson_iter_init_find(&it, &reply, "localTime") && BSON_ITER_HOLDS_DATE_TIME(&it))
     now_ms = bson_iter_date_time(&it);
@@ -26,7 +25,6 @@ static mongoc_cursor_t *find(msg_mongo_use *u, const char *collection, const bso
   bson_t weak = BSON_INITIALIZER;
   msg_mongo_weaken(filter, &weak);
   mongoc_collection_t *c = msg_mongo_collection(u, collection);
-  msg_mongo_bound(u);
   mongoc_cursor_t *cursor = mongoc_collection_find_with_opts(c, &weak, opts, NULL);
   mongoc_collection_destroy(c);
   bson_destroy(&weak);

@@ -193,8 +193,6 @@ static bool write_one(struct swapping *w, const msg_mongo_scope *s, const bson_t
     bson_destroy(reply);
     ok = msg_mongo_statement_run(w->u, w->collection, one, NULL, reply, error);
     hit = count(reply, "n") > 0;
-    if (ok && hit)
-      msg_mongo_restart_timeout(w->u);
   }
   if (hit)
     count_one(w, doc);
@@ -260,8 +258,10 @@ bool msg_mongo_swap(msg_mongo_use *u, const char *collection, const bson_t *filt
   struct swapping w = {u, collection, filter, change, fields, BSON_INITIALIZER, 0};
   bool missed, ok;
   bson_init(reply);
-  while ((ok = try_all(&w, &missed, reply, error)) && missed && msg_clock_mono_ms() < u->until_ms)
-    msg_clock_sleep_ms(PAUSE_MS);
+  const msg_mongo_retry retry = msg_mongo_retry_begin(&u->timeout);
+  do
+    ok = try_all(&w, &missed, reply, error);
+  while (ok && missed && msg_mongo_retry_after(&retry, PAUSE_MS));
   if (ok && missed) {
     bson_set_error(error, MONGOC_ERROR_SERVER, MSG_MONGO_WRITE_CONFLICT,
                    "others were faster all the time");

@@ -1,4 +1,4 @@
-/* pool.c - clients on loan, and how long their calls may take. */
+/* pool.c - clients on loan. */
 #include "store/mongo/client/pool.h"
 
 #include <string.h>
@@ -16,8 +16,7 @@
 #define WRITE_LIMIT_MIN_MS 1000
 /* A compensation that was stopped as early as the write it undoes might never succeed on a slow
  * server. */
-#define COMPENSATION_LIMIT_MS   60000
-#define TRANSACTION_LIFETIME_MS 60000 /* This is the server's default. */
+#define COMPENSATION_LIMIT_MS 60000
 
 /* ---- who has one: for transaction_leftovers.c ---- */
 
@@ -27,6 +26,7 @@ static void note(msg_mongo_use *u) {
     return;
   u->since_ms = msg_clock_mono_ms();
   u->look_ms = u->since_ms + LONG_MS;
+  u->is_bounded = msg_mongo_timeout_is_enforced(&u->timeout);
   msg_mutex_lock(store->mtx);
   u->next = store->uses;
   if (u->next)
@@ -85,16 +85,8 @@ static mongoc_client_t *pop(mongoc_client_pool_t *pool) {
 }
 
 /* waitQueueTimeoutMS bounds the pop. */
-static int take(msg_mongo_store *store, enum purpose purpose, const char *what,
-                int64_t write_timeout_ms, msg_mongo_use *out, msg_err *err) {
-  *out = (msg_mongo_use){0};
-  if (store->generation != msg_fork_generation())
-    return msg_err_set(err, MSG_FORKED, "%s: opened by this process's parent: open it again", what);
-  const msg_mongo_cluster *cluster = store->cluster;
-  if (!cluster)
-    return msg_err_set(err, MSG_UNAVAILABLE, "%s: not connected yet (MongoDB at %s)", what,
-                       store->hosts);
-  mongoc_client_pool_t *pool = purpose == CURSORS ? cluster->cursors : cluster->operations;
+static int borrow(const msg_mongo_store *store, mongoc_client_pool_t *pool, const char *what,
+                  int64_t write_timeout_ms, mongoc_client_t **out, msg_err *err) {
   mongoc_client_t *client = pop(pool);
   if (!client) {
     msg_err_set(err, MSG_UNAVAILABLE, "%s: no connection came free in %d ms (MongoDB at %s)", what,
@@ -105,15 +97,26 @@ static int take(msg_mongo_store *store, enum purpose purpose, const char *what,
   }
   msg_mongo_boundable_client(client);
   set_write_concern(client, write_timeout_ms, store->journal);
-  *out = (msg_mongo_use){.store = store,
-                         .pool = pool,
-                         .client = client,
-                         .until_ms = msg_clock_mono_ms() + write_timeout_ms,
-                         .timeout_ms = write_timeout_ms};
-  /* Retries, the server's time limit and the search for a server all end before `until_ms`. */
-  int64_t patience_ms =
-      write_timeout_ms < MSG_MONGO_SELECT_MS ? write_timeout_ms : MSG_MONGO_SELECT_MS;
-  out->overdue_ms = msg_clock_mono_ms() + patience_ms / 2;
+  *out = client;
+  return MSG_OK;
+}
+
+static int take(msg_mongo_store *store, enum purpose purpose, const char *what,
+                int64_t write_timeout_ms, msg_mongo_use *out, msg_err *err) {
+  *out = (msg_mongo_use){0};
+  if (store->generation != msg_fork_generation())
+    return msg_err_set(err, MSG_FORKED, "%s: opened by this process's parent: open it again", what);
+  const msg_mongo_cluster *cluster = store->cluster;
+  if (!cluster)
+    return msg_err_set(err, MSG_UNAVAILABLE, "%s: not connected yet (MongoDB at %s)", what,
+                       store->hosts);
+  mongoc_client_pool_t *pool = purpose == CURSORS ? cluster->cursors : cluster->operations;
+  int rc = borrow(store, pool, what, write_timeout_ms, &out->client, err);
+  if (rc != MSG_OK)
+    return rc;
+  out->store = store;
+  out->pool = pool;
+  out->timeout = (msg_mongo_timeout){.ms = write_timeout_ms, .progress_ms = msg_clock_mono_ms()};
   return MSG_OK;
 }
 
@@ -137,7 +140,7 @@ static int probe(msg_mongo_use *u, const char *what, msg_err *err) {
 static int update_clock(msg_mongo_use *u, const char *what, msg_err *err) {
   bson_error_t error = {0};
   if (msg_mongo_clock_update(u->store, u->client, &error) ||
-      (error.domain != MONGOC_ERROR_SERVER_SELECTION && msg_clock_mono_ms() < u->until_ms))
+      (error.domain != MONGOC_ERROR_SERVER_SELECTION && msg_mongo_timeout_left_ms(&u->timeout) > 0))
     return MSG_OK;
   int rc = msg_mongo_fail(u->store, what, &error, NULL, err);
   msg_mongo_give(u);
@@ -162,8 +165,8 @@ static int take_for(const msg_mongo_session *s, bool bounded, const char *what, 
   int rc = msg_health_check(&s->base, err);
   if (rc != MSG_OK || (rc = take(s->store, OPERATIONS, what, timeout_ms, out, err)) != MSG_OK)
     return rc;
-  out->bounded = bounded;
-  msg_mongo_bound(out);
+  if (bounded)
+    msg_mongo_timeout_enforce(&out->timeout, out->client);
   return begin(out, what, err);
 }
 
@@ -182,14 +185,32 @@ int msg_mongo_take_cursor(msg_mongo_store *store, const char *what, msg_mongo_us
   return take(store, CURSORS, what, MSG_MONGO_WRITE_MS, out, err);
 }
 
-void msg_mongo_bound(const msg_mongo_use *u) {
-  if (u->bounded)
-    msg_mongo_bound_client(u->client, u->until_ms);
+static void replace_client(msg_mongo_use *u, mongoc_client_t *client) {
+  u->client = client;
+  if (msg_mongo_timeout_is_enforced(&u->timeout))
+    msg_mongo_timeout_enforce(&u->timeout, client);
+}
+
+int msg_mongo_take_long(msg_mongo_use *u, const char *what, msg_err *err) {
+  mongoc_client_t *client = NULL;
+  int rc = msg_mongo_cluster_open_long(u->store, what, err);
+  if (rc == MSG_OK)
+    rc = borrow(u->store, u->store->cluster->long_transactions, what, u->timeout.ms, &client, err);
+  if (rc == MSG_OK)
+    replace_client(u, client);
+  return rc;
+}
+
+void msg_mongo_give_long(msg_mongo_use *u, mongoc_client_t *previous) {
+  mongoc_client_pool_push(u->store->cluster->long_transactions, u->client);
+  replace_client(u, previous);
 }
 
 /* Returns how long the client will wait for the next reply, within the range of maxTimeMS. */
 static int32_t time_limit_ms(const msg_mongo_use *u, int64_t extra_ms, int32_t min_ms) {
-  int64_t ms = (u->bounded ? u->until_ms - msg_clock_mono_ms() : MSG_MONGO_SOCKET_MS) + extra_ms;
+  const bool is_enforced = msg_mongo_timeout_is_enforced(&u->timeout);
+  int64_t ms =
+      (is_enforced ? msg_mongo_timeout_left_ms(&u->timeout) : MSG_MONGO_SOCKET_MS) + extra_ms;
   if (ms < min_ms)
     return min_ms;
   return ms < INT32_MAX ? (int32_t)ms : INT32_MAX;
@@ -200,7 +221,6 @@ const bson_t *msg_mongo_write_opts(msg_mongo_use *u, const bson_t *opts) {
   u->write_opts = opts ? bson_copy(opts) : bson_new();
   int32_t min_ms = u->compensates ? COMPENSATION_LIMIT_MS : WRITE_LIMIT_MIN_MS;
   BSON_APPEND_INT32(u->write_opts, "maxTimeMS", time_limit_ms(u, 0, min_ms));
-  msg_mongo_bound(u);
   return u->write_opts;
 }
 
@@ -208,18 +228,13 @@ const bson_t *msg_mongo_write_opts(msg_mongo_use *u, const bson_t *opts) {
  * also gets as long as its writes took. A commit that times out is stopped sooner, by ending its
  * session (compensation.h). */
 int32_t msg_mongo_commit_limit_ms(const msg_mongo_use *u) {
-  return time_limit_ms(u, TRANSACTION_LIFETIME_MS, WRITE_LIMIT_MIN_MS);
-}
-
-void msg_mongo_restart_timeout(msg_mongo_use *u) {
-  u->until_ms = msg_clock_mono_ms() + u->timeout_ms;
-  msg_mongo_bound(u);
+  return time_limit_ms(u, MSG_MONGO_TRANSACTION_MS, WRITE_LIMIT_MIN_MS);
 }
 
 void msg_mongo_set_timeout(msg_mongo_use *u, int64_t timeout_ms) {
-  u->bounded = true;
-  u->timeout_ms = timeout_ms;
-  msg_mongo_restart_timeout(u);
+  u->timeout.ms = timeout_ms;
+  u->timeout.progress_ms = msg_clock_mono_ms();
+  msg_mongo_timeout_enforce(&u->timeout, u->client);
 }
 
 /* During an election the driver's monitors still reach some server. If they reach none, the outage
@@ -235,12 +250,14 @@ static void report_timeout(const msg_mongo_use *u) {
 }
 
 void msg_mongo_give(msg_mongo_use *u) {
-  if (u->client && msg_health_failed_since(&u->store->base, u->overdue_ms))
+  /* An error counts as a timeout well before the deadline, because retries, the server's time limit
+   * and the search for a server all end earlier. */
+  int64_t overdue_ms = u->timeout.progress_ms + BSON_MIN(u->timeout.ms, MSG_MONGO_SELECT_MS) / 2;
+  if (u->client && !u->delivers && msg_health_failed_since(&u->store->base, overdue_ms))
     report_timeout(u);
   forget(u);
   bson_destroy(u->write_opts);
-  if (u->bounded)
-    msg_mongo_unbound_client(u->client);
+  msg_mongo_timeout_end(&u->timeout);
   if (u->client)
     mongoc_client_pool_push(u->pool, u->client);
   *u = (msg_mongo_use){0};

@@ -1,24 +1,26 @@
-/* pool.h - borrows clients from the two pools of a store. */
+/* pool.h - borrows clients from the pools of a store. */
 #ifndef MSG_MONGO_CLIENT_POOL_H
 #define MSG_MONGO_CLIENT_POOL_H
 
 #include "store/mongo/client/store.h"
+#include "store/mongo/client/timeout.h"
 
 /* A client on loan. */
 typedef struct msg_mongo_use {
   msg_mongo_store *store;
   mongoc_client_pool_t *pool;
   mongoc_client_t *client;
-  int64_t until_ms;   /* monotonic: nothing is tried again after it */
-  int64_t timeout_ms; /* A restart of the timeout sets `until_ms` this far ahead. */
-  int64_t overdue_ms; /* An error after this monotonic time counts as a timeout. */
-  bool bounded;       /* and no answer is waited for */
-  bool compensates;   /* The server may finish these writes long after the client's timeout. */
+  msg_mongo_timeout timeout;
+  size_t upload_bytes; /* The next transaction is known to upload at least this much. */
+  bool delivers;       /* The caller finds out by itself whether a timeout was an outage. */
+  bool compensates;    /* The server may finish these writes long after the client's timeout. */
   bool yields; /* A transaction that meets another fails with MSG_LOCKED, and is not repeated. */
-  bson_t *write_opts; /* This is the last result of msg_mongo_write_opts. */
+  int64_t backoff_max_ms; /* This allows longer pauses between the attempts of a transaction. */
+  bson_t *write_opts;     /* This is the last result of msg_mongo_write_opts. */
   /* guarded by the store's mtx */
   struct msg_mongo_use *next, **link; /* link: NULL not in the list */
   int64_t since_ms, look_ms;          /* monotonic */
+  bool is_bounded;
 } msg_mongo_use;
 
 /** Take a client for operations, waiting at most MSG_MONGO_POOL_MS. `what` begins the error's text.
@@ -29,24 +31,23 @@ int msg_mongo_take(msg_mongo_store *store, const char *what, msg_mongo_use *out,
  *  checks of a commit are bounded. Other reads wait longer, so that they outlast an election. */
 int msg_mongo_take_for_call(const msg_mongo_session *s, const char *what, msg_mongo_use *out,
                             msg_err *err);
-/** The same for a verb whose answers all have to come within the session's write_timeout_ms. Until
- *  the give, no other is taken by this thread. */
+/** This does the same for a call that may go without progress for the session's write_timeout_ms
+ *  (timeout.h). The thread that takes the client must give it back. */
 int msg_mongo_take_bounded(msg_mongo_session *s, const char *what, msg_mongo_use *out,
                            msg_err *err);
 /** The same from the pool for cursor threads. */
 int msg_mongo_take_cursor(msg_mongo_store *store, const char *what, msg_mongo_use *out,
                           msg_err *err);
-/** Before a command on it: what is left of its time, if that is bounded, bounds the answer. */
-void msg_mongo_bound(const msg_mongo_use *u);
+/** Replaces the client by one for a long transaction (transaction_leftovers.h). Unless this fails,
+ *  the caller must pass the previous client to msg_mongo_give_long. */
+int msg_mongo_take_long(msg_mongo_use *u, const char *what, msg_err *err);
+void msg_mongo_give_long(msg_mongo_use *u, mongoc_client_t *previous);
 /** Every write command takes its options from here. They are `opts`, which may be NULL, and a
  *  maxTimeMS that stops the write on the server when the client no longer waits for it. The result
- *  is valid until the next call or the give. This also calls msg_mongo_bound. */
+ *  is valid until the next call or the give. */
 const bson_t *msg_mongo_write_opts(msg_mongo_use *u, const bson_t *opts);
 /** Returns the maxTimeMS for the commit of a transaction that starts now. */
 int32_t msg_mongo_commit_limit_ms(const msg_mongo_use *u);
-/** Starts the timeout of `u` again, because the call has made progress. A loop that retries
- *  must keep its first deadline, because each attempt can make the same progress again. */
-void msg_mongo_restart_timeout(msg_mongo_use *u);
 /** Makes `u` bounded, with a timeout of its own that starts now. */
 void msg_mongo_set_timeout(msg_mongo_use *u, int64_t timeout_ms);
 /** Give it back. A use of zeroes is allowed. */

@@ -7,7 +7,7 @@ static int32_t left_of(int64_t until_ms) {
   return left_ms < 1 ? 1 : left_ms > INT32_MAX ? INT32_MAX : (int32_t)left_ms;
 }
 
-#if MONGOC_CHECK_VERSION(1, 27, 0)
+#if MONGOC_CHECK_VERSION(2, 0, 0)
 
 void msg_mongo_boundable_client(mongoc_client_t *client) {
   (void)client;
@@ -24,8 +24,10 @@ void msg_mongo_unbound_client(mongoc_client_t *client) {
 
 #else
 
-/* Older ones cannot be told: their connections are wrapped, and obey the bound of the thread that
- * uses them. */
+/* The connections are wrapped, and obey the bound of the thread that uses them. Only a wrapper sees
+ * that a large reply is arriving, but libmongoc 2 allows none for the clients of a pool. */
+
+#define PIECE_BYTES 65536
 
 /* Any free number of libmongoc's, which has none for others' streams. */
 #define STREAM_TYPE 77
@@ -47,8 +49,21 @@ static mongoc_stream_t *base_of(mongoc_stream_t *s) {
   return ((bounded *)s)->base;
 }
 
+/* The driver has read the length of a large reply. Each piece of the rest gets the socket timeout. */
+static ssize_t read_in_pieces(mongoc_stream_t *base, char *to, size_t bytes, int32_t timeout_ms) {
+  for (size_t at = 0; at < bytes; at += PIECE_BYTES) {
+    const size_t n = BSON_MIN(bytes - at, PIECE_BYTES);
+    if (mongoc_stream_read(base, to + at, n, n, BSON_MAX(timeout_ms, within(timeout_ms))) !=
+        (ssize_t)n)
+      return -1;
+  }
+  return (ssize_t)bytes;
+}
+
 static ssize_t stream_readv(mongoc_stream_t *s, mongoc_iovec_t *iov, size_t n, size_t min_bytes,
                             int32_t timeout_ms) {
+  if (n == 1 && min_bytes > PIECE_BYTES)
+    return read_in_pieces(base_of(s), iov->iov_base, min_bytes, timeout_ms);
   return mongoc_stream_readv(base_of(s), iov, n, min_bytes, within(timeout_ms));
 }
 

@@ -1,6 +1,5 @@
 /* run.c - commands: every one from the primary, bounded, and tried again where that is safe. */
 #include "store/mongo/client/run.h"
-#include "base/clock.h"
 #include "store/mongo/client/fail.h"
 #include "store/mongo/client/plain.h"
 #include "store/mongo/client/pool.h"
@@ -9,12 +8,9 @@
 #define PAUSE_MS 50
 
 /* After a passing error: wait a moment, and say whether to try again. */
-static bool again(int64_t until_ms, const bson_error_t *error, const bson_t *reply) {
+static bool again(const msg_mongo_retry *retry, const bson_error_t *error, const bson_t *reply) {
   bool gone = error->domain == MONGOC_ERROR_SERVER && msg_mongo_is_gone(error->code);
-  if ((!gone && !msg_mongo_is_passing(error, reply)) || msg_clock_mono_ms() >= until_ms)
-    return false;
-  msg_clock_sleep_ms(PAUSE_MS);
-  return true;
+  return (gone || msg_mongo_is_passing(error, reply)) && msg_mongo_retry_after(retry, PAUSE_MS);
 }
 
 static int64_t field(const bson_t *reply, const char *name) {
@@ -30,10 +26,10 @@ int msg_mongo_update(msg_mongo_use *u, const char *collection, const char *what,
   bson_t reply;
   bool ok;
   int rc = MSG_OK;
-  const int64_t retry_until_ms = u->until_ms;
+  const msg_mongo_retry retry = msg_mongo_retry_begin(&u->timeout);
   for (;;) {
     ok = msg_mongo_write(u, collection, filter, change, NULL, &reply, &error);
-    if (ok || !again(retry_until_ms, &error, &reply))
+    if (ok || !again(&retry, &error, &reply))
       break;
     bson_destroy(&reply);
   }
@@ -77,7 +73,6 @@ mongoc_cursor_t *msg_mongo_pipeline(msg_mongo_use *u, const char *collection,
   if (u->store->plain)
     return msg_mongo_plain_aggregate(u, collection, pipeline);
   mongoc_collection_t *c = msg_mongo_collection(u, collection);
-  msg_mongo_bound(u);
   mongoc_cursor_t *cursor = mongoc_collection_aggregate(c, MONGOC_QUERY_NONE, pipeline, opts, NULL);
   mongoc_collection_destroy(c);
   return cursor;
@@ -88,7 +83,6 @@ mongoc_cursor_t *msg_mongo_query(msg_mongo_use *u, const char *collection, const
   if (u->store->plain)
     return msg_mongo_plain_find(u, collection, filter, opts);
   mongoc_collection_t *c = msg_mongo_collection(u, collection);
-  msg_mongo_bound(u);
   mongoc_cursor_t *cursor = mongoc_collection_find_with_opts(c, filter, opts, NULL);
   mongoc_collection_destroy(c);
   return cursor;
@@ -111,6 +105,7 @@ static int first_of(msg_mongo_use *u, const char *collection, const char *what, 
                     const bson_t **first, msg_err *err) {
   msg_err own = MSG_ERR_INIT;
   int rc = MSG_OK;
+  const msg_mongo_retry retry = msg_mongo_retry_begin(&u->timeout);
   *cursor = NULL;
   for (int gone = 0; gone < MSG_MONGO_GONE_MAX;) {
     if (*cursor)
@@ -121,12 +116,10 @@ static int first_of(msg_mongo_use *u, const char *collection, const char *what, 
     if (rc == MSG_OK || rc == MSG_NOTFOUND || own.domain != MSG_DOMAIN_SERVER)
       break;
     /* Whoever ends a stalled transaction can hit the next read of its pooled session instead. */
-    bool retry = own.retry || own.native == MSG_MONGO_INTERRUPTED;
+    bool is_passing = own.retry || own.native == MSG_MONGO_INTERRUPTED;
     if (msg_mongo_is_gone(own.native))
       gone++;
-    else if (retry && msg_clock_mono_ms() + PAUSE_MS < u->until_ms)
-      msg_clock_sleep_ms(PAUSE_MS);
-    else
+    else if (!is_passing || !msg_mongo_retry_after(&retry, PAUSE_MS))
       break;
   }
   if (rc != MSG_OK && rc != MSG_NOTFOUND && err)

@@ -114,7 +114,7 @@ static int meet(msg_mongo_store *s, msg_mongo_use *u, msg_err *err) {
   bson_error_t error = {0};
   bool ok = command(u->client, "hello", &reply, &error);
   /* The server may have closed a connection that waited in the shared pool. */
-  if (!ok && error.domain == MONGOC_ERROR_STREAM && msg_clock_mono_ms() < u->until_ms) {
+  if (!ok && error.domain == MONGOC_ERROR_STREAM && msg_mongo_timeout_left_ms(&u->timeout) > 0) {
     bson_destroy(&reply);
     ok = command(u->client, "hello", &reply, &error);
   }

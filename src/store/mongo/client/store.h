@@ -23,6 +23,8 @@
 #define MSG_MONGO_OPERATIONS 64    /* clients for operations */
 #define MSG_MONGO_CURSORS    64    /* clients for cursor threads */
 
+#define MSG_MONGO_LARGE_BYTES 500000 /* On a slow link, an upload of this size takes seconds. */
+
 /* One queue in this process, in one layout. Lives as long as the store. */
 typedef struct msg_mongo_queue {
   struct msg_mongo_queue *next;
@@ -123,6 +125,9 @@ typedef struct msg_mongo_store {
   struct msg_mongo_orphan_check {
     int64_t at_ms;       /* The marker last looked at this monotonic time. */
     int64_t interval_ms; /* It does not look again for this long. */
+    int64_t due_ms;      /* Unless this is 0, an idle transaction is due for another look then. */
+    struct msg_mongo_idle *idle; /* The last look has found these transactions. */
+    size_t idle_count;
   } orphan_check;
 } msg_mongo_store;
 

@@ -1,12 +1,15 @@
 #include "store/mongo/client/transaction_leftovers.h"
 
+#include <string.h>
+
 #include "base/clock.h"
+#include "base/mem.h"
 #include "store/mongo/client/fail.h"
 #include "store/mongo/client/pool.h"
+#include "store/mongo/format/document.h"
 
-#define LOOK_MS   1000    /* a stop waits for it */
-#define PAUSE_US  200000  /* between two writes of a transaction; */
-#define SILENT_US 3000000 /* no client that lives pauses for so long */
+#define LOOK_MS  1000   /* a stop waits for it */
+#define PAUSE_US 200000 /* A transaction that has been idle for less in all is left alone. */
 
 /* On an overloaded server every call is slow, and the checks of all processes would slow it
  * further. So the interval between two checks doubles for as long as they follow each other
@@ -26,58 +29,131 @@ int msg_mongo_sessions_end(msg_mongo_use *u, const bson_t *lsids, msg_err *err) 
   return rc;
 }
 
-/* Of this user's, which needs no right: transactions of ours that are silent for long, or whose
- * connection is gone. A row {lsids: [{id}]}, if any is idle. Without localOps, mongos would ask the
- * shards, which needs the privilege inprog. */
+/* A transaction of ours between two commands. */
+typedef struct msg_mongo_idle {
+  uint8_t session[16];
+  int64_t number, active_us; /* One of these changes with each command of the session. */
+  int64_t inactive_us;       /* This is the sum of all its pauses, not the length of this one. */
+  int64_t silent_us;         /* This pause is known to have lasted so long. */
+  bool is_connected, is_long;
+} idle;
+
+typedef struct idle_list {
+  idle *at;
+  size_t n, cap;
+} idle_list;
+
+/* Asks for a row for each idle transaction of ours. Those of the same user need no right. Without
+ * localOps, mongos would ask the shards, which needs the privilege inprog. */
 static bson_t *question(void) {
-  bson_t *idle = BCON_NEW(
-      "$and", "[", "{", "$eq", "[", BCON_UTF8("$type"), BCON_UTF8("idleSession"), "]", "}", "{",
-      "$gte", "[", BCON_UTF8("$transaction.timeInactiveMicros"), BCON_INT64(PAUSE_US), "]", "}",
-      "{", "$regexMatch", "{", "input", "{", "$ifNull", "[", BCON_UTF8("$appName"), BCON_UTF8(""),
-      "]", "}", "regex", BCON_UTF8(MSG_MONGO_APPNAME "$"), "}", "}", "]");
-  bson_t *left =
-      BCON_NEW("$or", "[", "{", "$gte", "[", BCON_UTF8("$$this.us"), BCON_INT64(SILENT_US), "]",
-               "}", "{", "$not", "[", "{", "$in", "[", BCON_UTF8("$$this.connection"),
-               BCON_UTF8("$connections"), "]", "}", "]", "}", "]");
-  bson_t *command = BCON_NEW(
-      "aggregate", BCON_INT32(1), "cursor", "{", "}", "pipeline", "[", "{", "$currentOp", "{",
-      "allUsers", BCON_BOOL(false), "localOps", BCON_BOOL(true), "idleConnections", BCON_BOOL(true),
-      "idleSessions", BCON_BOOL(true), "}", "}", "{", "$group", "{", "_id", BCON_NULL,
-      "connections", "{", "$addToSet", "{", "$cond", "[", "{", "$eq", "[", BCON_UTF8("$type"),
-      BCON_UTF8("idleSession"), "]", "}", BCON_NULL, BCON_UTF8("$connectionId"), "]", "}", "}",
-      "idle", "{", "$push", "{", "$cond", "[", BCON_DOCUMENT(idle), "{", "id",
-      BCON_UTF8("$lsid.id"), "connection", BCON_UTF8("$connectionId"), "us",
-      BCON_UTF8("$transaction.timeInactiveMicros"), "}", BCON_UTF8("$$REMOVE"), "]", "}", "}", "}",
-      "}", "{", "$project", "{", "lsids", "{", "$map", "{", "input", "{", "$filter", "{", "input",
-      BCON_UTF8("$idle"), "cond", BCON_DOCUMENT(left), "}", "}", "in", "{", "id",
-      BCON_UTF8("$$this.id"), "}", "}", "}", "}", "}", "]");
-  bson_destroy(left);
-  bson_destroy(idle);
-  return command;
+  bson_t *is_idle = BCON_NEW("$eq", "[", "$type", "idleSession", "]");
+  bson_t *pipeline = BCON_NEW(
+      "pipeline", "[", "{", "$currentOp", "{", "allUsers", BCON_BOOL(false), "localOps",
+      BCON_BOOL(true), "idleConnections", BCON_BOOL(true), "idleSessions", BCON_BOOL(true), "}",
+      "}", "{", "$group", "{", "_id", BCON_NULL, "connections", "{", "$addToSet", "{", "$cond", "[",
+      BCON_DOCUMENT(is_idle), BCON_NULL, "$connectionId", "]", "}", "}", "idle", "{", "$push", "{",
+      "$cond", "[", BCON_DOCUMENT(is_idle), "$$ROOT", "$$REMOVE", "]", "}", "}", "}", "}", "{",
+      "$unwind", "$idle", "}", "{", "$match", "{", "idle.appName",
+      BCON_REGEX(MSG_MONGO_APPNAME "(" MSG_MONGO_LONG_SUFFIX ")?$", ""),
+      "idle.transaction.timeInactiveMicros", "{", "$gte", BCON_INT64(PAUSE_US), "}", "}", "}", "{",
+      "$project", "{", "session", "$idle.lsid.id", "transaction", "$idle.transaction", "connected",
+      "{", "$in", "[", "$idle.connectionId", "$connections", "]", "}", "long", "{", "$regexMatch",
+      "{", "input", "$idle.appName", "regex", MSG_MONGO_LONG_SUFFIX "$", "}", "}", "}", "}", "]");
+  bson_destroy(is_idle);
+  return pipeline;
+}
+
+static bool is_true(const bson_t *doc, const char *name) {
+  bson_iter_t it;
+  return bson_iter_init_find(&it, doc, name) && bson_iter_as_bool(&it);
+}
+
+static void add_idle(idle_list *list, const bson_t *doc) {
+  idle one = {.number = msg_mongo_get_int(doc, "transaction.parameters.txnNumber", 0),
+              .active_us = msg_mongo_get_int(doc, "transaction.timeActiveMicros", 0),
+              .inactive_us = msg_mongo_get_int(doc, "transaction.timeInactiveMicros", 0),
+              .is_connected = is_true(doc, "connected"),
+              .is_long = is_true(doc, "long")};
+  bson_iter_t it;
+  uint32_t length = 0;
+  const uint8_t *session = NULL;
+  if (bson_iter_init_find(&it, doc, "session"))
+    bson_iter_binary(&it, NULL, &length, &session);
+  if (length != sizeof one.session || (one.is_long && one.is_connected) ||
+      msg_grow(&list->at, &list->cap, list->n + 1, sizeof one) != MSG_OK)
+    return;
+  memcpy(one.session, session, length);
+  list->at[list->n++] = one;
+}
+
+static bool read_idle(msg_mongo_use *u, idle_list *list) {
+  bson_t *pipeline = question();
+  mongoc_database_t *admin = mongoc_client_get_database(u->client, "admin");
+  mongoc_cursor_t *cursor = mongoc_database_aggregate(admin, pipeline, NULL, NULL);
+  for (const bson_t *doc; mongoc_cursor_next(cursor, &doc);)
+    add_idle(list, doc);
+  const bool ok = !mongoc_cursor_error(cursor, NULL);
+  mongoc_cursor_destroy(cursor);
+  mongoc_database_destroy(admin);
+  bson_destroy(pipeline);
+  return ok;
+}
+
+static int64_t silence_of(const struct msg_mongo_orphan_check *last, const idle *now) {
+  for (size_t i = 0; i < last->idle_count; i++) {
+    const idle *before = &last->idle[i];
+    if (memcmp(before->session, now->session, sizeof now->session) == 0 &&
+        before->number == now->number && before->active_us == now->active_us)
+      return before->silent_us + now->inactive_us - before->inactive_us;
+  }
+  return 0;
+}
+
+/* Compares the list with that of the last look, which it then replaces. */
+static void find_orphans_locked(struct msg_mongo_orphan_check *last, idle_list list,
+                                bson_t *lsids) {
+  const int64_t now_ms = msg_clock_mono_ms();
+  uint32_t count = 0;
+  last->due_ms = 0;
+  for (size_t i = 0; i < list.n; i++) {
+    idle *one = &list.at[i];
+    one->silent_us = silence_of(last, one);
+    const int64_t due_ms = now_ms + MSG_MONGO_SILENT_MS - one->silent_us / 1000;
+    if (!one->is_connected || due_ms <= now_ms) {
+      char buffer[16];
+      const char *key;
+      bson_uint32_to_string(count++, &key, buffer, sizeof buffer);
+      BCON_APPEND(lsids, key, "{", "id",
+                  BCON_BIN(BSON_SUBTYPE_UUID, one->session, sizeof one->session), "}");
+    } else if (!last->due_ms || due_ms < last->due_ms) {
+      last->due_ms = due_ms;
+    }
+  }
+  msg_free(last->idle);
+  last->idle = list.at;
+  last->idle_count = list.n;
 }
 
 /* What fails is tried again by the next look. The pool for operations may be taken by those who
  * wait. */
 void msg_mongo_leftovers_end(msg_mongo_store *store) {
   msg_mongo_use u;
-  bson_t *command = question(), reply, lsids;
-  bson_iter_t it, found;
-  uint32_t len;
-  const uint8_t *data;
-  if (msg_mongo_take_cursor(store, "undo", &u, NULL) == MSG_OK) {
-    msg_mongo_set_timeout(&u, LOOK_MS);
-    bool ok = mongoc_client_command_simple(u.client, "admin", command, NULL, &reply, NULL);
-    if (ok && bson_iter_init(&it, &reply) &&
-        bson_iter_find_descendant(&it, "cursor.firstBatch.0.lsids", &found) &&
-        BSON_ITER_HOLDS_ARRAY(&found)) {
-      bson_iter_array(&found, &len, &data);
-      if (bson_init_static(&lsids, data, len) && !bson_empty(&lsids))
-        msg_mongo_sessions_end(&u, &lsids, NULL);
-    }
-    bson_destroy(&reply);
+  if (msg_mongo_take_cursor(store, "undo", &u, NULL) != MSG_OK)
+    return;
+  idle_list list = {0};
+  bson_t lsids = BSON_INITIALIZER;
+  msg_mongo_set_timeout(&u, LOOK_MS);
+  if (read_idle(&u, &list)) {
+    msg_mutex_lock(store->mtx);
+    find_orphans_locked(&store->orphan_check, list, &lsids);
+    msg_mutex_unlock(store->mtx);
+  } else {
+    msg_free(list.at);
   }
+  if (!bson_empty(&lsids))
+    msg_mongo_sessions_end(&u, &lsids, NULL);
+  bson_destroy(&lsids);
   msg_mongo_give(&u);
-  bson_destroy(command);
 }
 
 bool msg_mongo_leftovers_try_locked(msg_mongo_store *store, int64_t *next_ms) {
@@ -88,9 +164,14 @@ bool msg_mongo_leftovers_try_locked(msg_mongo_store *store, int64_t *next_ms) {
   for (msg_mongo_use *u = store->uses; u; u = u->next) {
     if (u->look_ms < allowed_ms)
       u->look_ms = allowed_ms;
+    /* A call that has been waiting does not wait longer than it takes to recognize an orphan. */
+    if (last->due_ms && last->due_ms < u->look_ms && u->since_ms <= last->at_ms && u->is_bounded)
+      u->look_ms = last->due_ms;
     if (u->look_ms <= now_ms) {
       any = true;
-      u->look_ms = now_ms + (now_ms - u->since_ms);
+      /* A call that has made progress for long can still time out behind an orphan. */
+      int64_t age_ms = now_ms - u->since_ms;
+      u->look_ms = now_ms + (u->is_bounded ? BSON_MIN(age_ms, INTERVAL_MAX_MS) : age_ms);
     }
     if (!store->minded_ms || u->look_ms < store->minded_ms)
       store->minded_ms = u->look_ms;
@@ -104,6 +185,7 @@ bool msg_mongo_leftovers_try_locked(msg_mongo_store *store, int64_t *next_ms) {
   else if (last->interval_ms < INTERVAL_MAX_MS)
     last->interval_ms *= 2;
   last->at_ms = now_ms;
+  last->due_ms = 0;
   msg_mutex_unlock(store->mtx);
   msg_mongo_leftovers_end(store);
   msg_mutex_lock(store->mtx);

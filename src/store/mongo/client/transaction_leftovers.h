@@ -1,13 +1,19 @@
 /* transaction_leftovers.h - transactions that their clients left open: killed, or cut off, before
  * the commit. The server ends them after a minute, and until then all writes wait that meet what
- * they hold. Who waits long for the server has them ended sooner, by the store's thread. Private to
- * store/mongo. */
+ * they hold. Who waits long for the server has them ended sooner, by the store's thread.
+ *
+ * A transaction is ended if its connection is gone, or if it has run no command for
+ * MSG_MONGO_SILENT_MS. An upload is silent too, and releases up to 0.6.0 add up all pauses. A "long"
+ * transaction therefore has an application name that those releases do not know, and is ended only
+ * if its connection is gone. */
 #ifndef MSG_MONGO_TRANSACTION_LEFTOVERS_H
 #define MSG_MONGO_TRANSACTION_LEFTOVERS_H
 
 #include "store/mongo/client/pool.h"
 
-#define MSG_MONGO_APPNAME "sqlite-msg" /* ends that of our clients: these transactions are ours */
+#define MSG_MONGO_APPNAME     "sqlite-msg" /* ends that of our clients: these transactions are ours */
+#define MSG_MONGO_LONG_SUFFIX "-long"
+#define MSG_MONGO_SILENT_MS   3000
 
 /** For the store's thread: end them if somebody waits; else *next_ms becomes the time of the next
  *  look, monotonic, if that is sooner. False: there was none. Holds: the store's mtx, which is let

@@ -1,6 +1,5 @@
 #include "store/mongo/client/work.h"
 
-#include "base/clock.h"
 #include "store/mongo/client/fail.h"
 #include "store/mongo/client/run.h"
 #include "store/mongo/client/write.h"
@@ -62,12 +61,10 @@ int msg_mongo_txn_delete(msg_mongo_txn *t, const char *collection, const char *w
 int msg_mongo_alone(msg_mongo_session *s, msg_mongo_use *u, msg_mongo_work work, void *arg,
                     msg_err *err) {
   msg_mongo_txn t = {.s = s, .u = u, .opts = BSON_INITIALIZER};
-  const int64_t retry_until_ms = u->until_ms;
+  const msg_mongo_retry retry = msg_mongo_retry_begin(&u->timeout);
   int rc;
-  while ((rc = work(&t, arg, err)) != MSG_OK && t.again && msg_clock_mono_ms() < retry_until_ms) {
+  while ((rc = work(&t, arg, err)) != MSG_OK && t.again && msg_mongo_retry_after(&retry, PAUSE_MS))
     t.again = false;
-    msg_clock_sleep_ms(PAUSE_MS);
-  }
   bson_destroy(&t.opts);
   return rc;
 }

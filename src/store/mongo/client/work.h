@@ -13,7 +13,7 @@ typedef struct msg_mongo_txn {
   mongoc_client_session_t *session; /* NULL on a standalone: nothing is atomic there */
   bson_t opts;                      /* {sessionId}, for every call of the work */
   bool again;                       /* out: the run failed because of another one: run anew */
-  bool restarts;                    /* out: a new run gets a new timeout */
+  bool restarts;                    /* out: a new run gets a new retry deadline */
   int run_refusals;                 /* See lifecycle/ending.c. A new run keeps this. */
   size_t run_bytes; /* The size of the texts that this transaction adds to the history. */
 } msg_mongo_txn;

@@ -268,8 +268,7 @@ static int sweep_after_miss(msg_mongo_claiming *c, bool *more, msg_err *err) {
   return rc;
 }
 
-/* The result is empty only if no candidate is left. A lost round shows that the server answers
- * and the queue moves, so the timeout starts again. */
+/* The result is empty only if no candidate is left. */
 static int play(msg_mongo_claiming *c, msg_list *out, msg_err *err) {
   const size_t count = c->claim->count;
   bool looked = c->among_offers; /* A sweep cannot free an offered job. */
@@ -293,10 +292,8 @@ static int play(msg_mongo_claiming *c, msg_list *out, msg_err *err) {
       err->retry = true;
       return MSG_UNAVAILABLE;
     }
-    if (tried) {
-      msg_mongo_restart_timeout(c->u);
+    if (tried)
       continue;
-    }
     if (looked)
       return MSG_OK;
     looked = true;

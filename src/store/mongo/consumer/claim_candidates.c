@@ -55,10 +55,8 @@ static int note_candidate(void *arg, const bson_t *doc, msg_err *err) {
     int rc = MSG_OK;
     c->mortal = true;
     /* The mark would never match this document. As a candidate it forces another round. */
-    if (!BSON_ITER_HOLDS_DATE_TIME(&life)) {
-      msg_mongo_restart_timeout(c->u);
+    if (!BSON_ITER_HOLDS_DATE_TIME(&life))
       rc = msg_mongo_quarantine(c->s, c->u, &x.id, "delete_at is not a date", err);
-    }
     if (rc != MSG_OK)
       return rc;
   }

@@ -30,8 +30,6 @@ static int mark_part(const msg_mongo_claiming *c, const msg_oid *ids, size_t n, 
   bson_destroy(&filter);
   if (rc == MSG_OK || !msg_mongo_is_document_error(err))
     return rc;
-  /* Narrowing down a bad document is progress, so many of them cannot time the claim out. */
-  msg_mongo_restart_timeout(c->u);
   if (n == 1) {
     msg_err cause = *err;
     return msg_mongo_quarantine(c->s, c->u, ids, cause.text, err);

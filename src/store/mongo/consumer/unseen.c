@@ -264,17 +264,17 @@ static int note(void *arg, const bson_t *doc, msg_err *err) {
 /* With too many receipts unwritten, the call waits for the worker. Its timeout starts again
  * whenever some are written, so that a busy server slows the listener down without failing it. */
 static int copy_marks(struct looking *l, msg_err *err) {
+  msg_mongo_timeout *timeout = &l->u->timeout;
   int rc;
   for (size_t before = 0;; before = l->marks.n) {
     msg_mongo_ids_clear(&l->marks);
     rc = msg_mongo_marks_copy(l->s, l->actor->node, &l->marks, err);
     if (l->marks.n < before)
-      msg_mongo_restart_timeout(l->u);
-    if (rc != MSG_OK || l->marks.n <= MARKS_MAX || msg_clock_mono_ms() >= l->u->until_ms)
+      msg_mongo_timeout_restart(timeout, 0);
+    if (rc != MSG_OK || l->marks.n <= MARKS_MAX || msg_mongo_timeout_left_ms(timeout) <= 0)
       break;
     msg_mongo_seen_flush_within(l->s, MARKS_STEP_MS);
   }
-  msg_mongo_bound(l->u);
   if (rc == MSG_OK && l->marks.n > MARKS_MAX)
     rc = msg_err_set(err, MSG_UNAVAILABLE,
                      "await: the marks of %zu messages that were handed out cannot be written "

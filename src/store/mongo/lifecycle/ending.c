@@ -21,7 +21,7 @@ enum {
    * size. Any other cuts the values after twice as much, and all texts after three times. */
   BATCH_BYTES = 8 << 20,
   SHORT_FIELD_BYTES = 1024,
-  STEP_BYTES = 4 << 20, /* Reading or writing this much is progress, and restarts the timeout. */
+  STEP_BYTES = 4 << 20, /* One command writes runs up to this size. */
   INDEX_CHECK_MS = 60000
 };
 
@@ -43,16 +43,7 @@ typedef struct jobs {
   bool more;    /* and this says that others may remain. */
   job *at;
   size_t n, cap;
-  size_t bytes; /* These were read or written since the timeout started. */
 } jobs;
-
-static void count_bytes(jobs *l, size_t bytes) {
-  l->bytes += bytes;
-  if (l->bytes < STEP_BYTES)
-    return;
-  l->bytes = 0;
-  msg_mongo_restart_timeout(l->t->u);
-}
 
 /* --- changing the jobs ----------------------------------------------------------------------- */
 
@@ -102,7 +93,6 @@ static int add_job(void *arg, const bson_t *doc, msg_err *err) {
   if (rc != MSG_OK)
     return rc == MSG_CORRUPT ? MSG_OK : rc;
   l->n++;
-  count_bytes(l, doc->len);
   msg_settle_item *const *item =
       e->items ? bsearch(&j->m.id, e->items, e->item_count, sizeof *e->items, compare_item) : NULL;
   j->item = item ? *item : NULL;
@@ -331,7 +321,6 @@ static int write_runs(jobs *l, msg_err *err) {
     if (rc == MSG_OK && n > 0)
       rc = (t->run_refusals == INSERT ? insert_runs : replace_runs)(t, l->ending->what,
                                                                     (const bson_t **)docs, n, err);
-    count_bytes(l, i < l->n ? STEP_BYTES : bytes);
     while (n > 0)
       bson_destroy(docs[--n]);
   }
@@ -456,7 +445,6 @@ int msg_mongo_end_each(msg_mongo_session *s, msg_mongo_use *u, const msg_mongo_e
       return rc;
     *matched += b.matched;
     next += b.finished;
-    msg_mongo_restart_timeout(u);
   }
   return MSG_OK;
 }

@@ -94,8 +94,6 @@ int msg_mongo_finished_remove(msg_mongo_session *s, msg_mongo_use *u, msg_err *e
   if (rc == MSG_OK)
     rc = msg_mongo_remove_done(s, u, &ids, err);
   u->yields = false;
-  if (rc == MSG_OK)
-    msg_mongo_restart_timeout(u);
   msg_mongo_ids_clear(&ids);
   return rc == MSG_LOCKED ? MSG_OK : rc;
 }

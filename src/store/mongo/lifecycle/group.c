@@ -258,8 +258,6 @@ static int query_ends(msg_mongo_session *s, msg_mongo_use *u, const msg_mongo_gr
     int rc = query_some_ends(s, u, g, i, q, err);
     if (rc != MSG_OK)
       return rc;
-    if (g->n > AT_ONCE)
-      msg_mongo_restart_timeout(u);
   }
   return MSG_OK;
 }

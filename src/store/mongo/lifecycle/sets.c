@@ -252,7 +252,6 @@ static bool decide(msg_mongo_session *s, msg_mongo_use *u, msg_texts *sets, bool
   for (size_t i = 0; rc == MSG_OK && i < sets->n;) {
     struct decision d = {.set = sets->at[i], .sweeps = sweeps};
     msg_err err = MSG_ERR_INIT;
-    msg_mongo_restart_timeout(u);
     rc = msg_mongo_alone(s, u, run_decision, &d, &err);
     if (rc == MSG_OK && d.moved.n > 0)
       rc = msg_mongo_transact(s, u, WHAT, run_decision, &d, &err);

@@ -477,8 +477,6 @@ static int move_due(msg_mongo_session *s, msg_mongo_use *u, sweep_timers *timers
     rc = move(s, u, &d, err);
   if (rc == MSG_OK)
     rc = remove_or_yield(s, u, timers, &d, &count, err);
-  if (rc == MSG_OK && count)
-    msg_mongo_restart_timeout(u);
   if (rc == MSG_OK && d.groups.n)
     msg_mongo_note_grouped(s);
   *n += count;

@@ -182,8 +182,6 @@ int msg_mongo_apart_out(msg_mongo_session *at, msg_mongo_use *u, const msg_mongo
     rc = msg_mongo_each(u, at->names.messages, "sweep", &filter, NULL, read_row, &l, err);
     if (rc == MSG_OK && l.doc)
       rc = move_or_quarantine(at, u, &l, err);
-    if (rc == MSG_OK)
-      msg_mongo_restart_timeout(u);
     bson_destroy(&filter);
     msg_mongo_places_clear(&l.to);
     leaving_drop(&l);

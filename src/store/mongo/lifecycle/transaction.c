@@ -6,17 +6,17 @@
 #include "store/mongo/client/transaction_leftovers.h"
 #include "store/mongo/lifecycle/compensation_queue.h"
 
-#define PAUSE_MAX_MS        32
+#define PAUSE_MS            32
 #define BATCH_RETRY_MS      300 /* This is long enough to recognize an orphaned transaction. */
 #define NO_SUCH_TRANSACTION 251
 #define TOO_LARGE_FOR_CACHE 388
 
 /* Until its result is known. */
 static int commit(msg_mongo_txn *t, const char *what, msg_err *err) {
+  const msg_mongo_retry retry = msg_mongo_retry_begin(&t->u->timeout);
   for (;;) {
     bson_error_t error;
     bson_t reply;
-    msg_mongo_bound(t->u);
     if (mongoc_client_session_commit_transaction(t->session, &reply, &error)) {
       bson_destroy(&reply);
       return MSG_OK;
@@ -28,9 +28,8 @@ static int commit(msg_mongo_txn *t, const char *what, msg_err *err) {
     int rc = msg_mongo_txn_fail(t, what, &error, &reply, err);
     t->again = msg_mongo_has_label(&reply, "TransientTransactionError");
     bson_destroy(&reply);
-    if (!unknown || t->again || msg_clock_mono_ms() >= t->u->until_ms)
+    if (!unknown || t->again || !msg_mongo_retry_after(&retry, PAUSE_MS))
       return rc;
-    msg_clock_sleep_ms(PAUSE_MAX_MS);
   }
 }
 
@@ -43,35 +42,45 @@ static int start(msg_mongo_txn *t, const char *what, msg_err *err) {
   return MSG_OK;
 }
 
-/* A large work restarts the timeout as it advances. Runs repeat only within the first timeout,
- * or a transaction that the server always aborts halfway would never end. */
-static int run(msg_mongo_txn *t, const char *what, msg_mongo_work work, void *arg, msg_err *err) {
-  int64_t retry_until_ms = t->u->until_ms;
-  int64_t pause_ms = 1;
-  for (;;) {
-    int64_t began_ms = msg_clock_mono_ms();
-    int rc = start(t, what, err);
-    if (rc == MSG_OK) {
-      rc = work(t, arg, err);
-      /* The commit of a large work shows no progress, and replicates all of that work. */
-      if (rc == MSG_OK && t->u->until_ms > retry_until_ms)
-        t->u->until_ms += msg_clock_mono_ms() - began_ms;
-      if (rc == MSG_OK)
-        rc = commit(t, what, err);
-      else
-        mongoc_client_session_abort_transaction(t->session, NULL);
-    }
-    if (rc != MSG_OK && t->u->yields && err && err->native == MSG_MONGO_WRITE_CONFLICT)
+static int run_once(msg_mongo_txn *t, const char *what, msg_mongo_work work, void *arg,
+                    msg_err *err) {
+  const int64_t began_ms = msg_clock_mono_ms();
+  int rc = start(t, what, err);
+  if (rc != MSG_OK)
+    return rc;
+  rc = work(t, arg, err);
+  if (rc != MSG_OK) {
+    mongoc_client_session_abort_transaction(t->session, NULL);
+    return rc;
+  }
+  /* The commit shows no progress while it replicates all of the work. */
+  msg_mongo_timeout_restart(&t->u->timeout, msg_clock_mono_ms() - began_ms);
+  return commit(t, what, err);
+}
+
+/* Unless `was_killed` is NULL, this sets it instead of repeating a transaction that may have been
+ * taken for an orphan. */
+static int run(msg_mongo_txn *t, const char *what, msg_mongo_work work, void *arg, bool *was_killed,
+               msg_err *err) {
+  msg_mongo_retry retry = msg_mongo_retry_begin(&t->u->timeout);
+  const int64_t pause_max_ms = BSON_MAX(PAUSE_MS, t->u->backoff_max_ms);
+  for (int64_t pause_ms = 1;; pause_ms = BSON_MIN(2 * pause_ms, pause_max_ms)) {
+    const int64_t began_ms = msg_clock_mono_ms();
+    int rc = run_once(t, what, work, arg, err);
+    if (rc != MSG_OK && t->u->yields && err->native == MSG_MONGO_WRITE_CONFLICT)
       return MSG_LOCKED;
-    if (t->restarts && t->again) {
-      t->restarts = false;
-      msg_mongo_restart_timeout(t->u);
-      retry_until_ms = t->u->until_ms;
-    }
-    if (rc == MSG_OK || !t->again || msg_clock_mono_ms() >= retry_until_ms)
+    if (rc == MSG_OK || !t->again)
       return rc;
-    msg_clock_sleep_ms(pause_ms);
-    pause_ms = pause_ms < PAUSE_MAX_MS ? 2 * pause_ms : PAUSE_MAX_MS;
+    if (t->restarts)
+      retry = msg_mongo_retry_begin(&t->u->timeout);
+    t->restarts = false;
+    if (was_killed && msg_clock_mono_ms() - began_ms >= MSG_MONGO_SILENT_MS &&
+        (err->native == NO_SUCH_TRANSACTION || err->native == MSG_MONGO_INTERRUPTED)) {
+      *was_killed = true;
+      return rc;
+    }
+    if (!msg_mongo_retry_after(&retry, pause_ms))
+      return rc;
   }
 }
 
@@ -91,23 +100,45 @@ static mongoc_client_session_t *session_new(msg_mongo_use *u, bson_error_t *erro
   return session;
 }
 
-int msg_mongo_transact(msg_mongo_session *s, msg_mongo_use *u, const char *what,
-                       msg_mongo_work work, void *arg, msg_err *err) {
+static int run_in_session(msg_mongo_session *s, msg_mongo_use *u, const char *what,
+                          msg_mongo_work work, void *arg, bool *was_killed, msg_err *err) {
   msg_mongo_txn t = {.s = s, .u = u, .opts = BSON_INITIALIZER};
   bson_error_t error;
-  if (!s->store->replicated)
-    return work(&t, arg, err);
   t.session = session_new(u, &error);
   if (!t.session || !mongoc_client_session_append(t.session, &t.opts, &error)) {
     if (t.session)
       mongoc_client_session_destroy(t.session);
     return msg_mongo_fail(s->store, what, &error, NULL, err);
   }
-  int rc = run(&t, what, work, arg, err);
+  int rc = run(&t, what, work, arg, was_killed, err);
   if (rc != MSG_OK && mongoc_client_session_get_dirty(t.session))
     msg_mongo_compensate_session(s, u, mongoc_client_session_get_lsid(t.session));
   mongoc_client_session_destroy(t.session);
   bson_destroy(&t.opts);
+  return rc;
+}
+
+int msg_mongo_transact(msg_mongo_session *s, msg_mongo_use *u, const char *what,
+                       msg_mongo_work work, void *arg, msg_err *err) {
+  msg_err own = MSG_ERR_INIT;
+  err = err ? err : &own;
+  if (!s->store->replicated)
+    return work(&(msg_mongo_txn){.s = s, .u = u, .opts = BSON_INITIALIZER}, arg, err);
+  const bool is_long = u->upload_bytes >= MSG_MONGO_LARGE_BYTES || s->base.repeats_timeout;
+  u->upload_bytes = 0;
+  if (!is_long) {
+    bool was_killed = false;
+    int rc = run_in_session(s, u, what, work, arg, &was_killed, err);
+    if (!was_killed)
+      return rc;
+    msg_mongo_timeout_restart(&u->timeout, 0);
+  }
+  mongoc_client_t *client = u->client;
+  int rc = msg_mongo_take_long(u, what, err);
+  if (rc != MSG_OK)
+    return rc;
+  rc = run_in_session(s, u, what, work, arg, NULL, err);
+  msg_mongo_give_long(u, client);
   return rc;
 }
 
@@ -137,8 +168,7 @@ static int try_batch(msg_mongo_txn *t, void *arg, msg_err *err) {
 static int run_batch(msg_mongo_session *s, msg_mongo_use *u, const char *what, struct batch batch,
                      msg_err *err) {
   if (s->store->replicated) {
-    msg_err own = MSG_ERR_INIT;
-    int rc = msg_mongo_transact(s, u, what, try_batch, &batch, err ? err : &own);
+    int rc = msg_mongo_transact(s, u, what, try_batch, &batch, err);
     if (!batch.falls_back)
       return rc;
     msg_mongo_leftovers_end(s->store);

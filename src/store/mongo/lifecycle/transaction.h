@@ -7,8 +7,9 @@
 
 #define MSG_MONGO_BATCH_MIN 10 /* Fewer documents do not pay for the round trip of a commit. */
 
-/** Run the work, and again while it meets others, until u->until_ms. A commit whose result
- *  is unknown is repeated. */
+/** Runs the work, and again while it meets others, until the retry deadline. A commit whose result
+ *  is unknown is repeated. A large work, and a repeat after a kill or a timeout, is a long
+ *  transaction (transaction_leftovers.h). The work must therefore use the client in t->u. */
 int msg_mongo_transact(msg_mongo_session *s, msg_mongo_use *u, const char *what,
                        msg_mongo_work work, void *arg, msg_err *err);
 

@@ -211,7 +211,6 @@ static void end_cursor(msg_mongo_use *u, const struct open_cursor *c) {
   bson_t *opts = BCON_NEW("serverId", BCON_INT32((int32_t)c->server_id));
   bson_t *command =
       BCON_NEW("killCursors", BCON_UTF8(c->collection), "cursors", "[", BCON_INT64(c->id), "]");
-  msg_mongo_bound(u);
   mongoc_client_command_with_opts(u->client, u->store->db, command, NULL, opts, NULL, NULL);
   bson_destroy(command);
   bson_destroy(opts);

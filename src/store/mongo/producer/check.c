@@ -75,11 +75,15 @@ int msg_mongo_check(msg_session *base, const msg_unit *unit, msg_err *err) {
     rc = msg_mongo_take_bounded(s, "commit", &u, err);
   if (rc != MSG_OK)
     return rc;
+  /* A commit has the write lock, so its only progress is the one-time preparation of collections. */
+  u.timeout.is_fixed = true;
   rc = probe(s, &u, unit, err);
+  u.timeout.is_fixed = false;
   if (rc == MSG_OK)
     rc = msg_mongo_routes_of(s, unit->puts, unit->put_count, &routes, err);
   if (rc == MSG_OK)
     rc = msg_mongo_routes_ready(s, &u, &routes, err);
+  u.timeout.is_fixed = true;
   for (size_t i = 0; rc == MSG_OK && i < routes.n; i++)
     rc = find_existing(s, &u, &routes.at[i], true, &taken, err);
   if (rc == MSG_OK && taken.n > 0)

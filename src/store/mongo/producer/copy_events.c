@@ -39,16 +39,8 @@ typedef struct batch {
   msg_mongo_routes events, job_routes;
   const msg_mongo_route *route; /* These events are being flagged. */
   size_t flagged, job_count, job_bytes;
-  int64_t began_ms; /* The batch began at this monotonic time. */
-  bool has_rival;   /* The last attempt has met a conflict. */
+  bool has_rival; /* The last attempt has met a conflict. */
 } batch;
-
-/* A lock times out while a rival creates an index, or waits to do so. */
-static bool is_conflict(int rc, const msg_err *err) {
-  enum { LOCK_TIMEOUT = 24 };
-  return rc == MSG_UNAVAILABLE && err->domain == MSG_DOMAIN_SERVER &&
-         (err->native == MSG_MONGO_WRITE_CONFLICT || err->native == LOCK_TIMEOUT);
-}
 
 static bool lists_subscriber(const bson_t *doc, const char *name) {
   bson_iter_t it, names;
@@ -104,8 +96,6 @@ static int flag_events(msg_mongo_txn *t, batch *b, size_t first, size_t n, msg_e
     rc = msg_err_set(err, MSG_TOOBIG, WHAT ": the jobs are too large for one transaction");
   if (rc == MSG_OK && b->flagged > before)
     rc = msg_mongo_txn_update(t, collection, WHAT, filter, change, NULL, err);
-  if (rc == MSG_OK)
-    msg_mongo_restart_timeout(t->u);
   bson_destroy(change);
   bson_destroy(opts);
   bson_destroy(filter);
@@ -113,19 +103,8 @@ static int flag_events(msg_mongo_txn *t, batch *b, size_t first, size_t n, msg_e
   return rc;
 }
 
-/* Every claiming process can be waiting for the same rival, so quick retries would starve it. The
- * timeout restarts so that the last attempt fails with the conflict. Otherwise its socket would
- * time out, which looks like an outage. */
-static void back_off(msg_mongo_use *u, const batch *b) {
-  const int64_t waited_ms = msg_clock_mono_ms() - b->began_ms;
-  msg_clock_sleep_ms(BSON_MIN(waited_ms, BACKOFF_MAX_MS));
-  msg_mongo_restart_timeout(u);
-}
-
 static int copy_work(msg_mongo_txn *t, void *arg, msg_err *err) {
   batch *b = arg;
-  if (b->has_rival)
-    back_off(t->u, b);
   b->flagged = b->job_count = b->job_bytes = 0;
   for (size_t i = 0; i < b->jobs.n; i++)
     b->jobs.jobs[i].put.existed = true;
@@ -142,15 +121,13 @@ static int copy_work(msg_mongo_txn *t, void *arg, msg_err *err) {
   }
   if (rc == MSG_OK)
     rc = msg_mongo_put_work(t, &(msg_mongo_putting){.routes = &b->job_routes}, err);
-  b->has_rival = is_conflict(rc, err);
+  b->has_rival = msg_mongo_is_conflict(rc, err);
   return rc;
 }
 
 /* Copies as many of the *n events as one transaction takes, and sets *n to their number. */
 static int copy_batch(pass *p, msg_put *events, size_t *n, msg_err *err) {
-  batch b = {.only = p->only,
-             .began_ms = msg_clock_mono_ms(),
-             .job_routes.now_ms = msg_mongo_now_ms(p->s->store)};
+  batch b = {.only = p->only, .job_routes.now_ms = msg_mongo_now_ms(p->s->store)};
   size_t taken = 0;
   int rc = MSG_OK;
   for (size_t bytes = 0; rc == MSG_OK && taken < *n && bytes < BATCH_BYTES; taken++) {
@@ -159,7 +136,6 @@ static int copy_batch(pass *p, msg_put *events, size_t *n, msg_err *err) {
     bytes += (1 + b.jobs.n - before) * msg_mongo_insert_bytes(events[taken].message);
   }
   *n = taken;
-  msg_mongo_restart_timeout(&p->u);
   if (rc != MSG_OK || (rc = msg_mongo_routes_of(p->s, events, taken, &b.events, err)) != MSG_OK ||
       (rc = msg_mongo_routes_add_jobs(p->s, &b.jobs, &b.job_routes, err)) != MSG_OK ||
       (rc = msg_mongo_routes_ready(p->s, &p->u, &b.job_routes, err)) != MSG_OK ||
@@ -216,7 +192,6 @@ static int copy_all(pass *p, msg_err *err) {
   for (;;) {
     const size_t before = p->flagged;
     msg_mongo_unflagged found = {.before_ms = p->before_ms};
-    msg_mongo_restart_timeout(&p->u);
     int rc = msg_mongo_unflagged_read(p->s, &p->u, p->set, p->only, &found, err);
     if (rc == MSG_OK)
       rc = copy_list(p, &found.events, err);
@@ -234,6 +209,8 @@ static int run_pass(pass *p, msg_err *err) {
   int rc = msg_mongo_take_bounded(p->s, WHAT, &p->u, err);
   if (rc != MSG_OK)
     return rc;
+  /* Every claiming process can be waiting for the same rival, so quick retries would starve it. */
+  p->u.backoff_max_ms = BACKOFF_MAX_MS;
   rc = copy_all(p, err);
   const bool is_refused = msg_mongo_is_refusal(rc);
   for (size_t i = 0; is_refused && i < p->set->names.n; i++) {
@@ -246,8 +223,9 @@ static int run_pass(pass *p, msg_err *err) {
   }
   msg_mongo_give(&p->u);
   /* Events that a rival has held for the whole timeout are left to it, or to the next pass. */
-  p->s->queue->copy_is_blocked = is_conflict(rc, err);
-  return msg_mongo_is_refusal(rc) || is_conflict(rc, err) ? MSG_OK : rc;
+  if (rc == MSG_OK || msg_mongo_is_conflict(rc, err))
+    p->s->queue->copy_is_blocked = rc != MSG_OK;
+  return msg_mongo_is_refusal(rc) || msg_mongo_is_conflict(rc, err) ? MSG_OK : rc;
 }
 
 void msg_mongo_copy_events_now(msg_mongo_session *s) {

@@ -215,8 +215,6 @@ static int insert_all(struct putting *w, msg_err *err) {
     rc = next_batch(w, &w->next, docs, &n, err);
     if (rc == MSG_OK && n)
       rc = insert_batch(w, docs, n, err);
-    if (rc == MSG_OK && (w->next < w->route->n || w->p->n > BATCH_ROWS))
-      msg_mongo_restart_timeout(w->t->u);
     if (rc == MSG_EXISTS && w->lone_head && w->t->again) { /* once more, as a follower */
       w->t->again = false;
       rc = MSG_OK;
@@ -259,8 +257,6 @@ int msg_mongo_put_work(msg_mongo_txn *t, void *arg, msg_err *err) {
   for (size_t i = 0; p->jobs && i < p->jobs->n; i++)
     p->jobs->jobs[i].put.existed = p->jobs->jobs[i].event->existed;
   for (size_t i = 0; rc == MSG_OK && i < p->routes->n; i++) {
-    if (i > 0)
-      msg_mongo_restart_timeout(t->u);
     rc = put_at(t, p, &p->routes->at[i], err);
   }
   if (rc != MSG_OK || (rc = msg_mongo_keys_confirm(t, p->items, p->n, err)) != MSG_OK)

@@ -137,6 +137,7 @@ static void set_write_concern(mongoc_collection_t *c, const msg_mongo_session *s
 static void insert(struct batch *b) {
   mongoc_collection_t *c = msg_mongo_collection(b->u, b->s->names.messages);
   bson_t *opts = BCON_NEW("ordered", BCON_BOOL(false));
+  const msg_mongo_retry retry = msg_mongo_retry_begin(&b->u->timeout);
   bool again = false;
   set_write_concern(c, b->at[0]->session);
   for (;;) {
@@ -153,10 +154,9 @@ static void insert(struct batch *b) {
     bson_destroy(&reply);
     if (shared && again)
       forgive_ours(b);
-    if (!passing || msg_clock_mono_ms() >= b->u->until_ms)
+    if (!passing || !msg_mongo_retry_after(&retry, PAUSE_MS))
       break;
     again = true;
-    msg_clock_sleep_ms(PAUSE_MS);
   }
   bson_destroy(opts);
   mongoc_collection_destroy(c);
@@ -168,7 +168,7 @@ static void run(struct batch *b) {
   int rc = msg_mongo_take_bounded(b->s, "send", &u, &err);
   if (rc == MSG_OK) {
     b->u = &u;
-    u.until_ms = b->until_ms;
+    u.timeout.progress_ms = b->until_ms - u.timeout.ms; /* The wait for this batch counts. */
     rc = msg_mongo_indexes(b->s, &u, &err);
     if (rc == MSG_OK)
       rc = msg_mongo_place_admit(b->s, &u, b->at[0]->message->topic, &err);
@@ -309,6 +309,11 @@ int msg_mongo_combine(msg_mongo_session *s, const msg_message *m, const bson_t *
                .session = s,
                .timeout_ms = timeout_ms,
                .until_ms = begin_ms + timeout_ms};
+  /* On a slow link, the sends behind a large one would time out while they wait for it. */
+  if (doc->len >= MSG_MONGO_LARGE_BYTES) {
+    run(&(struct batch){.s = s, .at = {&w}, .docs = {doc}, .n = 1, .until_ms = w.until_ms});
+    goto done;
+  }
   msg_mutex_lock(s->store->mtx);
   send_queue *p = send_queue_locked(s->place);
   if (!p) {
@@ -326,6 +331,7 @@ int msg_mongo_combine(msg_mongo_session *s, const msg_message *m, const bson_t *
       msg_cond_wait_until(p->inserted, s->store->mtx, now_ms + LOOK_MS);
   }
   msg_mutex_unlock(s->store->mtx);
+done:
   if (w.rc != MSG_OK && err)
     *err = w.err;
   return w.rc;

@@ -308,7 +308,7 @@ static int overwrite(msg_mongo_txn *t, struct entering *winners, msg_err *err) {
 
 typedef int (*batch_fn)(msg_mongo_txn *t, struct entering *batch, msg_err *err);
 
-/* Equal keys stay in one batch. If there are several batches, each one counts as progress. */
+/* Equal keys stay in one batch. */
 static int in_batches(msg_mongo_txn *t, const struct entering *e, batch_fn fn, msg_err *err) {
   int rc = MSG_OK;
   for (size_t start = 0, end = 0; rc == MSG_OK && start < e->n; start = end) {
@@ -320,8 +320,6 @@ static int in_batches(msg_mongo_txn *t, const struct entering *e, batch_fn fn, m
     batch.left += start;
     batch.n = end - start;
     rc = fn(t, &batch, err);
-    if (rc == MSG_OK && batch.n < e->n)
-      msg_mongo_restart_timeout(t->u);
   }
   return rc;
 }
@@ -382,8 +380,6 @@ int msg_mongo_keys_confirm(msg_mongo_txn *t, msg_put *items, size_t n, msg_err *
     rc = msg_mongo_txn_update(t, t->s->names.keys, "send", filter, change, NULL, err);
     bson_destroy(change);
     bson_destroy(filter);
-    if (i < n)
-      msg_mongo_restart_timeout(t->u);
   }
   return rc;
 }

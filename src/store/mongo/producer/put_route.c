@@ -104,6 +104,7 @@ int msg_mongo_routes_ready(const msg_mongo_session *s, msg_mongo_use *u, const m
         msg_mongo_need_keys(&at);
     for (size_t k = 0; rc == MSG_OK && k < r->at[i].n; k++) {
       const msg_message *m = r->at[i].items[k]->message;
+      u->upload_bytes += msg_message_bytes(m);
       rc = msg_mongo_check_transactions(s->store, m, err);
       if (rc == MSG_OK && msg_message_uses_sets(m))
         msg_mongo_need_sets(&at);

@@ -29,7 +29,8 @@ int msg_mongo_routes_of(const msg_mongo_session *s, msg_put *items, size_t n, ms
 int msg_mongo_routes_add_jobs(const msg_mongo_session *s, msg_fanout *jobs, msg_mongo_routes *r,
                               msg_err *err);
 void msg_mongo_routes_clear(msg_mongo_routes *r);
-/** Make the places ready: indexes, and no topic in another's. Outside of a transaction. */
+/** Make the places ready: indexes, and no topic in another's. Outside of a transaction. This also
+ *  adds the messages to u->upload_bytes. */
 int msg_mongo_routes_ready(const msg_mongo_session *s, msg_mongo_use *u, const msg_mongo_routes *r,
                            msg_err *err);
 

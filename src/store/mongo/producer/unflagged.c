@@ -135,8 +135,6 @@ static int read_place(msg_mongo_session *at, msg_mongo_use *u, void *arg, msg_er
     return MSG_OK;
   const bool is_indexed = at->place->event_index_due_ms == MSG_NEVER;
   int rc = query(at, u, r, is_indexed, err);
-  if (rc == MSG_OK)
-    msg_mongo_restart_timeout(u);
   if (!is_indexed || rc != MSG_BACKEND || err->native != BAD_VALUE)
     return rc;
   at->place->event_index_due_ms = 0; /* The index was dropped, or is still being built. */
