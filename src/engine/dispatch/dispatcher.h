@@ -36,7 +36,7 @@ typedef struct msg_dispatcher {
 
   /* Only the writer thread uses these. */
   msg_session *session;
-  msg_receipt receipt; /* It names the next batch for a store without MSG_CAP_HOST_TXN. */
+  msg_receipt receipt; /* It numbers the next message for a store without MSG_CAP_HOST_TXN. */
 
   /* The mutex guards the rest, and the entries. Only a node's mutex is taken under it. */
   msg_mutex *mtx;

@@ -40,7 +40,7 @@ static bool holds_locked(const msg_dispatcher *d, int64_t serial) {
 }
 
 /* Seals the next batch. It covers the entries up to `stored` too, but does not put them again. */
-static int seal_locked(batch *b, int64_t stored, msg_err *err) {
+static int seal_locked(batch *b, int64_t stored, size_t most, msg_err *err) {
   msg_dispatcher *d = b->d;
   size_t bytes = 0;
   b->n = 0;
@@ -48,8 +48,7 @@ static int seal_locked(batch *b, int64_t stored, msg_err *err) {
   if (msg_grow(&b->puts, &b->cap, MSG_DISPATCH_WINDOW, sizeof *b->puts) != MSG_OK)
     return msg_err_nomem(err);
   for (const msg_deferred *e = d->first;
-       e && e->serial <= b->upto && b->n < MSG_DISPATCH_WINDOW && bytes < MSG_BATCH_BYTES;
-       e = e->next) {
+       e && e->serial <= b->upto && b->n < most && bytes < MSG_BATCH_BYTES; e = e->next) {
     b->last = e->serial;
     if (e->serial <= stored)
       continue;
@@ -109,7 +108,7 @@ static int write_local(msg_session *s, void *arg, msg_err *err) {
     return rc;
   msg_mutex_lock(d->mtx);
   d->writing = true;
-  rc = seal_locked(b, stored, err);
+  rc = seal_locked(b, stored, MSG_DISPATCH_WINDOW, err);
   msg_mutex_unlock(d->mtx);
   if (rc == MSG_OK)
     rc = put_batch(s, b, err);
@@ -129,7 +128,7 @@ static int join_transaction(msg_session *s, void *arg, msg_err *err) {
     msg_mutex_lock(d->mtx);
     while (d->writing) /* The writer has given up the file's lock, and is noting the outcome. */
       msg_cond_wait_until(d->progress, d->mtx, MSG_NEVER);
-    rc = seal_locked(b, stored, err);
+    rc = seal_locked(b, stored, MSG_DISPATCH_WINDOW, err);
     if (b->last > d->joined)
       d->joined = b->last;
     msg_mutex_unlock(d->mtx);
@@ -148,32 +147,61 @@ static int join_transaction(msg_session *s, void *arg, msg_err *err) {
 
 /* --- a remote store ------------------------------------------------------------------------ */
 
-/* After a failure the same batch comes again, and its receipt tells whether it had arrived. */
-static int write_remote(batch *b, int64_t failures, msg_err *err) {
+/* Asks how many of the first messages a failed write has stored all the same. */
+static int count_arrived(msg_dispatcher *d, size_t *n, msg_err *err) {
+  msg_session *s;
+  int rc = msg_retry_open_probe(&d->retry, d->store, &d->settings, &s, err);
+  if (rc != MSG_OK)
+    return rc;
+  msg_receipt_state state = {0};
+  d->receipt.last = d->receipt.first + MSG_DISPATCH_WINDOW - 1;
+  rc = s->ops->transaction.receipt(s, &d->receipt, &state, err);
+  s->ops->session_close(s);
+  msg_retry_note_probe(&d->retry, rc);
+  *n = state.delivered < d->receipt.first ? 0 : (size_t)(state.delivered - d->receipt.first + 1);
+  return rc;
+}
+
+static int apply(const batch *b, msg_unit *unit, msg_err *err) {
   msg_dispatcher *d = b->d;
-  msg_session *s = NULL;
-  msg_mutex_lock(d->mtx);
-  int rc = seal_locked(b, 0, err);
-  msg_mutex_unlock(d->mtx);
-  if (rc == MSG_OK && b->n > 0)
-    rc = msg_retry_open(d->store, &d->settings, failures, &s, err);
-  if (rc != MSG_OK || b->n == 0)
+  msg_session *s;
+  int rc = msg_retry_open(&d->retry, d->store, &d->settings, &s, err);
+  if (rc != MSG_OK)
     return rc;
   msg_actor actor = actor_of(b);
-  msg_unit unit = {.puts = b->puts, .put_count = b->n, .receipt = &d->receipt};
-  msg_receipt_state state = {0};
-  if (failures > 0)
-    rc = s->ops->transaction.receipt(s, &d->receipt, &state, err);
-  if (rc == MSG_OK && state.delivered < d->receipt.first)
-    rc = s->ops->transaction.apply(s, &actor, &unit, err);
+  rc = msg_retry_apply(&d->retry, s, &actor, unit, b->n, err);
   s->ops->session_close(s);
   if (rc == MSG_LOCKED)
     return msg_err_set(err, MSG_UNAVAILABLE, "a majority has not confirmed the last write yet");
-  if (rc == MSG_OK) {
-    d->receipt.last = ++d->receipt.first;
-    msg_deliver_put(d->store, &unit);
-  }
   return rc;
+}
+
+/* The receipt counts messages, not batches. A batch that has timed out is repeated in halves, and
+ * may still arrive as a whole. */
+static int write_remote(batch *b, int64_t failures, msg_err *err) {
+  msg_dispatcher *d = b->d;
+  size_t arrived = 0;
+  int rc = failures > 0 ? count_arrived(d, &arrived, err) : MSG_OK;
+  if (rc != MSG_OK)
+    return rc;
+  size_t most =
+      msg_retry_is_full(&d->retry, MSG_DISPATCH_WINDOW) ? d->retry.max_parts : MSG_DISPATCH_WINDOW;
+  if (arrived > 0) {
+    b->upto = INT64_MAX;
+    most = arrived;
+  }
+  msg_mutex_lock(d->mtx);
+  rc = seal_locked(b, 0, most, err);
+  msg_mutex_unlock(d->mtx);
+  if (rc != MSG_OK || b->n == 0)
+    return rc;
+  d->receipt.last = d->receipt.first + (int64_t)b->n - 1;
+  msg_unit unit = {.puts = b->puts, .put_count = b->n, .receipt = &d->receipt};
+  if (arrived == 0 && (rc = apply(b, &unit, err)) != MSG_OK)
+    return rc;
+  d->receipt.first = d->receipt.last + 1;
+  msg_deliver_put(d->store, &unit);
+  return MSG_OK;
 }
 
 /* --- the thread ---------------------------------------------------------------------------- */

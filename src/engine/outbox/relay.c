@@ -54,7 +54,7 @@ typedef struct delivery {
   msg_outbox_row first;              /* its body is not valid */
   msg_receipt receipts[WRITERS_MAX]; /* They form a list, in the order of their first batches. */
   msg_receipt_state outcomes[WRITERS_MAX];
-  size_t writers;
+  size_t writers, batches;
   uint64_t last_serial;
   msg_record *records;
   size_t n, cap;
@@ -124,6 +124,7 @@ static bool joins_sends(const delivery *d, const msg_outbox_row *last, const msg
 
 static void gather_locked(const msg_relay *r, const msg_entry *entry, delivery *d) {
   d->first = entry->row;
+  d->batches = 1;
   msg_receipt *receipt = receipt_for(d, &entry->row, 1);
   receipt->last = entry->row.batch;
   receipt->retry = msg_backlog_refusal_locked(&r->backlog, &entry->row) != NULL;
@@ -139,11 +140,13 @@ static void gather_locked(const msg_relay *r, const msg_entry *entry, delivery *
     int64_t ahead_ms = set_back_ms - entry->set_back_ms; /* The clock went back by this since. */
     if (row->batch != receipt->last || msg_oid_cmp(&row->writer, &receipt->writer) != 0) {
       bool full = d->n >= MSG_BATCH_RECORDS || bytes >= MSG_BATCH_BYTES ||
-                  row->created_ms - ahead_ms >= keys_until_ms;
+                  row->created_ms - ahead_ms >= keys_until_ms ||
+                  msg_retry_is_full(&r->retry, d->batches);
       if (single || (full && !joins_sends(d, &last->row, row)) ||
           !(receipt = receipt_for(d, row, most)))
         return;
       receipt->last = row->batch;
+      d->batches++;
     }
     d->last_serial = entry->serial;
     if (msg_grow(&d->records, &d->cap, d->n + 1, sizeof *d->records) != MSG_OK) {
@@ -172,7 +175,7 @@ static int apply(msg_relay *r, msg_session *session, const delivery *d, size_t n
   for (size_t i = 0; rc == MSG_OK && i < n; i++)
     rc = msg_unit_builder_add(&builder, &d->records[i], err);
   if (rc == MSG_OK)
-    rc = session->ops->transaction.apply(session, &actor, &builder.unit, err);
+    rc = msg_retry_apply(&r->retry, session, &actor, &builder.unit, d->batches, err);
   if (rc == MSG_OK && d->holds.last_serial > r->held_serial)
     r->held_serial = d->holds.last_serial;
   msg_unit_builder_clear(&builder);
@@ -286,19 +289,29 @@ static int deliver_next(msg_relay *r, msg_session *session, msg_err *err) {
   return rc == MSG_OK ? MSG_OK : msg_err_nomem(err);
 }
 
+static int probe(msg_relay *r, msg_err *err) {
+  msg_session *session;
+  int rc = msg_retry_open_probe(&r->retry, r->store, &r->settings, &session, err);
+  if (rc != MSG_OK)
+    return rc;
+  rc = session->ops->transaction.check(session, &(msg_unit){0}, err);
+  session->ops->session_close(session);
+  msg_health_report(r->store, rc == MSG_UNAVAILABLE ? MSG_HEALTH_DOWN : MSG_HEALTH_UP, err);
+  msg_retry_note_probe(&r->retry, rc);
+  return rc;
+}
+
 /* One attempt. After a failure it starts with a probe, which tells an outage from other trouble. */
 static int run_round(msg_relay *r, int64_t failures, msg_err *err) {
   msg_store *store = r->store;
   msg_session *session = NULL;
   int64_t start_ms = msg_clock_mono_ms();
-  bool outage = msg_health_get(store) == MSG_HEALTH_DOWN, probes = failures > 0 || outage;
+  bool probes = failures > 0 || msg_health_get(store) == MSG_HEALTH_DOWN;
   int rc = msg_health_connect(store, NULL, err);
+  if (rc == MSG_OK && probes)
+    rc = probe(r, err);
   if (rc == MSG_OK)
-    rc = msg_retry_open(store, &r->settings, outage ? 0 : failures, &session, err);
-  if (rc == MSG_OK && probes) {
-    rc = session->ops->transaction.check(session, &(msg_unit){0}, err);
-    msg_health_report(store, rc == MSG_UNAVAILABLE ? MSG_HEALTH_DOWN : MSG_HEALTH_UP, err);
-  }
+    rc = msg_retry_open(&r->retry, store, &r->settings, &session, err);
 
   msg_mutex_lock(r->backlog.mtx);
   bool stop = r->stop;

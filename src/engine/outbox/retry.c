@@ -1,10 +1,13 @@
 #include "engine/outbox/retry.h"
 
 #include "base/clock.h"
+#include "store/health.h"
 
 #define PAUSE_MIN_MS       5
 #define PAUSE_MAX_MS       2000
-#define POLL_STEP_MS       3 /* The pause grows by this while another process delivers. */
+#define POLL_STEP_MS       3      /* The pause grows by this while another process delivers. */
+#define REMEMBER_MS        300000 /* A timeout affects the deliveries for this long. */
+#define SLOW_MS            30000 /* The server's own limits can end a delivery before a long timeout does. */
 #define REJECTIONS         3
 #define UNCLEAR_REJECTIONS 10 /* An unknown error gets about 7 s to pass. */
 #define CONSTRAINT_FAILED  19 /* This is SQLITE_CONSTRAINT, which a trigger's RAISE gives too. */
@@ -41,9 +44,73 @@ void msg_retry_note(msg_retry *retry, const msg_err *outcome) {
   retry->due_ms = msg_clock_mono_ms() + retry->pause_ms;
 }
 
-int msg_retry_open(msg_store *store, const msg_settings *settings, int64_t failures,
-                   msg_session **out, msg_err *err) {
+/* --- deliveries that time out ---------------------------------------------------------------- */
+
+static int open_session(msg_store *store, const msg_settings *settings, int64_t doublings,
+                        msg_session **out, msg_err *err) {
   msg_settings longer = *settings;
-  longer.write_timeout_ms = msg_settings_retry_timeout_ms(settings, failures);
+  longer.write_timeout_ms = msg_settings_retry_timeout_ms(settings, doublings);
   return store->ops->session_open(store, NULL, msg_settings_queue(settings), &longer, out, err);
+}
+
+/* The first probe, and those during an outage, must fail as quickly as any call. */
+int msg_retry_open_probe(msg_retry *retry, msg_store *store, const msg_settings *settings,
+                         msg_session **out, msg_err *err) {
+  const bool is_quick = retry->failures == 0 || msg_health_get(store) == MSG_HEALTH_DOWN;
+  retry->probe_doublings = is_quick ? 0 : retry->failures - 1;
+  return open_session(store, settings, retry->probe_doublings, out, err);
+}
+
+int msg_retry_open(const msg_retry *retry, msg_store *store, const msg_settings *settings,
+                   msg_session **out, msg_err *err) {
+  const bool follows_probe = retry->failures > 0 && retry->probe_doublings > retry->doublings;
+  int rc = open_session(store, settings, follows_probe ? retry->probe_doublings : retry->doublings,
+                        out, err);
+  if (rc == MSG_OK)
+    (*out)->repeats_timeout = retry->failures > 0 && retry->doublings > 0;
+  return rc;
+}
+
+static void note_success(msg_retry *retry, size_t parts, int64_t took_ms) {
+  if (msg_clock_mono_ms() - retry->timeout.at_ms >= REMEMBER_MS) {
+    retry->doublings = 0;
+    retry->max_parts = 0;
+  } else if (msg_retry_is_full(retry, parts) && took_ms < retry->timeout.took_ms / 2) {
+    retry->max_parts *= 2;
+  }
+}
+
+int msg_retry_apply(msg_retry *retry, msg_session *session, const msg_actor *actor, msg_unit *unit,
+                    size_t parts, msg_err *err) {
+  const int64_t began_ms = msg_clock_mono_ms();
+  int rc = session->ops->transaction.apply(session, actor, unit, err);
+  const int64_t took_ms = msg_clock_mono_ms() - began_ms;
+  if (rc == MSG_OK)
+    note_success(retry, parts, took_ms);
+  if (rc != MSG_UNAVAILABLE || unit->contended ||
+      (took_ms < actor->settings->write_timeout_ms / 2 && took_ms < SLOW_MS))
+    return rc;
+  retry->timeout.parts = parts;
+  retry->timeout.took_ms = took_ms;
+  retry->timeout.at_ms = began_ms + took_ms;
+  retry->timeout.awaits_probe = true;
+  const msg_err cause = *err;
+  msg_err_native(err, rc, cause.domain, cause.native,
+                 "%.280s; if the server is up and this repeats, the batch is too large for the "
+                 "link: raise write_timeout_ms and the server's transactionLifetimeLimitSeconds",
+                 cause.text);
+  err->retry = cause.retry;
+  return rc;
+}
+
+void msg_retry_note_probe(msg_retry *retry, int rc) {
+  if (retry->timeout.awaits_probe && rc == MSG_OK) {
+    retry->doublings++;
+    retry->max_parts = (retry->timeout.parts + 1) / 2;
+  }
+  retry->timeout.awaits_probe = false;
+}
+
+bool msg_retry_is_full(const msg_retry *retry, size_t parts) {
+  return retry->max_parts > 0 && parts >= retry->max_parts;
 }
