@@ -93,4 +93,9 @@ struct msg_session {
   bool repeats_timeout; /* The engine sets this while it repeats a delivery that has timed out. */
 };
 
+/** Returns whether the session's caller holds a write lock of the host. NULL is allowed. */
+static inline bool msg_session_holds_write_lock(const msg_session *s) {
+  return s && s->holds_write_lock && s->holds_write_lock(s->caller);
+}
+
 #endif

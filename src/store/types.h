@@ -185,6 +185,9 @@ typedef struct msg_unit {
   bool reached;   /* out of a failed apply: something of it may be in the store all the same.
                  * In an undo it says that the call has timed out. */
   bool contended; /* A failed apply sets this if another writer has been in its way. */
+  /* Unless this is NULL, apply stores here the monotonic time up to which it counts as making
+   * progress. During an upload, that time lies ahead. */
+  _Atomic int64_t *progress_ms;
 } msg_unit;
 
 /* What an update or a removal expects of its message. The store tests this and writes in one step,

@@ -72,6 +72,9 @@ class Between:
         if b"\x02insert\0" in piece:
             self.inserters.add(source)
 
+    def note(self, command):
+        self.commands.append(command)
+
     def throttle(self, size, is_request):
         now, rate = time.monotonic(), self.bytes_per_s
         with self.lock:
@@ -89,7 +92,7 @@ class Between:
             if len(unread) < length:
                 break
             if opcode == OP_MSG and (command := parse_command(bytes(unread[:length]))).name not in DRIVER_COMMANDS:
-                self.commands.append(command)
+                self.note(command)
             del unread[:length]
             time.sleep(self.delay_s)
 

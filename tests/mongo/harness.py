@@ -117,9 +117,9 @@ class Case(support.Case):
     def find(self, filter=None, collection="msg", **how):
         return self.admin.find(self.database, collection, filter, **how)
 
-    def link(self, **how):
+    def link(self, kind=Between, **how):
         """Returns a `Between`, through which all nodes connect that this test opens from now on."""
-        between = Between(mongod.shared_uri().partition("://")[2].partition("/")[0], **how)
+        between = kind(mongod.shared_uri().partition("://")[2].partition("/")[0], **how)
         uri = f"mongodb://{self.enterContext(between)}/?directConnection=true"
         self.enterContext(mock.patch.dict(os.environ, MSG_TEST_MONGODB_URI=uri))
         return between

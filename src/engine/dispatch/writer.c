@@ -324,6 +324,7 @@ int msg_writer_wait(msg_dispatcher *d, const msg_call *call, int64_t serial, int
   int64_t oldest = 0, deadline_ms = 0;
   const msg_session *caller = call ? call->session : NULL;
   const int64_t turn_ms = msg_health_forbids_wait(caller) ? 1 : PROBE_MS;
+  const bool follows = renew && !msg_session_holds_write_lock(caller);
   msg_mutex_lock(d->mtx);
   if (serial > d->serial)
     serial = d->serial;
@@ -338,12 +339,14 @@ int msg_writer_wait(msg_dispatcher *d, const msg_call *call, int64_t serial, int
       d->retry.due_ms = 0;
       msg_cond_broadcast(d->work);
     }
-    if (now_ms >= deadline_ms || d->stop) {
+    int64_t until_ms =
+        follows ? msg_retry_wait_until_ms(&d->retry, deadline_ms, timeout_ms) : deadline_ms;
+    if (now_ms >= until_ms || d->stop) {
       rc = timed_out_locked(d, err);
       break;
     }
     hurry = !msg_cond_wait_until(d->progress, d->mtx,
-                                 deadline_ms - now_ms < turn_ms ? deadline_ms : now_ms + turn_ms);
+                                 until_ms - now_ms < turn_ms ? until_ms : now_ms + turn_ms);
     msg_mutex_unlock(d->mtx);
     rc = msg_health_check(caller, err);
     if (msg_call_interrupted(call))

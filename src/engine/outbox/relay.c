@@ -395,6 +395,7 @@ int msg_relay_wait(msg_relay *relay, enum msg_relay_wait how, int64_t timeout_ms
   int rc = MSG_OK;
   const msg_session *caller = call ? call->session : NULL;
   const int64_t turn_ms = msg_health_forbids_wait(caller) ? 1 : INTERRUPT_MS;
+  const bool follows = how == MSG_RELAY_PROGRESS && !msg_session_holds_write_lock(caller);
   msg_mutex_lock(b->mtx);
   uint64_t serial = b->last_serial, rounds = relay->rounds, deliveries = relay->deliveries;
   if (how == MSG_RELAY_FLUSH && b->refused.first)
@@ -411,14 +412,16 @@ int msg_relay_wait(msg_relay *relay, enum msg_relay_wait how, int64_t timeout_ms
     deliveries = relay->deliveries;
     bool outage = msg_health_get(relay->store) == MSG_HEALTH_DOWN;
     bool failing = relay->rounds != rounds && (outage || relay->retry.failures >= LASTING_FAILURES);
-    if (now_ms >= deadline_ms || relay->stop || (failing && how != MSG_RELAY_FLUSH)) {
+    int64_t until_ms =
+        follows ? msg_retry_wait_until_ms(&relay->retry, deadline_ms, timeout_ms) : deadline_ms;
+    if (now_ms >= until_ms || relay->stop || (failing && how != MSG_RELAY_FLUSH)) {
       rc = msg_err_set(
           err, MSG_UNAVAILABLE, "committed messages still wait in the outbox (see msg_pending): %s",
           relay->retry.failures ? relay->retry.error.text : "the server has not answered yet");
       break;
     }
     msg_cond_wait_until(b->changed, b->mtx,
-                        deadline_ms - now_ms < turn_ms ? deadline_ms : now_ms + turn_ms);
+                        until_ms - now_ms < turn_ms ? until_ms : now_ms + turn_ms);
     msg_mutex_unlock(b->mtx);
     rc = msg_health_check(caller, err);
     if (msg_call_interrupted(call))

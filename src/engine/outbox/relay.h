@@ -35,9 +35,11 @@ msg_relay_status msg_relay_get_status(msg_relay *relay);
 void msg_relay_await_others(msg_relay *relay);
 
 enum msg_relay_wait {
-  MSG_RELAY_PROGRESS, /* the timeout restarts with each delivery; lasting failures end the wait */
-  MSG_RELAY_BRIEFLY,  /* the timeout is fixed; lasting failures end the wait */
-  MSG_RELAY_FLUSH     /* the timeout is fixed, and refused batches are tried again */
+  /* The timeout restarts with each delivery. Unless the caller has a write lock, it also restarts
+   * with the progress within a delivery. Lasting failures end the wait. */
+  MSG_RELAY_PROGRESS,
+  MSG_RELAY_BRIEFLY, /* the timeout is fixed; lasting failures end the wait */
+  MSG_RELAY_FLUSH    /* the timeout is fixed, and refused batches are tried again */
 };
 /** Waits until everything that is in the backlog now has been delivered or refused. `call` supplies
  *  the interrupt probe and the session for msg_health_check, and may be NULL.

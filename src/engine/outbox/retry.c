@@ -56,16 +56,16 @@ static int open_session(msg_store *store, const msg_settings *settings, int64_t 
 /* The first probe, and those during an outage, must fail as quickly as any call. */
 int msg_retry_open_probe(msg_retry *retry, msg_store *store, const msg_settings *settings,
                          msg_session **out, msg_err *err) {
-  const bool is_quick = retry->failures == 0 || msg_health_get(store) == MSG_HEALTH_DOWN;
-  retry->probe_doublings = is_quick ? 0 : retry->failures - 1;
-  return open_session(store, settings, retry->probe_doublings, out, err);
+  retry->follows_outage = msg_health_get(store) == MSG_HEALTH_DOWN;
+  const bool is_quick = retry->follows_outage || retry->failures == 0;
+  return open_session(store, settings, is_quick ? 0 : retry->failures - 1, out, err);
 }
 
 int msg_retry_open(const msg_retry *retry, msg_store *store, const msg_settings *settings,
                    msg_session **out, msg_err *err) {
-  const bool follows_probe = retry->failures > 0 && retry->probe_doublings > retry->doublings;
-  int rc = open_session(store, settings, follows_probe ? retry->probe_doublings : retry->doublings,
-                        out, err);
+  const bool counts_failures = !retry->follows_outage && retry->failures > retry->doublings;
+  int rc =
+      open_session(store, settings, counts_failures ? retry->failures : retry->doublings, out, err);
   if (rc == MSG_OK)
     (*out)->repeats_timeout = retry->failures > 0 && retry->doublings > 0;
   return rc;
@@ -83,10 +83,14 @@ static void note_success(msg_retry *retry, size_t parts, int64_t took_ms) {
 int msg_retry_apply(msg_retry *retry, msg_session *session, const msg_actor *actor, msg_unit *unit,
                     size_t parts, msg_err *err) {
   const int64_t began_ms = msg_clock_mono_ms();
+  /* Each repeat can make the same progress again, so that prolongs no wait. */
+  unit->progress_ms = retry->failures == 0 ? &retry->progress_ms : NULL;
   int rc = session->ops->transaction.apply(session, actor, unit, err);
   const int64_t took_ms = msg_clock_mono_ms() - began_ms;
   if (rc == MSG_OK)
     note_success(retry, parts, took_ms);
+  else
+    retry->progress_ms = 0;
   if (rc != MSG_UNAVAILABLE || unit->contended ||
       (took_ms < actor->settings->write_timeout_ms / 2 && took_ms < SLOW_MS))
     return rc;
@@ -109,6 +113,11 @@ void msg_retry_note_probe(msg_retry *retry, int rc) {
     retry->max_parts = (retry->timeout.parts + 1) / 2;
   }
   retry->timeout.awaits_probe = false;
+}
+
+int64_t msg_retry_wait_until_ms(const msg_retry *retry, int64_t deadline_ms, int64_t timeout_ms) {
+  const int64_t until_ms = msg_clock_add(retry->progress_ms, timeout_ms);
+  return until_ms > deadline_ms ? until_ms : deadline_ms;
 }
 
 bool msg_retry_is_full(const msg_retry *retry, size_t parts) {

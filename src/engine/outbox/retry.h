@@ -5,19 +5,20 @@
 #include "store/store.h"
 
 typedef struct msg_retry {
-  int64_t failures;         /* This counts the failed attempts since the last success. */
-  msg_err error;            /* This is the last of them; its rc is MSG_OK if there is none. */
-  int64_t pause_ms, due_ms; /* The next attempt waits for the monotonic time `due_ms`. */
-  int rejections;           /* This counts how often in a row the store rejected one batch. */
+  int64_t failures;            /* This counts the failed attempts since the last success. */
+  msg_err error;               /* This is the last of them; its rc is MSG_OK if there is none. */
+  int64_t pause_ms, due_ms;    /* The next attempt waits for the monotonic time `due_ms`. */
+  int rejections;              /* This counts how often in a row the store rejected one batch. */
+  _Atomic int64_t progress_ms; /* The store reports the progress of a first attempt here. */
   /* Only the delivering thread uses the remaining fields. */
   struct {
     size_t parts;           /* The last delivery that timed out had this many parts. */
     int64_t took_ms, at_ms; /* It took so long, and ended at this monotonic time. */
     bool awaits_probe;      /* It is not known yet whether the cause was an outage. */
   } timeout;
-  int64_t doublings;       /* Deliveries get a timeout that is doubled this often. */
-  int64_t probe_doublings; /* The timeout of the last probe was doubled this often. */
-  size_t max_parts;        /* Unless this is 0, a delivery takes no more parts. */
+  int64_t doublings;   /* Deliveries get a timeout that is doubled this often. */
+  bool follows_outage; /* The store was down when the last probe began. */
+  size_t max_parts;    /* Unless this is 0, a delivery takes no more parts. */
 } msg_retry;
 
 enum msg_verdict { MSG_VERDICT_REPEAT, MSG_VERDICT_SPLIT, MSG_VERDICT_REFUSE };
@@ -33,8 +34,8 @@ void msg_retry_note(msg_retry *retry, const msg_err *outcome);
 /** Opens a session for the probe after a failure. Its timeout grows with the failures. */
 int msg_retry_open_probe(msg_retry *retry, msg_store *store, const msg_settings *settings,
                          msg_session **out, msg_err *err);
-/** Opens a session for a delivery. Its timeout is at least that of its probe, and grows with the
- *  timeouts of the last minutes. */
+/** Opens a session for a delivery. Its timeout grows with the failures, unless those were an
+ *  outage, and with the timeouts of the last minutes. */
 int msg_retry_open(const msg_retry *retry, msg_store *store, const msg_settings *settings,
                    msg_session **out, msg_err *err);
 /** Applies a unit that consists of `parts` batches or messages, and learns from how long it took. */
@@ -43,6 +44,9 @@ int msg_retry_apply(msg_retry *retry, msg_session *session, const msg_actor *act
 /** Notes the result of the probe after a failure. If the server answers although a delivery has
  *  timed out, the next deliveries are half as large and get twice as long. */
 void msg_retry_note_probe(msg_retry *retry, int rc);
+/** Returns `deadline_ms` for a thread that waits for the delivery, or a later time if the delivery
+ *  has made progress within `timeout_ms`. */
+int64_t msg_retry_wait_until_ms(const msg_retry *retry, int64_t deadline_ms, int64_t timeout_ms);
 /** Returns whether a delivery with this many parts may take no further one. */
 bool msg_retry_is_full(const msg_retry *retry, size_t parts);
 

@@ -330,6 +330,7 @@ static int write_unit(msg_mongo_session *s, const msg_actor *actor, msg_unit *un
   if (rc != MSG_OK)
     return rc;
   u.delivers = unit->receipt != NULL;
+  u.timeout.shared_progress_ms = unit->progress_ms;
   rc = prepare(s, &u, &a, err);
   if (rc == MSG_OK) {
     rc = msg_mongo_transact(s, &u, "commit", work, &a, err);

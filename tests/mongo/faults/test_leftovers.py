@@ -124,6 +124,11 @@ class Leftovers(OwnServer):
         self.n.enqueue("t", 2, key="k")
         self.assertEqual(self.n.claim("t")["value"], 2)
 
+    def test_the_key_of_a_large_job_is_free(self):
+        self.die_before_the_commit(self.worker("dead"), "SELECT msg_enqueue('t', zeroblob(600000), ?)", '{"key": "k"}')
+        self.n.enqueue("t", 2, key="k")
+        self.assertEqual(self.n.claim("t")["value"], 2)
+
     def test_a_group_has_a_head(self):
         self.die_before_the_commit(self.worker("dead"), "SELECT msg_enqueue('t', 1, ?)",
                                    '{"group": "g"}')

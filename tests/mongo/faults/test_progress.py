@@ -1,6 +1,7 @@
 """A call ends after write_timeout_ms, but may take longer if each of its steps makes progress."""
 from harness import OwnServer, date, java_message, main, now_ms, support, until
-from stepped import SteppedWorker
+from intercept import intercepted
+from stepped import STEP_MS, SteppedWorker
 
 
 class Progress(OwnServer):
@@ -37,6 +38,21 @@ class Progress(OwnServer):
         self.insert(*(java_message("old", delete_at=date(now_ms() - 1000)) for _ in range(512)))
         self.assertEqual(worker.run_slowly("delete", 2, "SELECT msg_claim('work')"), [[None]])
         self.assertLess(len(self.find()), 512)
+
+    @support.fresh_database
+    def test_a_claim_by_pattern_reads_many_collections(self):
+        options = {"layout": "multi", "indexes": "lean"}
+        other = self.db(None, options)
+        jobs = [other.enqueue(topic) for topic in "abc"]
+        other.close()
+
+        def step():
+            worker.elapse(STEP_MS)
+
+        with (intercepted(self, "listIndexes", "msg_a", step), intercepted(self, "listIndexes", "msg_b", step),
+              intercepted(self, "listIndexes", "msg_c", step)):
+            worker = SteppedWorker(self, "n", options)
+        self.assertEqual(worker.rows("SELECT id FROM msg_claim('*')"), [[jobs[0]]])
 
     def test_a_call_without_progress_ends_at_its_timeout(self):
         """The timeout is below the default, and the worker's clock moves only as far as the timeout."""

@@ -1,52 +1,23 @@
 """The server stops a write when the client no longer waits for it, and the outcome counts as unknown."""
 
 import collections
-import os
 import struct
-from unittest import mock
 
-from harness import HOLD_POINTS, Between, Hold, OwnServer, clock, main, mongod, support, until
+from harness import HOLD_POINTS, Hold, OwnServer, clock, main, support, until
 
 WRITES = {"insert", "update", "delete", "findAndModify", "commitTransaction", "createIndexes", "drop",
           "renameCollection"}
-OP_MSG = 2013
 Write = collections.namedtuple("Write", "name limit_ms body")
 
 
-class Recorder(Between):
-    """A proxy that notes the maxTimeMS of every write command."""
-
-    def __init__(self, host, swaps):
-        super().__init__(host, swaps)
-        self.writes, self.unread = [], collections.defaultdict(bytes)
-
-    def observe(self, source, piece):
-        data = self.unread[source] + piece
-        while len(data) >= 16:
-            length, _, answers, opcode = struct.unpack_from("<4i", data)
-            if len(data) < length:
-                break
-            if opcode == OP_MSG and not answers:
-                self.note(data[21 : 21 + struct.unpack_from("<i", data, 21)[0]])
-            data = data[length:]
-        self.unread[source] = data
-
-    def note(self, body):
-        name = body[5:].partition(b"\0")[0].decode()
-        _, found, rest = body.partition(b"maxTimeMS\0")
-        if name in WRITES:
-            self.writes.append(Write(name, struct.unpack_from("<i", rest)[0] if found else None, body))
+def writes_of(link):
+    for command in link.commands:
+        _, found, rest = command.body.partition(b"maxTimeMS\0")
+        if command.name in WRITES:
+            yield Write(command.name, struct.unpack_from("<i", rest)[0] if found else None, command.body)
 
 
 class TimeLimits(OwnServer):
-    def record(self, swaps=None):
-        """Returns the list of the writes of all nodes that this test opens from now on."""
-        host = mongod.shared_uri().partition("://")[2].partition("/")[0]
-        recorder = Recorder(host, swaps or {})
-        uri = f"mongodb://{self.enterContext(recorder)}/?directConnection=true"
-        self.enterContext(mock.patch.dict(os.environ, MSG_TEST_MONGODB_URI=uri))
-        return recorder.writes
-
     def use_every_kind_of_write(self, layout):
         options = {"layout": layout, "queue": layout}
         a, b = self.db("a_" + layout, options), self.db(None, options)
@@ -65,29 +36,29 @@ class TimeLimits(OwnServer):
         b.close()
         a.close()
 
-    def assert_limited(self, writes, names):
-        self.assertEqual([write.body for write in writes if not write.limit_ms], [])
-        self.assertLessEqual(names, {write.name for write in writes})
+    def assert_limited(self, link, names):
+        self.assertEqual([write.body for write in writes_of(link) if not write.limit_ms], [])
+        self.assertLessEqual(names, {write.name for write in writes_of(link)})
 
     @support.fresh_database
     def test_every_write_has_a_limit(self):
-        writes = self.record()
+        link = self.link()
         for layout in ("standard", "dual", "multi"):
             self.use_every_kind_of_write(layout)
-        self.assert_limited(writes, WRITES)
+        self.assert_limited(link, WRITES)
 
     @support.fresh_database
     def test_every_write_to_poppydb_has_a_limit(self):
-        writes = self.record({b"setName\0": b"poppyDB\0"})
+        link = self.link(swaps={b"setName\0": b"poppyDB\0"})
         self.use_every_kind_of_write("standard")
-        self.assert_limited(writes, {"insert", "update", "delete"})
+        self.assert_limited(link, {"insert", "update", "delete"})
 
     def test_the_limit_is_the_time_that_the_call_has_left(self):
-        writes = self.record()
+        link = self.link()
         n = self.db("n", {"write_timeout_ms": 7000})
         with clock.paused():
             n.enqueue("work")
-        self.assertEqual([write.limit_ms for write in writes if write.name == "insert"], [7000])
+        self.assertEqual([write.limit_ms for write in writes_of(link) if write.name == "insert"], [7000])
 
     def test_a_blocked_write_ends_on_the_server(self):
         n = self.db("n")
@@ -118,13 +89,13 @@ class TimeLimits(OwnServer):
                         writeConcernError={"code": 50, "errmsg": "operation exceeded time limit"})
 
     def test_an_expired_send_is_taken_back_with_a_longer_limit(self):
-        writes = self.record()
+        link = self.link()
         n = self.db("n")
         self.unconfirmed("insert")
         self.assertFails("msg: UNAVAILABLE", n.enqueue, "work")
         until(lambda: not self.find({"topic": "work"}))
         target = b"\x02delete\0\x04\0\0\0msg\0"
-        self.assertEqual({write.limit_ms for write in writes if target in write.body}, {60000})
+        self.assertEqual({write.limit_ms for write in writes_of(link) if target in write.body}, {60000})
 
     def test_an_expired_claim_is_given_back(self):
         n = self.db("n")

@@ -16,8 +16,11 @@ static _Thread_local msg_mongo_timeout *current;
 /* --- the reply deadline ---------------------------------------------------------------------- */
 
 static void limit_socket(int64_t extra_ms) {
-  if (current)
-    msg_mongo_bound_client(current->client, current->progress_ms + current->ms + extra_ms);
+  if (!current)
+    return;
+  msg_mongo_bound_client(current->client, current->progress_ms + extra_ms + current->ms);
+  if (current->shared_progress_ms)
+    *current->shared_progress_ms = current->progress_ms + extra_ms;
 }
 
 static void on_started(const mongoc_apm_command_started_t *event) {
