@@ -127,7 +127,8 @@ int msg_health_require(const msg_store *store, msg_err *err) {
 }
 
 bool msg_health_forbids_wait(const msg_session *s) {
-  return s && msg_health_get(s->store) == MSG_HEALTH_DOWN && msg_session_holds_write_lock(s);
+  return s && s->holds_write_lock && msg_health_get(s->store) == MSG_HEALTH_DOWN &&
+         s->holds_write_lock(s->caller);
 }
 
 int msg_health_check(const msg_session *session, msg_err *err) {
