@@ -50,6 +50,13 @@ class Rights(OwnServer):
         db.one("SELECT msg_open('env:SHOP', ?)", json.dumps({"sender_id": node, **options}))
         return db
 
+    def test_a_login_that_times_out_is_no_wrong_password(self):
+        db = self.open("n")
+        # A large job with a key needs a new connection, which is that of a long transaction.
+        self.fail_point("alwaysOn", failCommands=["saslContinue"], appName="sqlite-msg-long",
+                        blockConnection=True, blockTimeMS=60000)
+        self.assertFails("msg: UNAVAILABLE", lambda: db.enqueue("t", bytes(600000), key="k"))
+
     def test_read_write_on_the_database_is_enough(self):
         a, b = self.open("a"), self.open("b")
         b.one("SELECT msg_listen('news')")

@@ -5,6 +5,7 @@
 #include "base/str.h"
 #include "store/health.h"
 #include "store/mongo/client/fail.h"
+#include "store/mongo/client/pool_bounded.h"
 #include "store/mongo/client/store.h"
 
 #define DUPLICATE_KEY       11000
@@ -52,9 +53,16 @@ static bool is_retryable_code(uint32_t code) {
   }
 }
 
+/* The driver gives every error of a login the code of a wrong password. */
+static bool is_network_error(const bson_error_t *error) {
+  return error->domain == MONGOC_ERROR_STREAM ||
+         (error->domain == MONGOC_ERROR_CLIENT && error->code == MONGOC_ERROR_CLIENT_AUTHENTICATE &&
+          msg_mongo_socket_has_failed());
+}
+
 bool msg_mongo_is_passing(const bson_error_t *error, const bson_t *reply) {
   return msg_mongo_has_label(reply, "RetryableWriteError") ||
-         msg_mongo_has_label(reply, "RetryableError") || error->domain == MONGOC_ERROR_STREAM ||
+         msg_mongo_has_label(reply, "RetryableError") || is_network_error(error) ||
          (is_of_server(error) && is_retryable_code(error->code));
 }
 

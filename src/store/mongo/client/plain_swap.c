@@ -258,10 +258,13 @@ bool msg_mongo_swap(msg_mongo_use *u, const char *collection, const bson_t *filt
   struct swapping w = {u, collection, filter, change, fields, BSON_INITIALIZER, 0};
   bool missed, ok;
   bson_init(reply);
-  const msg_mongo_retry retry = msg_mongo_retry_begin(&u->timeout);
-  do
+  msg_mongo_retry retry = msg_mongo_retry_begin(&u->timeout);
+  do {
+    const int64_t before = w.matched;
     ok = try_all(&w, &missed, reply, error);
-  while (ok && missed && msg_mongo_retry_after(&retry, PAUSE_MS));
+    if (w.matched > before) /* The next pass does not repeat these documents. */
+      retry = msg_mongo_retry_begin(&u->timeout);
+  } while (ok && missed && msg_mongo_retry_after(&retry, PAUSE_MS));
   if (ok && missed) {
     bson_set_error(error, MONGOC_ERROR_SERVER, MSG_MONGO_WRITE_CONFLICT,
                    "others were faster all the time");

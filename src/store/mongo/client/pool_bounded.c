@@ -2,6 +2,8 @@
 
 #include "base/clock.h"
 
+static _Thread_local int64_t bound_ms; /* 0: none */
+
 static int32_t left_of(int64_t until_ms) {
   int64_t left_ms = until_ms - msg_clock_mono_ms();
   return left_ms < 1 ? 1 : left_ms > INT32_MAX ? INT32_MAX : (int32_t)left_ms;
@@ -14,12 +16,12 @@ void msg_mongo_boundable_client(mongoc_client_t *client) {
 }
 
 void msg_mongo_bound_client(mongoc_client_t *client, int64_t until_ms) {
+  bound_ms = until_ms;
   mongoc_client_set_sockettimeoutms(client, left_of(until_ms));
 }
 
-/* The pool does it. */
-void msg_mongo_unbound_client(mongoc_client_t *client) {
-  (void)client;
+bool msg_mongo_socket_has_failed(void) {
+  return bound_ms && left_of(bound_ms) == 1;
 }
 
 #else
@@ -38,7 +40,7 @@ typedef struct bounded {
   mongoc_stream_t *base;
 } bounded;
 
-static _Thread_local int64_t bound_ms; /* 0: none */
+static _Thread_local bool has_failed; /* The last read or write of this thread has failed. */
 
 /* A deadline replaces the socket timeout, also a shorter one. A timeout of 0 asks not to block. */
 static int32_t within(int32_t timeout_ms) {
@@ -64,12 +66,16 @@ static ssize_t stream_readv(mongoc_stream_t *s, mongoc_iovec_t *iov, size_t n, s
                             int32_t timeout_ms) {
   if (n == 1 && min_bytes > PIECE_BYTES)
     return read_in_pieces(base_of(s), iov->iov_base, min_bytes, timeout_ms);
-  return mongoc_stream_readv(base_of(s), iov, n, min_bytes, within(timeout_ms));
+  ssize_t bytes = mongoc_stream_readv(base_of(s), iov, n, min_bytes, within(timeout_ms));
+  has_failed = bytes < (ssize_t)min_bytes;
+  return bytes;
 }
 
 static ssize_t stream_writev(mongoc_stream_t *s, mongoc_iovec_t *iov, size_t n,
                              int32_t timeout_ms) {
-  return mongoc_stream_writev(base_of(s), iov, n, within(timeout_ms));
+  ssize_t bytes = mongoc_stream_writev(base_of(s), iov, n, within(timeout_ms));
+  has_failed = bytes <= 0;
+  return bytes;
 }
 
 /* ---- as they are ---- */
@@ -142,9 +148,14 @@ void msg_mongo_bound_client(mongoc_client_t *client, int64_t until_ms) {
   bound_ms = until_ms;
 }
 
+bool msg_mongo_socket_has_failed(void) {
+  return has_failed;
+}
+
+#endif
+
+/* The pool of libmongoc 2 restores the socket timeout by itself. */
 void msg_mongo_unbound_client(mongoc_client_t *client) {
   (void)client;
   bound_ms = 0;
 }
-
-#endif

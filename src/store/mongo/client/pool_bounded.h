@@ -11,6 +11,9 @@ void msg_mongo_boundable_client(mongoc_client_t *client);
 /** No answer is waited for after until_ms, monotonic: to be called again before each command.
  *  Thread: that of the calls. */
 void msg_mongo_bound_client(mongoc_client_t *client, int64_t until_ms);
+/** Returns whether the last read or write of this thread has failed. With libmongoc 2, this knows
+ *  only whether the deadline has passed. */
+bool msg_mongo_socket_has_failed(void);
 /** Before it is given back. */
 void msg_mongo_unbound_client(mongoc_client_t *client);
 

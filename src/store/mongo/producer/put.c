@@ -256,9 +256,8 @@ int msg_mongo_put_work(msg_mongo_txn *t, void *arg, msg_err *err) {
     p->stamp_ms = msg_clock_now_ms();
   for (size_t i = 0; p->jobs && i < p->jobs->n; i++)
     p->jobs->jobs[i].put.existed = p->jobs->jobs[i].event->existed;
-  for (size_t i = 0; rc == MSG_OK && i < p->routes->n; i++) {
+  for (size_t i = 0; rc == MSG_OK && i < p->routes->n; i++)
     rc = put_at(t, p, &p->routes->at[i], err);
-  }
   if (rc != MSG_OK || (rc = msg_mongo_keys_confirm(t, p->items, p->n, err)) != MSG_OK)
     goto done;
   rc = msg_mongo_replaced_delete(t, &replaced, err);
