@@ -54,7 +54,7 @@ class Rights(OwnServer):
         db = self.open("n")
         # A large job with a key needs a new connection, which is that of a long transaction.
         self.fail_point("alwaysOn", failCommands=["saslContinue"], appName="sqlite-msg-long",
-                        blockConnection=True, blockTimeMS=60000)
+                        blockConnection=True, blockTimeMS=8000)
         self.assertFails("msg: UNAVAILABLE", lambda: db.enqueue("t", bytes(600000), key="k"))
 
     def test_read_write_on_the_database_is_enough(self):
