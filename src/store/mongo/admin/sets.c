@@ -45,15 +45,16 @@ static int add_hold(void *arg, const bson_t *doc, msg_err *err) {
 
 static int count_at(msg_mongo_txn *t, const msg_mongo_place *place, struct listing *l,
                     msg_err *err) {
+  const msg_texts one = {(char **)&l->name, 1, 1}, *sets = l->name ? &one : NULL;
   msg_mongo_ids locks = {0};
   int rc = msg_mongo_locked_ids(t, place, &locks, err);
   const struct {
     bson_t *filter;
     msg_set weights;
-  } counts[] = {{msg_mongo_unfinished_members(l->name), {.unfinished = 1}},
-                {msg_mongo_locked_members(l->name, &locks), {.unfinished = 1}},
-                {msg_mongo_dead_members(l->name), {.dead = 1}},
-                {msg_mongo_waiting_jobs(l->name, msg_mongo_now_ms(t->s->store)), {.waiting = 1}}};
+  } counts[] = {{msg_mongo_unfinished_members(sets), {.unfinished = 1}},
+                {msg_mongo_locked_members(sets, &locks), {.unfinished = 1}},
+                {msg_mongo_dead_members(sets), {.dead = 1}},
+                {msg_mongo_waiting_jobs(sets, msg_mongo_now_ms(t->s->store)), {.waiting = 1}}};
   for (size_t i = 0; i < sizeof counts / sizeof counts[0]; i++) {
     l->weights = counts[i].weights;
     bson_t *pipeline = BCON_NEW("pipeline", "[", "{", "$match", BCON_DOCUMENT(counts[i].filter),

@@ -1,9 +1,11 @@
-/* A decision runs twice. The first run only reads, outside a transaction, and mostly ends at an
- * unfinished member. If it finds a job to move, the second run reads one snapshot and moves it. */
+/* A decision covers several sets, and runs twice. The first run only reads, outside a transaction,
+ * and mostly ends at unfinished members. If it finds a job to move, the second run reads one
+ * snapshot and moves the jobs. */
 #include "store/mongo/lifecycle/sets.h"
 
 #include "base/clock.h"
 #include "base/mem.h"
+#include "base/sort.h"
 #include "store/hold.h"
 #include "store/mongo/catalog/indexes.h"
 #include "store/mongo/catalog/set_catalog.h"
@@ -21,19 +23,27 @@
 
 #define WHAT           "look at sets"
 #define BATCH          1000   /* One transaction moves about this many waiting jobs. */
+#define SETS_MAX       100    /* One decision covers at most this many sets. */
+#define SAMPLE         5      /* A query for several sets reads this many members per set. */
 #define GUARD_MS       120000 /* This is twice the server's default limit for a transaction. */
 #define SWEEP_PAUSE_MS 400
 #define SWEEP_MS       50 /* A turn of the sweep that moves no job ends after this time. */
 #define REVIVAL_MS     5000
 
+struct set {
+  char *name; /* The name is borrowed. */
+  bool unfinished, dead;
+  msg_oid dead_member;
+};
+
 /* What one run has found and done. */
 struct decision {
-  const char *set;
+  struct set sets[SETS_MAX];
+  size_t n;
+  size_t members; /* This counts the results of the latest query for members. */
   bool sweeps;
   msg_policies *policies; /* They say whether a killed job gets a run. */
   msg_mongo_places places;
-  bool unfinished, dead;
-  msg_oid dead_member;
   msg_mongo_ids moved;   /* The first run only finds these jobs. */
   msg_texts failed_sets; /* These sets have a new dead member. */
   msg_tally dead_letters;
@@ -44,15 +54,24 @@ static void reset(struct decision *d) {
   msg_mongo_ids_clear(&d->moved);
   msg_texts_clear(&d->failed_sets);
   msg_tally_clear(&d->dead_letters);
-  *d = (struct decision){.set = d->set, .sweeps = d->sweeps, .policies = d->policies};
+  for (size_t i = 0; i < d->n; i++)
+    d->sets[i].unfinished = d->sets[i].dead = false;
+}
+
+static struct set *find_set(struct decision *d, const char *name) {
+  for (size_t i = 0; name && i < d->n; i++)
+    if (strcmp(d->sets[i].name, name) == 0)
+      return &d->sets[i];
+  return NULL;
 }
 
 /* Takes over the filter. A lane may have been dropped, or may lack our indexes. */
 static int query(msg_mongo_txn *t, msg_mongo_place *place, bson_t *filter, const char *index,
                  const char *order, int64_t limit, msg_mongo_row_fn row, void *arg, msg_err *err) {
   msg_mongo_session at = msg_mongo_session_at(t->s, place);
-  bson_t *opts = BCON_NEW("limit", BCON_INT64(limit), "projection", "{", "topic", BCON_INT32(1),
-                          "sq.part_of", BCON_INT32(1), "sq.wait_for", BCON_INT32(1), "}");
+  bson_t *opts = BCON_NEW("projection", "{", "topic", BCON_INT32(1), "sq.part_of", BCON_INT32(1),
+                          "sq.wait_for", BCON_INT32(1), "}");
+  msg_mongo_append_limit(opts, limit);
   if (place->kind != MSG_MONGO_LANES)
     BSON_APPEND_UTF8(opts, "hint", index);
   if (order)
@@ -85,51 +104,97 @@ int msg_mongo_locked_ids(msg_mongo_txn *t, const msg_mongo_place *place, msg_mon
   return rc;
 }
 
+/* Returns NULL if another client has stored the name in a form that only the server can match. */
+static struct set *set_of_member(struct decision *d, const bson_t *doc, msg_err *err) {
+  struct set *set = d->n == 1 ? d->sets : find_set(d, msg_mongo_get_text(doc, "sq.part_of"));
+  if (!set)
+    msg_err_set(err, MSG_CORRUPT, WHAT ": the field sq.part_of of a job is not a name");
+  d->members++;
+  return set;
+}
+
 static int note_unfinished(void *arg, const bson_t *doc, msg_err *err) {
-  (void)doc, (void)err;
-  ((struct decision *)arg)->unfinished = true;
-  return MSG_OK;
+  struct set *set = set_of_member(arg, doc, err);
+  if (set)
+    set->unfinished = true;
+  return set ? MSG_OK : MSG_CORRUPT;
 }
 
 static int note_dead(void *arg, const bson_t *doc, msg_err *err) {
-  struct decision *d = arg;
-  (void)err;
-  d->dead = msg_mongo_get_oid(doc, "_id", &d->dead_member);
-  return MSG_OK;
+  struct set *set = set_of_member(arg, doc, err);
+  if (set && !set->dead)
+    set->dead = msg_mongo_get_oid(doc, "_id", &set->dead_member);
+  return set ? MSG_OK : MSG_CORRUPT;
 }
 
 static int note_hold(void *arg, const bson_t *doc, msg_err *err) {
-  struct decision *d = arg;
   const char *body = msg_mongo_get_text(doc, "body");
-  char set[MSG_KEY_MAX + 1];
+  char name[MSG_KEY_MAX + 1];
   (void)err;
-  while (body && !d->unfinished && msg_hold_next(&body, set))
-    d->unfinished = strcmp(set, d->set) == 0;
+  while (body && msg_hold_next(&body, name)) {
+    struct set *set = find_set(arg, name);
+    if (set)
+      set->unfinished = true;
+  }
   return MSG_OK;
+}
+
+enum member { DEAD, UNFINISHED };
+
+/* Lists the sets in which no such member has been found. The list is stored in `names`. */
+static msg_texts sets_without(const struct decision *d, enum member kind, char *names[SETS_MAX]) {
+  msg_texts sets = {.at = names};
+  for (size_t i = 0; i < d->n; i++)
+    if (!(kind == DEAD ? d->sets[i].dead : d->sets[i].unfinished))
+      names[sets.n++] = d->sets[i].name;
+  return sets;
+}
+
+/* One member of a set is enough. If large sets fill a sample, the next one leaves them out. */
+static int sample_members(msg_mongo_txn *t, struct decision *d, msg_mongo_place *place,
+                          enum member kind, msg_err *err) {
+  char *names[SETS_MAX];
+  for (size_t before = 0;;) {
+    msg_texts sets = sets_without(d, kind, names);
+    if (sets.n == 0 || sets.n == before)
+      return MSG_OK;
+    before = sets.n;
+    size_t limit = sets.n == 1 ? 1 : SAMPLE * sets.n;
+    bson_t *filter =
+        kind == DEAD ? msg_mongo_dead_members(&sets) : msg_mongo_unfinished_members(&sets);
+    d->members = 0;
+    int rc = query(t, place, filter, "sq_member", NULL, (int64_t)limit,
+                   kind == DEAD ? note_dead : note_unfinished, d, err);
+    if (rc != MSG_OK || d->members < limit)
+      return rc;
+  }
 }
 
 /* Morphium marks a job before its handler runs, and removes the lock afterwards. */
 static int find_locked(msg_mongo_txn *t, struct decision *d, msg_mongo_place *place, msg_err *err) {
+  char *names[SETS_MAX];
+  msg_texts sets = sets_without(d, UNFINISHED, names);
   msg_mongo_ids locks = {0};
-  int rc = msg_mongo_locked_ids(t, place, &locks, err);
+  int rc = sets.n > 0 ? msg_mongo_locked_ids(t, place, &locks, err) : MSG_OK;
   if (rc == MSG_OK && locks.n > 0)
-    rc = query(t, place, msg_mongo_locked_members(d->set, &locks), "_id_", NULL, 1, note_unfinished,
-               d, err);
+    rc = query(t, place, msg_mongo_locked_members(&sets, &locks), "_id_", NULL, (int64_t)locks.n,
+               note_unfinished, d, err);
   msg_mongo_ids_clear(&locks);
   return rc;
 }
 
 static int find_members(msg_mongo_txn *t, struct decision *d, msg_err *err) {
+  char *names[SETS_MAX];
   int rc = msg_mongo_set_places(t, &d->places, err);
-  for (size_t i = 0; rc == MSG_OK && !d->dead && i < d->places.n; i++)
-    rc = query(t, d->places.at[i], msg_mongo_dead_members(d->set), "sq_member", NULL, 1, note_dead,
-               d, err);
-  for (size_t i = 0; rc == MSG_OK && !d->unfinished && i < d->places.n; i++)
-    rc = query(t, d->places.at[i], msg_mongo_unfinished_members(d->set), "sq_member", NULL, 1,
-               note_unfinished, d, err);
-  for (size_t i = 0; rc == MSG_OK && !d->unfinished && i < d->places.n; i++)
+  for (size_t i = 0; rc == MSG_OK && i < d->places.n; i++)
+    rc = sample_members(t, d, d->places.at[i], DEAD, err);
+  for (size_t i = 0; rc == MSG_OK && i < d->places.n; i++)
+    rc = sample_members(t, d, d->places.at[i], UNFINISHED, err);
+  for (size_t i = 0; rc == MSG_OK && i < d->places.n; i++)
     rc = find_locked(t, d, d->places.at[i], err);
-  return rc == MSG_OK && !d->unfinished ? msg_mongo_holds_each(t, note_hold, d, err) : rc;
+  if (rc != MSG_OK || sets_without(d, UNFINISHED, names).n == 0)
+    return rc;
+  return msg_mongo_holds_each(t, note_hold, d, err);
 }
 
 /* --- moving the waiting jobs ----------------------------------------------------------------- */
@@ -156,27 +221,48 @@ static int release(msg_mongo_txn *t, const bson_t *filter, msg_err *err) {
   return rc;
 }
 
-static int bury(msg_mongo_txn *t, const struct decision *d, const bson_t *filter, msg_err *err) {
-  char *reason = msg_dependency_reason(d->set, &d->dead_member);
-  if (!reason)
-    return msg_err_nomem(err);
-  bson_t *change = msg_mongo_change_bury("set", reason);
+/* The server gives each job the reason of the set that it waits for. */
+static int bury(msg_mongo_txn *t, struct decision *d, const bson_t *filter, msg_err *err) {
+  bson_t reasons = BSON_INITIALIZER;
+  uint32_t n = 0;
+  int rc = d->policies ? MSG_OK : msg_mongo_policies_load(t->s, t->u, &d->policies, err);
+  for (const struct set *set = d->sets; rc == MSG_OK && set < d->sets + d->n; set++) {
+    char *reason = set->dead ? msg_dependency_reason(set->name, &set->dead_member) : NULL;
+    if (reason)
+      msg_mongo_append_item(&reasons, &n,
+                            BCON_NEW("case", "{", "$eq", "[", "$sq.wait_for", "{", "$literal",
+                                     BCON_UTF8(set->name), "}", "]", "}", "then", "{", "$literal",
+                                     BCON_UTF8(reason), "}"));
+    else if (set->dead)
+      rc = msg_err_nomem(err);
+    msg_free(reason);
+  }
+  bson_t *change = msg_mongo_change_bury("set", NULL);
+  n = bson_count_keys(change);
+  msg_mongo_append_item(change, &n,
+                        BCON_NEW("$set", "{", "sq.reason", "{", "$switch", "{", "branches",
+                                 BCON_ARRAY(&reasons), "default", "", "}", "}", "}"));
   msg_mongo_ending ending = {WHAT, filter, change, "set", .policies = d->policies};
-  int rc = msg_mongo_end(t, &ending, NULL, err);
+  if (rc == MSG_OK)
+    rc = msg_mongo_end(t, &ending, NULL, err);
   bson_destroy(change);
-  msg_free(reason);
+  bson_destroy(&reasons);
   return rc;
 }
 
 static int move_waiting(msg_mongo_txn *t, struct decision *d, msg_mongo_place *place,
-                        bool runs_on_failure, msg_err *err) {
-  enum msg_decision decision = msg_dependency_decide(d->unfinished, d->dead, runs_on_failure);
-  if (decision == MSG_DECISION_WAIT || d->moved.n >= (t->session ? BATCH : 1))
+                        bool runs_on_failure, enum msg_decision decision, msg_err *err) {
+  char *names[SETS_MAX];
+  msg_texts sets = {.at = names};
+  for (const struct set *set = d->sets; set < d->sets + d->n; set++)
+    if (msg_dependency_decide(set->unfinished, set->dead, runs_on_failure) == decision)
+      names[sets.n++] = set->name;
+  if (sets.n == 0 || d->moved.n >= (t->session ? BATCH : 1))
     return MSG_OK;
   bool fails = decision == MSG_DECISION_FAIL;
   int64_t now_ms = msg_mongo_now_ms(t->s->store);
   size_t first = d->moved.n;
-  bson_t *waiting = msg_mongo_waiting_jobs(d->set, now_ms);
+  bson_t *waiting = msg_mongo_waiting_jobs(&sets, now_ms);
   if (runs_on_failure)
     BSON_APPEND_UTF8(waiting, "sq.on_failure", "run");
   else
@@ -224,14 +310,27 @@ static int write_guards(msg_mongo_txn *t, void *arg, msg_err *err) {
 static int run_decision(msg_mongo_txn *t, void *arg, msg_err *err) {
   struct decision *d = arg;
   reset(d);
-  int rc = t->session ? write_guards(t, &(msg_texts){(char **)&d->set, 1, 1}, err) : MSG_OK;
+  char *names[SETS_MAX];
+  for (size_t i = 0; i < d->n; i++)
+    names[i] = d->sets[i].name;
+  int rc = t->session ? write_guards(t, &(msg_texts){.at = names, .n = d->n}, err) : MSG_OK;
   if (rc == MSG_OK)
     rc = find_members(t, d, err);
-  if (rc == MSG_OK && t->session && d->dead && !d->policies)
-    rc = msg_mongo_policies_load(t->s, t->u, &d->policies, err);
-  for (size_t i = 0; rc == MSG_OK && i < 2 * d->places.n; i++)
-    rc = move_waiting(t, d, d->places.at[i / 2], i % 2, err);
+  for (size_t i = 0; rc == MSG_OK && i < 2 * d->places.n; i++) {
+    rc = move_waiting(t, d, d->places.at[i / 2], i % 2, MSG_DECISION_FAIL, err);
+    if (rc == MSG_OK)
+      rc = move_waiting(t, d, d->places.at[i / 2], i % 2, MSG_DECISION_RELEASE, err);
+  }
   return rc;
+}
+
+/* The guard of a set that moves no job would only make the transaction conflict with senders. */
+static void drop_running_sets(struct decision *d) {
+  size_t kept = 0;
+  for (size_t i = 0; i < d->n; i++)
+    if (d->sets[i].dead || !d->sets[i].unfinished)
+      d->sets[kept++] = d->sets[i];
+  d->n = kept;
 }
 
 static void follow_up(msg_mongo_session *s, msg_mongo_use *u, const struct decision *d) {
@@ -245,28 +344,47 @@ static void follow_up(msg_mongo_session *s, msg_mongo_use *u, const struct decis
   }
 }
 
+/* Moves all the jobs that d's sets let move, and adds to `pending` the sets in which one dies. */
+static int carry_out(msg_mongo_session *s, msg_mongo_use *u, struct decision *d, msg_texts *pending,
+                     bool *moved, msg_err *err) {
+  int rc;
+  do {
+    msg_mongo_restart_timeout(u);
+    if ((rc = msg_mongo_alone(s, u, run_decision, d, err)) != MSG_OK || d->moved.n == 0)
+      break;
+    drop_running_sets(d);
+    if ((rc = msg_mongo_transact(s, u, WHAT, run_decision, d, err)) != MSG_OK || d->moved.n == 0)
+      break;
+    *moved = true;
+    follow_up(s, u, d);
+    for (size_t i = 0; rc == MSG_OK && i < d->failed_sets.n; i++)
+      if (msg_texts_add(pending, d->failed_sets.at[i]) != MSG_OK)
+        rc = msg_err_nomem(err);
+  } while (rc == MSG_OK && d->moved.n >= BATCH);
+  msg_policies_release(d->policies);
+  reset(d);
+  return rc;
+}
+
 /* Returns whether it has moved a job. The list grows while deaths spread along a chain. */
 static bool decide(msg_mongo_session *s, msg_mongo_use *u, msg_texts *sets, bool sweeps) {
   bool moved = false;
   int rc = MSG_OK;
-  for (size_t i = 0; rc == MSG_OK && i < sets->n;) {
-    struct decision d = {.set = sets->at[i], .sweeps = sweeps};
+  for (size_t next = 0; rc == MSG_OK && next < sets->n;) {
+    struct decision d = {.sweeps = sweeps};
     msg_err err = MSG_ERR_INIT;
-    msg_mongo_restart_timeout(u);
-    rc = msg_mongo_alone(s, u, run_decision, &d, &err);
-    if (rc == MSG_OK && d.moved.n > 0)
-      rc = msg_mongo_transact(s, u, WHAT, run_decision, &d, &err);
-    if (rc == MSG_OK && d.moved.n > 0) {
-      moved = true;
-      follow_up(s, u, &d);
+    for (; next < sets->n && d.n < SETS_MAX; next++)
+      if (!find_set(&d, sets->at[next]))
+        d.sets[d.n++].name = sets->at[next];
+    rc = carry_out(s, u, &d, sets, &moved, &err);
+    if (rc == MSG_OK || rc == MSG_UNAVAILABLE || err.retry)
+      continue;
+    msg_mongo_warn(s->store, MSG_MONGO_WARN_SETS, err.text);
+    /* A set whose jobs the server refuses to move must not hold back the others. */
+    for (size_t i = 0; d.n > 1 && i < d.n && rc != MSG_AUTH && rc != MSG_UNAVAILABLE; i++) {
+      struct decision alone = {.sets = {d.sets[i]}, .n = 1, .sweeps = sweeps};
+      rc = carry_out(s, u, &alone, sets, &moved, &err);
     }
-    if (rc != MSG_OK && rc != MSG_UNAVAILABLE && !err.retry)
-      msg_mongo_warn(s->store, MSG_MONGO_WARN_SETS, err.text);
-    for (size_t k = 0; rc == MSG_OK && k < d.failed_sets.n; k++)
-      rc = msg_texts_add(sets, d.failed_sets.at[k]);
-    i += d.moved.n < BATCH;
-    msg_policies_release(d.policies);
-    reset(&d);
   }
   msg_texts_clear(sets);
   return moved;
@@ -327,29 +445,35 @@ void msg_mongo_sets_after_put(msg_mongo_session *s, msg_mongo_use *u, const msg_
 
 /* The sweep visits the sets in the order of their names, and each turn goes on after the last. */
 struct position {
-  char last[MSG_KEY_MAX + 1], next[MSG_KEY_MAX + 1];
+  char last[MSG_KEY_MAX + 1];
+  msg_texts next; /* This has the set of each of the next waiting jobs. */
 };
 
 static int note_next(void *arg, const bson_t *doc, msg_err *err) {
   struct position *p = arg;
   const char *set = msg_mongo_get_text(doc, "sq.wait_for");
-  (void)err;
-  if (set && (!p->next[0] || strcmp(set, p->next) < 0))
-    bson_strncpy(p->next, set, sizeof p->next);
-  return MSG_OK;
+  return set && msg_texts_add(&p->next, set) != MSG_OK ? msg_err_nomem(err) : MSG_OK;
+}
+
+static int compare_names(const void *a, const void *b) {
+  return strcmp(*(char *const *)a, *(char *const *)b);
 }
 
 static int find_next(msg_mongo_txn *t, void *arg, msg_err *err) {
   struct position *p = arg;
   msg_mongo_places places = {0};
-  p->next[0] = '\0';
+  msg_texts_clear(&p->next);
   int rc = msg_mongo_set_places(t, &places, err);
   for (size_t i = 0; rc == MSG_OK && i < places.n; i++) {
     bson_t *filter = msg_mongo_waiting_jobs(NULL, msg_mongo_now_ms(t->s->store));
     BCON_APPEND(filter, "$and", "[", "{", "sq.wait_for", "{", "$gt", BCON_UTF8(p->last), "}", "}",
                 "]");
-    rc = query(t, places.at[i], filter, "sq_waiting", "sq.wait_for", 1, note_next, p, err);
+    rc = query(t, places.at[i], filter, "sq_waiting", "sq.wait_for", SETS_MAX, note_next, p, err);
   }
+  /* Beyond this many jobs, the limit of one collection's query could have left a gap. */
+  msg_sort(p->next.at, p->next.n, sizeof *p->next.at, compare_names);
+  while (p->next.n > SETS_MAX)
+    msg_free(p->next.at[--p->next.n]);
   msg_mongo_places_clear(&places);
   return rc;
 }
@@ -358,7 +482,7 @@ bool msg_mongo_sets_sweep(msg_mongo_session *s, msg_mongo_use *u) {
   msg_mongo_queue *q = s->queue;
   if (!q->uses_sets)
     return false;
-  struct position p;
+  struct position p = {0};
   int64_t start_ms = msg_clock_mono_ms();
   msg_mutex_lock(s->store->mtx);
   bool is_turn = start_ms >= q->set_sweep.due_ms;
@@ -372,14 +496,14 @@ bool msg_mongo_sets_sweep(msg_mongo_session *s, msg_mongo_use *u) {
   bool moved = false;
   msg_err err = MSG_ERR_INIT;
   while (msg_mongo_alone(s, u, find_next, &p, &err) == MSG_OK) {
-    msg_texts sets = {0};
-    memcpy(p.last, p.next, sizeof p.last);
-    if (!p.last[0] || msg_texts_add(&sets, p.last) != MSG_OK)
+    bson_strncpy(p.last, p.next.n > 0 ? p.next.at[p.next.n - 1] : "", sizeof p.last);
+    if (p.next.n == 0)
       break;
-    moved = decide(s, u, &sets, true) || moved;
+    moved = decide(s, u, &p.next, true) || moved;
     if (msg_clock_mono_ms() >= start_ms + (moved ? SWEEP_PAUSE_MS : SWEEP_MS))
       break;
   }
+  msg_texts_clear(&p.next);
   msg_mutex_lock(s->store->mtx);
   memcpy(q->set_sweep.last, p.last, sizeof p.last);
   msg_mutex_unlock(s->store->mtx);
