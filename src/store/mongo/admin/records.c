@@ -190,10 +190,21 @@ int msg_mongo_record_remove(msg_session *base, const char *kind, const char *nam
   return write_record((msg_mongo_session *)base, &record, MSG_RECORD_ABSENT, err);
 }
 
+static void cancel_removal(msg_texts *removed, const char *id) {
+  for (size_t i = removed->n; i-- > 0;) {
+    if (strcmp(removed->at[i], id) == 0) {
+      msg_free(removed->at[i]);
+      removed->at[i] = removed->at[--removed->n];
+    }
+  }
+}
+
+/* One command stores all bodies. A second removes the records whose last change is a removal. */
 int msg_mongo_records_change(msg_mongo_txn *t, const msg_change *changes, size_t n, bool undo,
                              msg_err *err) {
   const char *collection = t->s->queue->records;
   msg_mongo_updates updates;
+  msg_texts removed = {0};
   int rc = MSG_OK;
   msg_mongo_updates_begin(&updates, t, collection, "commit");
   for (size_t i = 0; rc == MSG_OK && i < n; i++) {
@@ -204,16 +215,21 @@ int msg_mongo_records_change(msg_mongo_txn *t, const msg_change *changes, size_t
       bson_t *change = set_body(body, msg_record_new_version());
       msg_mongo_updates_add(&updates, filter, change, MSG_MONGO_UPSERT);
       bson_destroy(change);
-    } else { /* The updates before a removal may concern the same record, so they go first. */
-      rc = msg_mongo_updates_finish(&updates, err);
-      msg_mongo_updates_begin(&updates, t, collection, "commit");
-      if (rc == MSG_OK)
-        rc = msg_mongo_txn_delete(t, collection, "commit", filter, NULL, err);
+      cancel_removal(&removed, msg_mongo_get_text(filter, "_id"));
+    } else if (msg_texts_add(&removed, msg_mongo_get_text(filter, "_id")) != MSG_OK) {
+      rc = msg_err_nomem(err);
     }
     bson_destroy(filter);
   }
   int finished = msg_mongo_updates_finish(&updates, rc == MSG_OK ? err : NULL);
-  return rc == MSG_OK ? finished : rc;
+  if (rc == MSG_OK && (rc = finished) == MSG_OK && removed.n > 0) {
+    bson_t filter = BSON_INITIALIZER;
+    msg_mongo_append_texts(&filter, "_id", "$in", removed.at, removed.n, false);
+    rc = msg_mongo_txn_delete(t, collection, "commit", &filter, NULL, err);
+    bson_destroy(&filter);
+  }
+  msg_texts_clear(&removed);
+  return rc;
 }
 
 int msg_mongo_record_remove_range(msg_session *base, const msg_record_range *range, msg_err *err) {
