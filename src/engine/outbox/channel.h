@@ -105,8 +105,8 @@ int msg_channel_read_claims(msg_channel *channel, const msg_settle_item *items, 
                             msg_list *out, msg_err *err);
 /** Confirms that the settled claims still hold, and extends the leases that are about to end.
  *  Errors: MSG_LOCKED. */
-int msg_channel_check_leases(msg_channel *channel, const struct msg_unit_settle *settle,
-                             msg_err *err);
+int msg_channel_check_leases(msg_channel *channel, const struct msg_unit_settle *settles,
+                             size_t count, msg_err *err);
 /** Takes back claims whose call has failed, so that they cost no attempt. This does not wait. */
 void msg_channel_undo_claims(msg_channel *channel, const msg_list *claimed);
 /** Removes the claimed jobs, from index `from` on, whose ack was waiting in the outbox. */

@@ -336,6 +336,16 @@ static bool same_text(const char *a, const char *b) {
   return a && b ? strcmp(a, b) == 0 : a == b;
 }
 
+void msg_batch_topics_add(msg_batch_topics *topics, const msg_settings *settings,
+                          const msg_record *record) {
+  if (topics->n == MSG_BATCH_TOPICS || strcmp(msg_settings_layout(settings), "multi") != 0)
+    return;
+  for (size_t i = 0; i < topics->n; i++)
+    if (same_text(topics->at[i], record->message.topic))
+      return;
+  topics->at[topics->n++] = record->message.topic;
+}
+
 static bool settles_alike(const struct msg_unit_settle *s, const msg_record *r) {
   return s->how.verb == r->how.verb && s->how.delay_ms == r->how.delay_ms &&
          s->how.refund == r->how.refund && s->how.allow_lapsed == r->how.allow_lapsed &&

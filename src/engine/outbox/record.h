@@ -73,6 +73,18 @@ bool msg_record_part_of(const void *body, size_t size, char set[MSG_KEY_MAX + 1]
 /** Tells whether a stored record is a send that has nothing to do with a group or a set. */
 bool msg_record_is_plain_send(const void *body, size_t size);
 
+/* In the layout multi, each topic has a collection and so takes commands of its own. A limit on the
+ * topics keeps a transaction within a distant server's time limit. Start with zeroes. */
+enum { MSG_BATCH_TOPICS = 100 };
+typedef struct msg_batch_topics {
+  const char *at[MSG_BATCH_TOPICS]; /* These are borrowed from the records. */
+  size_t n;
+} msg_batch_topics;
+
+/** Notes the record's topic, unless the list is full or the layout is another one. */
+void msg_batch_topics_add(msg_batch_topics *topics, const msg_settings *settings,
+                          const msg_record *record);
+
 /* Collects records into a unit for the store. The unit borrows from them. Start with zeroes. */
 typedef struct msg_unit_builder {
   msg_unit unit;

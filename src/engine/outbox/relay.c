@@ -134,12 +134,13 @@ static void gather_locked(const msg_relay *r, const msg_entry *entry, delivery *
   int64_t now_ms = msg_clock_now_ms(), newest_ms = r->backlog.last_created_ms;
   int64_t set_back_ms = r->backlog.set_back_ms + (newest_ms > now_ms ? newest_ms - now_ms : 0);
   size_t bytes = 0;
+  msg_batch_topics topics = {0};
   for (const msg_entry *last = entry; entry; last = entry, entry = entry->next) {
     const msg_outbox_row *row = &entry->row;
     int64_t ahead_ms = set_back_ms - entry->set_back_ms; /* The clock went back by this since. */
     if (row->batch != receipt->last || msg_oid_cmp(&row->writer, &receipt->writer) != 0) {
       bool full = d->n >= MSG_BATCH_RECORDS || bytes >= MSG_BATCH_BYTES ||
-                  row->created_ms - ahead_ms >= keys_until_ms;
+                  topics.n == MSG_BATCH_TOPICS || row->created_ms - ahead_ms >= keys_until_ms;
       if (single || (full && !joins_sends(d, &last->row, row)) ||
           !(receipt = receipt_for(d, row, most)))
         return;
@@ -155,6 +156,7 @@ static void gather_locked(const msg_relay *r, const msg_entry *entry, delivery *
         check_signal_locked(r, record, &d->error) != MSG_OK)
       return;
     bytes += row->size;
+    msg_batch_topics_add(&topics, &r->settings, record);
     record->committed_ms = ahead_ms == 0 ? row->created_ms : 0;
     if (msg_record_kind(record) != MSG_RECORD_SEND)
       continue;

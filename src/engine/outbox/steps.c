@@ -99,7 +99,7 @@ int msg_channel_check_steps(msg_channel *channel, const msg_unit *unit, msg_err 
     /* The lease is checked after the last of a job's steps, so that it outlasts the commit. */
     if (i + 1 == unit->step_count || msg_oid_cmp(&step[1].id, &step->id) != 0 ||
         strcmp(step[1].token, step->token) != 0)
-      rc = msg_channel_check_leases(channel, &claim, err);
+      rc = msg_channel_check_leases(channel, &claim, 1, err);
   }
   return rc;
 }

@@ -7,6 +7,7 @@
 #include "base/sort.h"
 #include "base/str.h"
 #include "engine/outbox/channel.h"
+#include "store/settled_items.h"
 
 #define LEASE_EXTENSION_MS 5000
 
@@ -375,20 +376,19 @@ static int lease_ended(const msg_oid *id, msg_err *err) {
                      hex);
 }
 
-int msg_channel_check_leases(msg_channel *channel, const struct msg_unit_settle *settle,
-                             msg_err *err) {
+static int check_settle(msg_channel *channel, const struct msg_unit_settle *settle,
+                        const msg_list *claims, msg_err *err) {
   if (settle->how.verb == MSG_SETTLE_FREE)
     return MSG_OK;
   msg_settle_item *ending = msg_alloc(settle->n * sizeof *ending);
   if (!ending)
     return msg_err_nomem(err);
   size_t n = 0;
-  msg_list claims = MSG_LIST_INIT;
-  int rc = msg_channel_read_claims(channel, settle->items, settle->n, &claims, err);
+  int rc = MSG_OK;
   int64_t soon_ms = msg_clock_now_ms() + MSG_LEASE_MARGIN_MS;
   for (size_t i = 0; rc == MSG_OK && i < settle->n; i++) {
     const msg_message *claim =
-        find_claim(&claims, &settle->items[i], settle->how.verb, settle->node);
+        find_claim(claims, &settle->items[i], settle->how.verb, settle->node);
     if (!claim && !settle->how.allow_lapsed)
       rc = lease_ended(&settle->items[i].id, err);
     else if (!claim || claim->until_ms < soon_ms)
@@ -403,8 +403,22 @@ int msg_channel_check_leases(msg_channel *channel, const struct msg_unit_settle 
   for (size_t i = 0; rc == MSG_OK && i < n; i++)
     if (!ending[i].done)
       rc = lease_ended(&ending[i].id, err);
-  msg_list_clear(&claims);
   msg_free(ending);
+  return rc;
+}
+
+int msg_channel_check_leases(msg_channel *channel, const struct msg_unit_settle *settles,
+                             size_t count, msg_err *err) {
+  if (count == 0 || (count == 1 && settles->how.verb == MSG_SETTLE_FREE))
+    return MSG_OK;
+  size_t n;
+  msg_list claims = MSG_LIST_INIT;
+  msg_settle_item *items = msg_settled_items(settles, count, &n);
+  int rc = items ? msg_channel_read_claims(channel, items, n, &claims, err) : msg_err_nomem(err);
+  for (size_t i = 0; rc == MSG_OK && i < count; i++)
+    rc = check_settle(channel, &settles[i], &claims, err);
+  msg_list_clear(&claims);
+  msg_free(items);
   return rc;
 }
 

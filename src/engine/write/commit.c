@@ -112,7 +112,7 @@ static int retry_lapsed(msg_channel *channel, msg_err *err) {
   for (size_t i = 0; rc == MSG_OK && i < builder.unit.settle_count; i++) {
     if (builder.unit.settles[i].how.allow_lapsed) {
       any = true;
-      rc = msg_channel_check_leases(channel, &builder.unit.settles[i], err);
+      rc = msg_channel_check_leases(channel, &builder.unit.settles[i], 1, err);
     }
   }
   msg_unit_builder_clear(&builder);
@@ -236,8 +236,8 @@ static int check(const plan *p, msg_err *err) {
   channel->session->checks_commit = true;
   if (rc == MSG_OK)
     rc = msg_channel_check_steps(channel, &builder.unit, err);
-  for (size_t i = 0; rc == MSG_OK && i < builder.unit.settle_count; i++)
-    rc = msg_channel_check_leases(channel, &builder.unit.settles[i], err);
+  if (rc == MSG_OK)
+    rc = msg_channel_check_leases(channel, builder.unit.settles, builder.unit.settle_count, err);
   channel->session->checks_commit = false;
   if (rc == MSG_OK)
     skip_repeated(&channel->txn->buffer, &builder.unit);
@@ -293,14 +293,18 @@ static int record(const plan *p, msg_err *err) {
    * back no job. Signals go last, because their jobs may be among the sends. */
   for (unsigned kind = 0; kind < MSG_RECORD_KINDS; kind++) {
     size_t count = 0, bytes = 0;
+    msg_batch_topics topics = {0};
     for (size_t i = 0; rc == MSG_OK && i < txn->buffer.n; i++) {
       const msg_write *w = txn->buffer.at[i];
       if (!belongs(w, p->channel->store, false) || msg_record_kind(&w->record) != kind)
         continue;
-      if (count == 0 || count >= MSG_BATCH_RECORDS || bytes >= MSG_BATCH_BYTES) {
+      if (count == 0 || count >= MSG_BATCH_RECORDS || bytes >= MSG_BATCH_BYTES ||
+          topics.n == MSG_BATCH_TOPICS) {
         row.batch = msg_backlog_next_batch(b);
-        count = bytes = 0;
+        count = bytes = topics.n = 0;
       }
+      if (kind != MSG_RECORD_SEND) /* Sends become visible together, whatever their topics. */
+        msg_batch_topics_add(&topics, &p->channel->settings, &w->record);
       count++;
       bytes += w->size;
       row.size = w->size;

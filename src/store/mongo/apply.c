@@ -3,20 +3,15 @@
 #include <string.h>
 
 #include "base/clock.h"
-#include "base/mem.h"
 #include "store/mongo/admin/records.h"
 #include "store/mongo/apply.h"
 #include "store/mongo/catalog/settle_split.h"
-#include "store/mongo/client/clock.h"
 #include "store/mongo/client/events.h"
 #include "store/mongo/client/pool.h"
-#include "store/mongo/consumer/settle.h"
+#include "store/mongo/consumer/settle_unit.h"
 #include "store/mongo/lifecycle/compensation.h"
 #include "store/mongo/lifecycle/group.h"
-#include "store/mongo/lifecycle/lease.h"
-#include "store/mongo/lifecycle/locks.h"
 #include "store/mongo/lifecycle/sets.h"
-#include "store/mongo/lifecycle/signals.h"
 #include "store/mongo/lifecycle/steps.h"
 #include "store/mongo/lifecycle/timers.h"
 #include "store/mongo/lifecycle/transaction.h"
@@ -25,198 +20,22 @@
 #include "store/mongo/producer/producer.h"
 #include "store/mongo/producer/publish.h"
 #include "store/mongo/producer/put.h"
-#include "store/mongo/producer/put_keys.h"
+#include "store/mongo/producer/signals.h"
 
-#define RECLAIM_MS 10000 /* the lease under which a late ack is applied */
-#define NOT_VALID  121   /* the server's DocumentValidationFailure */
-#define CACHE_FULL 388   /* the server's TransactionTooLargeForCache */
-#define MANY_PUTS  1000  /* with more, their number may be why time ran out */
+#define NOT_VALID  121  /* the server's DocumentValidationFailure */
+#define CACHE_FULL 388  /* the server's TransactionTooLargeForCache */
+#define MANY_PUTS  1000 /* with more, their number may be why time ran out */
 
 /* --- applying ------------------------------------------------------------------------------ */
 
 struct applying {
-  const msg_actor *actor; /* of the settle that is being applied */
+  const msg_actor *actor;
   msg_unit *unit;
   msg_fanout *jobs;
-  msg_mongo_routes routes;      /* of its puts */
-  msg_mongo_split *splits;      /* of each of its settles */
-  char nobody[MSG_OID_HEX + 1]; /* a mark that no document bears */
-  bool worked;                  /* the work was done: what fails then is the commit */
+  msg_mongo_routes routes; /* of its puts */
+  msg_mongo_split settled; /* The items of all its settlements, by collection. */
+  bool worked;             /* the work was done: what fails then is the commit */
 };
-
-static int not_theirs(const struct msg_unit_settle *settle, const msg_mongo_part *part,
-                      const msg_mongo_parts *parts, int64_t matched, msg_err *err) {
-  char hex[MSG_OID_HEX + 1];
-  (void)settle;
-  msg_oid_hex(&parts->ids[part->first], hex);
-  return msg_err_set(
-      err, MSG_LOCKED,
-      "commit: %lld of %zu claims of token '%s', such as message %s, have ended "
-      "since they were settled in this transaction: claim again, with a longer lease",
-      (long long)((int64_t)part->n - matched), part->n, part->token, hex);
-}
-
-/* What is acked or rejected bears its token as mark, by which it can be undone. */
-static const char *mark_of(const struct applying *a, const msg_settle *how, const char *token) {
-  return how->verb == MSG_SETTLE_ACK || how->verb == MSG_SETTLE_REJECT ? token : a->nobody;
-}
-
-static int update_part(msg_mongo_txn *t, const struct applying *a,
-                       const struct msg_unit_settle *settle, const msg_mongo_parts *parts,
-                       const msg_mongo_part *part, int64_t *matched, msg_err *err) {
-  bson_t filter = BSON_INITIALIZER;
-  int64_t n = 0;
-  const char *mark = mark_of(a, &settle->how, part->token);
-  bson_t *change = msg_mongo_change_of(&settle->how, mark, a->actor);
-  msg_mongo_append_theirs(&filter, parts, part, a->actor->node, settle->how.verb);
-  if (settle->how.verb == MSG_SETTLE_FREE && a->unit->receipt) /* It spares a later claim. */
-    BSON_APPEND_UTF8(&filter, "sq.token", part->token);
-  msg_mongo_ending ending = msg_mongo_ending_of(parts, part, &settle->how);
-  ending.what = "commit";
-  ending.filter = &filter;
-  ending.change = change;
-  ending.mark = mark;
-  int rc = msg_mongo_end(t, &ending, &n, err);
-  bson_destroy(change);
-  bson_destroy(&filter);
-  *matched += n;
-  return rc;
-}
-
-/* What a Java node held is freed with its lock; one that is done meanwhile needs it no more. */
-static int free_locks(msg_mongo_txn *t, const msg_mongo_parts *parts, const msg_mongo_part *part,
-                      msg_err *err) {
-  const msg_mongo_ids ids = {.at = parts->ids + part->first, .n = part->n};
-  msg_mongo_ids freed = {0};
-  int rc = msg_mongo_locks_free(t, "commit", &ids, &freed, err);
-  msg_mongo_ids_clear(&freed);
-  return rc;
-}
-
-/* The host has committed the work, so an ack from the outbox holds even after its lease has ended.
- * This takes the jobs back under their old token, whoever has them now. A message that was sent
- * later than they were merely reuses an id, and is left alone. The time of the ack cannot tell
- * that, because a sender's clock may be ahead. */
-static int reclaim(msg_mongo_txn *t, const struct applying *a, const struct msg_unit_settle *settle,
-                   const msg_mongo_parts *parts, const msg_mongo_part *part, msg_err *err) {
-  int64_t later_ms = msg_clock_add(settle->last_sent_ms, 1); /* A stored time may be a double. */
-  bson_t *filter =
-      BCON_NEW("exclusive", BCON_BOOL(true), "sq.state", "{", "$ne", "done", "}", "$or", "[", "{",
-               "sq.sent", "{", "$lt", BCON_INT64(later_ms), "}", "}", "{", "sq.sent", BCON_NULL,
-               "timestamp", "{", "$lt", BCON_INT64(later_ms), "}", "}", "]");
-  bson_t *change =
-      msg_mongo_change_claim(a->actor->node, part->token, RECLAIM_MS, settle->max_attempts, true);
-  bool plain = false;
-  msg_mongo_append_ids(filter, "_id", "$in", parts->ids + part->first, part->n);
-  int rc = msg_mongo_leases_break(t, "relay", filter, &plain, NULL, NULL, err);
-  if (rc == MSG_OK)
-    rc = msg_mongo_txn_update(t, t->s->names.messages, "relay", filter, change, NULL, err);
-  bson_destroy(change);
-  bson_destroy(filter);
-  return rc;
-}
-
-static int settle_part(msg_mongo_txn *t, struct applying *a, const struct msg_unit_settle *settle,
-                       const msg_mongo_parts *parts, const msg_mongo_part *part, msg_err *err) {
-  bson_t leased = BSON_INITIALIZER;
-  int64_t matched = 0;
-  bool plain = false;
-  if (!part->token[0])
-    return free_locks(t, parts, part, err);
-  int rc = update_part(t, a, settle, parts, part, &matched, err);
-  msg_mongo_append_held(&leased, parts, part, a->actor->node, settle->how.verb);
-  if (rc == MSG_OK && matched < (int64_t)part->n)
-    rc = msg_mongo_leases_break(t, "commit", &leased, &plain, NULL, NULL, err);
-  bson_destroy(&leased);
-  if (rc == MSG_OK && plain)
-    rc = update_part(t, a, settle, parts, part, &matched, err);
-  if (rc != MSG_OK || matched >= (int64_t)part->n)
-    return rc;
-  if (!a->unit->receipt)
-    return not_theirs(settle, part, parts, matched, err);
-  if (settle->how.verb == MSG_SETTLE_ACK &&
-      (rc = reclaim(t, a, settle, parts, part, err)) == MSG_OK)
-    rc = update_part(t, a, settle, parts, part, &matched, err);
-  return rc;
-}
-
-static int settle_piece(msg_mongo_txn *t, struct applying *a, const struct msg_unit_settle *settle,
-                        msg_mongo_piece *piece, msg_err *err) {
-  msg_mongo_session at = msg_mongo_session_at(t->s, piece->place), *s = t->s;
-  msg_mongo_parts parts = {0};
-  t->s = &at;
-  int rc = msg_mongo_parts_of(piece->items, piece->n, &parts, err);
-  for (size_t i = 0; rc == MSG_OK && i < parts.n; i++)
-    rc = settle_part(t, a, settle, &parts, &parts.at[i], err);
-  msg_mongo_parts_clear(&parts);
-  t->s = s;
-  return rc;
-}
-
-static int settle_all(msg_mongo_txn *t, struct applying *a, size_t number, msg_err *err) {
-  const struct msg_unit_settle *settle = &a->unit->settles[number];
-  const msg_mongo_split *split = &a->splits[number];
-  const msg_actor *committer = a->actor;
-  msg_settings settings = *committer->settings;
-  settings.max_attempts = settle->max_attempts;
-  a->actor = &(msg_actor){settle->node, committer->process, &settings, NULL};
-  size_t found = 0;
-  int rc = MSG_OK;
-  for (size_t i = 0; rc == MSG_OK && i < split->n; i++) {
-    rc = settle_piece(t, a, settle, &split->at[i], err);
-    found += split->at[i].n;
-  }
-  a->actor = committer;
-  if (rc == MSG_OK && found < settle->n && !a->unit->receipt && settle->how.verb != MSG_SETTLE_FREE)
-    rc = msg_err_set(err, MSG_LOCKED,
-                     "commit: %zu of %zu messages that were settled in this transaction are gone",
-                     settle->n - found, settle->n);
-  return rc;
-}
-
-static const msg_put *find_put(const msg_unit *unit, const msg_oid *id) {
-  for (size_t i = 0; i < unit->put_count; i++)
-    if (msg_oid_cmp(&unit->puts[i].message->id, id) == 0)
-      return &unit->puts[i];
-  return NULL;
-}
-
-/* Another sender may have stored the key of a job that was sent together with its signal. That
- * send was then dropped as a duplicate, so the signal goes to the job that it repeats. */
-static int signal_one(msg_mongo_txn *t, const msg_unit *unit, msg_signal signal, msg_err *err) {
-  bool has_job = false;
-  int rc = msg_mongo_signal_add(t, &signal, &has_job, err);
-  if (rc != MSG_OK || has_job || signal.step.sent_ms != 0 || !signal.job->key)
-    return rc;
-
-  const msg_put *own = find_put(unit, &signal.step.id);
-  msg_put send = own ? *own : (msg_put){.message = signal.job};
-  int64_t before_ms = MSG_NEVER;
-  /* If an earlier unit had the send, a job that is newer than the commit may be its successor. */
-  if (!own && signal.committed_ms > 0) {
-    before_ms = signal.committed_ms + msg_mongo_clock_offset_ms(t->s->store);
-    rc = msg_mongo_key_find(t, &send, err);
-  }
-  if (rc != MSG_OK || !send.existed)
-    return rc;
-  const msg_put *other = find_put(unit, &send.id);
-  if (other && (!own || other > own))
-    return MSG_OK; /* A later send has replaced or followed the signal's job. */
-  signal.step.id = send.id;
-  signal.job = other ? other->message : signal.job;
-  return msg_mongo_signal_redirect(t, &signal, before_ms, err);
-}
-
-static int signal_all(msg_mongo_txn *t, const msg_unit *unit, msg_err *err) {
-  enum { PROGRESS = 100 }; /* The timeout starts again after so many signals. */
-  int rc = MSG_OK;
-  for (size_t i = 0; rc == MSG_OK && i < unit->signal_count; i++) {
-    rc = signal_one(t, unit, unit->signals[i], err);
-    if (rc == MSG_OK && (i + 1) % PROGRESS == 0)
-      msg_mongo_restart_timeout(t->u);
-  }
-  return rc;
-}
 
 static int work(msg_mongo_txn *t, void *arg, msg_err *err) {
   struct applying *a = arg;
@@ -234,14 +53,14 @@ static int work(msg_mongo_txn *t, void *arg, msg_err *err) {
     rc = msg_mongo_outbox_receipt_write(t, receipt, err);
   if (rc == MSG_OK && a->unit->step_count > 0)
     rc = msg_mongo_steps_add(t, a->unit, err);
-  for (size_t i = 0; rc == MSG_OK && i < a->unit->settle_count; i++)
-    rc = settle_all(t, a, i, err);
+  if (rc == MSG_OK)
+    rc = msg_mongo_settle_unit(t, a->unit, &a->settled, err);
   if (rc == MSG_OK)
     rc = msg_mongo_records_change(t, a->unit->changes, a->unit->change_count, false, err);
   if (rc == MSG_OK && p.n > 0)
     rc = msg_mongo_put_work(t, &p, err);
   if (rc == MSG_OK)
-    rc = signal_all(t, a->unit, err);
+    rc = msg_mongo_signals_add(t, a->unit, err);
   if (rc == MSG_OK && receipt && !t->session)
     rc = msg_mongo_outbox_receipt_write(t, receipt, err);
   a->worked = a->worked || rc == MSG_OK; /* An earlier run may have committed. */
@@ -255,18 +74,16 @@ static int work(msg_mongo_txn *t, void *arg, msg_err *err) {
 static void follow_up(msg_mongo_session *s, msg_mongo_use *u, const struct applying *a) {
   msg_mongo_put_groups(s, u, &a->routes);
   msg_mongo_sets_after_put(s, u, a->unit->puts, a->unit->put_count);
-  for (size_t i = 0; i < a->unit->settle_count; i++) {
-    for (size_t k = 0; k < a->splits[i].n; k++) {
-      const msg_mongo_piece *piece = &a->splits[i].at[k];
-      msg_mongo_session at = msg_mongo_session_at(s, piece->place);
-      msg_mongo_ids ids = {0};
-      for (size_t n = 0; n < piece->n; n++)
-        msg_mongo_ids_add(&ids, &piece->items[n].id);
-      if (msg_mongo_is_grouped(&at))
-        msg_mongo_groups_after(&at, u, ids.at, ids.n, NULL);
-      msg_mongo_sets_after_ending(&at, u, ids.at, ids.n);
-      msg_mongo_ids_clear(&ids);
-    }
+  for (size_t i = 0; i < a->settled.n; i++) {
+    const msg_mongo_piece *piece = &a->settled.at[i];
+    msg_mongo_session at = msg_mongo_session_at(s, piece->place);
+    msg_mongo_ids ids = {0};
+    for (size_t n = 0; n < piece->n; n++)
+      msg_mongo_ids_add(&ids, &piece->items[n].id);
+    if (msg_mongo_is_grouped(&at))
+      msg_mongo_groups_after(&at, u, ids.at, ids.n, NULL);
+    msg_mongo_sets_after_ending(&at, u, ids.at, ids.n);
+    msg_mongo_ids_clear(&ids);
   }
 }
 
@@ -308,26 +125,13 @@ static int prepare(msg_mongo_session *s, msg_mongo_use *u, struct applying *a, m
     rc = msg_mongo_alone(s, u, probe_records, NULL, err);
   if (rc == MSG_OK && s->store->sharded && unit->step_count + unit->signal_count > 0)
     rc = msg_mongo_alone(s, u, msg_mongo_steps_create, NULL, err);
-  if (rc == MSG_OK && !(a->splits = msg_zalloc((unit->settle_count + 1) * sizeof *a->splits)))
-    rc = msg_err_nomem(err);
-  for (size_t i = 0; rc == MSG_OK && i < unit->settle_count; i++)
-    rc = msg_mongo_split_of(s, u, unit->settles[i].items, unit->settles[i].n, &a->splits[i], err);
-  return rc;
-}
-
-static void applying_clear(struct applying *a) {
-  for (size_t i = 0; a->splits && i < a->unit->settle_count; i++)
-    msg_mongo_split_clear(&a->splits[i]);
-  msg_free(a->splits);
-  msg_mongo_routes_clear(&a->routes);
+  return rc == MSG_OK ? msg_mongo_split_unit(s, u, unit, &a->settled, err) : rc;
 }
 
 static int write_unit(msg_mongo_session *s, const msg_actor *actor, msg_unit *unit,
                       msg_fanout *jobs, msg_err *err) {
   struct applying a = {.actor = actor, .unit = unit, .jobs = jobs};
-  msg_oid nobody = msg_oid_new();
   msg_mongo_use u;
-  msg_oid_hex(&nobody, a.nobody);
   int rc = msg_mongo_take_bounded(s, "commit", &u, err);
   if (rc != MSG_OK)
     return rc;
@@ -341,7 +145,8 @@ static int write_unit(msg_mongo_session *s, const msg_actor *actor, msg_unit *un
     follow_up(s, &u, &a);
     msg_mongo_note_applied(s, unit);
   }
-  applying_clear(&a);
+  msg_mongo_split_clear(&a.settled);
+  msg_mongo_routes_clear(&a.routes);
   msg_mongo_give(&u);
   return rc;
 }

@@ -1,6 +1,7 @@
 #include "store/mongo/catalog/settle_split.h"
 
 #include "base/mem.h"
+#include "store/settled_items.h"
 
 static bool piece_init(msg_mongo_piece *p, msg_mongo_place *place, size_t n) {
   p->place = place;
@@ -47,6 +48,18 @@ int msg_mongo_split_of(const msg_mongo_session *s, msg_mongo_use *u, const msg_s
       fill(&out->at[i], &spots.at[i].ids, spots.n == 1 && spots.at[0].ids.n == n, items, n);
   }
   msg_mongo_spots_clear(&spots);
+  return rc;
+}
+
+int msg_mongo_split_unit(const msg_mongo_session *s, msg_mongo_use *u, const msg_unit *unit,
+                         msg_mongo_split *out, msg_err *err) {
+  *out = (msg_mongo_split){0};
+  if (unit->settle_count == 0)
+    return MSG_OK;
+  size_t n;
+  msg_settle_item *items = msg_settled_items(unit->settles, unit->settle_count, &n);
+  int rc = items ? msg_mongo_split_of(s, u, items, n, out, err) : msg_err_nomem(err);
+  msg_free(items);
   return rc;
 }
 

@@ -22,6 +22,9 @@ typedef struct msg_mongo_split {
 /** What is nowhere is left out. *out is the caller's (msg_mongo_split_clear), also on failure. */
 int msg_mongo_split_of(const msg_mongo_session *s, msg_mongo_use *u, const msg_settle_item *items,
                        size_t n, msg_mongo_split *out, msg_err *err);
+/** The same for the items of all the unit's settlements, which are numbered consecutively. */
+int msg_mongo_split_unit(const msg_mongo_session *s, msg_mongo_use *u, const msg_unit *unit,
+                         msg_mongo_split *out, msg_err *err);
 void msg_mongo_split_clear(msg_mongo_split *l);
 /** What became of the copies is what became of the items. */
 void msg_mongo_split_done(const msg_mongo_split *l, msg_settle_item *items, size_t n);

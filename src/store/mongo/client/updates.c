@@ -36,11 +36,11 @@ static void send_statements(msg_mongo_updates *updates) {
 void msg_mongo_updates_add(msg_mongo_updates *updates, const bson_t *filter, const bson_t *change,
                            enum msg_mongo_write_kind kind) {
   /* PoppyDB needs the client to evaluate filters and pipelines, which our upserts do not have. */
-  if (updates->t->u->store->plain && kind != MSG_MONGO_UPSERT) {
+  if (!change || (updates->t->u->store->plain && kind != MSG_MONGO_UPSERT)) {
     bson_t reply;
     bson_error_t error;
-    bool ok =
-        msg_mongo_write(updates->t->u, updates->collection, filter, change, NULL, &reply, &error);
+    bool ok = msg_mongo_write(updates->t->u, updates->collection, filter, change, &updates->t->opts,
+                              &reply, &error);
     consume_reply(updates, ok, &reply, &error);
     return;
   }

@@ -17,7 +17,8 @@ typedef struct msg_mongo_updates {
 /** `what` begins the text of an error. The caller must call msg_mongo_updates_finish. */
 void msg_mongo_updates_begin(msg_mongo_updates *updates, msg_mongo_txn *t, const char *collection,
                              const char *what);
-/** Add an update. Earlier ones are sent now if the command would become too large. */
+/** Add an update. Earlier ones are sent now if the command would become too large. A NULL
+ *  `change` deletes the matching documents at once. */
 void msg_mongo_updates_add(msg_mongo_updates *updates, const bson_t *filter, const bson_t *change,
                            enum msg_mongo_write_kind kind);
 /** Send the remaining updates and return the first error, as msg_mongo_txn_fail does. MSG_EXISTS

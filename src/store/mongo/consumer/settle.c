@@ -78,7 +78,8 @@ static int update_with_history(struct settling *w, msg_err *err) {
 
 static int update(struct settling *w, msg_err *err) {
   const char *what = WHAT[w->how->verb];
-  w->change = msg_mongo_change_of(w->how, w->mark, w->actor);
+  w->change =
+      msg_mongo_change_of(w->how, w->mark, w->actor->node, w->actor->settings->max_attempts);
   int rc = w->how->verb != MSG_SETTLE_EXTEND && msg_policies_keep_history(w->actor->policies)
                ? update_with_history(w, err)
                : msg_mongo_write_batch(w->s, w->u, what, w->parts.item_count, run, w, err);
@@ -96,17 +97,8 @@ struct breaking {
 static int break_leases(msg_mongo_txn *t, void *arg, msg_err *err) {
   struct breaking *b = arg;
   const msg_mongo_parts *p = &b->w->parts;
-  enum msg_settle_verb verb = b->w->how->verb;
-  int rc = MSG_OK;
-  for (size_t i = 0; rc == MSG_OK && i < p->n; i++) {
-    bson_t filter = BSON_INITIALIZER;
-    bool plain = false;
-    msg_mongo_append_held(&filter, p, &p->at[i], b->w->actor->node, verb);
-    rc = msg_mongo_leases_break(t, WHAT[verb], &filter, &plain, NULL, NULL, err);
-    b->plain = b->plain || plain;
-    bson_destroy(&filter);
-  }
-  return rc;
+  return msg_mongo_leases_break_ids(t, WHAT[b->w->how->verb], p->ids, p->item_count, &b->plain,
+                                    err);
 }
 
 /* Those that are left out because they are of a lease that goes on; others may break it, too. */

@@ -22,16 +22,14 @@ typedef struct msg_mongo_parts {
 /** Sort the items; none is done yet. Errors: MSG_NOMEM. */
 int msg_mongo_parts_of(msg_settle_item *items, size_t n, msg_mongo_parts *out, msg_err *err);
 void msg_mongo_parts_clear(msg_mongo_parts *p);
-/** The documents of one part: theirs while the claim holds, by a lease (lease.h) or not. */
-void msg_mongo_append_held(bson_t *filter, const msg_mongo_parts *p, const msg_mongo_part *part,
-                           const char *node, enum msg_settle_verb verb);
-/** Which of them it may change: those of no lease. */
+/** Match the jobs of one part while their claim holds, unless they have a batch lease (lease.h). */
 void msg_mongo_append_theirs(bson_t *filter, const msg_mongo_parts *p, const msg_mongo_part *part,
                              const char *node, enum msg_settle_verb verb);
 /** Describe one part's settlement. The caller adds `what`, the filter, the change and its mark. */
 msg_mongo_ending msg_mongo_ending_of(const msg_mongo_parts *p, const msg_mongo_part *part,
                                      const msg_settle *how);
 /** What happens to them. */
-bson_t *msg_mongo_change_of(const msg_settle *how, const char *mark, const msg_actor *actor);
+bson_t *msg_mongo_change_of(const msg_settle *how, const char *mark, const char *node,
+                            int64_t max_attempts);
 
 #endif

@@ -70,15 +70,10 @@ static void append_claimed(bson_t *filter, const msg_mongo_part *part, const cha
   bson_destroy(&now);
 }
 
-void msg_mongo_append_held(bson_t *filter, const msg_mongo_parts *p, const msg_mongo_part *part,
-                           const char *node, enum msg_settle_verb verb) {
-  msg_mongo_append_ids(filter, "_id", "$in", p->ids + part->first, part->n);
-  append_claimed(filter, part, node, verb);
-}
-
 void msg_mongo_append_theirs(bson_t *filter, const msg_mongo_parts *p, const msg_mongo_part *part,
                              const char *node, enum msg_settle_verb verb) {
-  msg_mongo_append_held(filter, p, part, node, verb);
+  msg_mongo_append_ids(filter, "_id", "$in", p->ids + part->first, part->n);
+  append_claimed(filter, part, node, verb);
   BCON_APPEND(filter, "sq.lease", "{", "$ne", BCON_BOOL(true), "}");
 }
 
@@ -90,11 +85,11 @@ msg_mongo_ending msg_mongo_ending_of(const msg_mongo_parts *p, const msg_mongo_p
                             .item_count = part->n};
 }
 
-bson_t *msg_mongo_change_of(const msg_settle *how, const char *mark, const msg_actor *actor) {
+bson_t *msg_mongo_change_of(const msg_settle *how, const char *mark, const char *node,
+                            int64_t max_attempts) {
   switch (how->verb) {
   case MSG_SETTLE_ACK: return msg_mongo_change_ack(mark);
-  case MSG_SETTLE_RELEASE:
-    return msg_mongo_change_release(mark, how, actor->node, actor->settings->max_attempts);
+  case MSG_SETTLE_RELEASE: return msg_mongo_change_release(mark, how, node, max_attempts);
   case MSG_SETTLE_EXTEND: return msg_mongo_change_extend(mark, how);
   case MSG_SETTLE_REJECT: return msg_mongo_change_bury(mark, how->reason);
   case MSG_SETTLE_FREE: break;

@@ -21,7 +21,7 @@ enum {
    * size. Any other cuts the values after twice as much, and all texts after three times. */
   BATCH_BYTES = 8 << 20,
   SHORT_FIELD_BYTES = 1024,
-  STEP_BYTES = 4 << 20, /* Reading or writing this much is progress, and restarts the timeout. */
+  INSERT_BYTES = 4 << 20, /* One command writes runs up to about this size. */
   INDEX_CHECK_MS = 60000
 };
 
@@ -31,6 +31,7 @@ enum { INSERT, REPLACE, REPLACE_SHORT, OMIT };
 
 typedef struct job {
   msg_message m; /* This is the job before its ending, but `reason` is that of a burial. */
+  const msg_mongo_ending *ending;
   const msg_settle_item *item; /* NULL unless the job is settled. */
   int64_t now_ms;
   bool ended, dies, is_short;
@@ -38,21 +39,13 @@ typedef struct job {
 
 typedef struct jobs {
   msg_mongo_txn *t;
-  const msg_mongo_ending *ending;
+  const msg_mongo_ending *endings;
+  size_t ending_count;
   bool partial; /* The caller accepts that only some of the jobs end, */
   bool more;    /* and this says that others may remain. */
   job *at;
   size_t n, cap;
-  size_t bytes; /* These were read or written since the timeout started. */
 } jobs;
-
-static void count_bytes(jobs *l, size_t bytes) {
-  l->bytes += bytes;
-  if (l->bytes < STEP_BYTES)
-    return;
-  l->bytes = 0;
-  msg_mongo_restart_timeout(l->t->u);
-}
 
 /* --- changing the jobs ----------------------------------------------------------------------- */
 
@@ -70,13 +63,19 @@ static int compare_item(const void *id, const void *item) {
   return msg_oid_cmp(id, &(*(msg_settle_item *const *)item)->id);
 }
 
+static const msg_settle_item *find_item(const msg_mongo_ending *e, const msg_oid *id) {
+  msg_settle_item *const *item =
+      e->items ? bsearch(id, e->items, e->item_count, sizeof *e->items, compare_item) : NULL;
+  return item ? *item : NULL;
+}
+
 static size_t length_of(const char *text) {
   return text ? strlen(text) : 0;
 }
 
 static int fit_into_transaction(jobs *l, job *j, msg_err *err) {
   msg_mongo_txn *t = l->t;
-  const msg_settle *how = l->ending->how;
+  const msg_settle *how = j->ending->how;
   bool cuts = t->session && !l->partial;
   size_t max =
       cuts && t->run_bytes > (size_t)2 * BATCH_BYTES ? SHORT_FIELD_BYTES : MSG_RUN_FIELD_MAX;
@@ -89,7 +88,7 @@ static int fit_into_transaction(jobs *l, job *j, msg_err *err) {
 
 static int add_job(void *arg, const bson_t *doc, msg_err *err) {
   jobs *l = arg;
-  const msg_mongo_ending *e = l->ending;
+  const msg_mongo_ending *e = l->endings;
   l->more = l->partial && l->n > 0 &&
             (l->t->run_bytes >= BATCH_BYTES || (!e->items && l->n == BATCH_JOBS));
   if (l->more)
@@ -102,10 +101,10 @@ static int add_job(void *arg, const bson_t *doc, msg_err *err) {
   if (rc != MSG_OK)
     return rc == MSG_CORRUPT ? MSG_OK : rc;
   l->n++;
-  count_bytes(l, doc->len);
-  msg_settle_item *const *item =
-      e->items ? bsearch(&j->m.id, e->items, e->item_count, sizeof *e->items, compare_item) : NULL;
-  j->item = item ? *item : NULL;
+  for (size_t i = 0; !j->item && i < l->ending_count; i++) {
+    j->ending = &l->endings[i];
+    j->item = find_item(j->ending, &j->m.id);
+  }
   return fit_into_transaction(l, j, err);
 }
 
@@ -119,46 +118,48 @@ static int note_changed(void *arg, const bson_t *doc, msg_err *err) {
   job *j = msg_mongo_get_oid(doc, "_id", &key.m.id)
                ? bsearch(&key, l->at, l->n, sizeof key, compare_jobs)
                : NULL;
-  if (!j)
+  const char *mark = msg_mongo_get_text(doc, "sq.mark");
+  if (!j || (j->ending->change && (!mark || strcmp(mark, j->ending->mark) != 0)))
     return MSG_OK;
   const char *state = msg_mongo_get_text(doc, "sq.state");
   const char *reason = msg_mongo_get_text(doc, "sq.reason");
-  j->ended = l->ending->change != NULL;
+  j->ended = j->ending->change != NULL;
   j->dies = state && strcmp(state, "dead") == 0;
   msg_free(j->m.reason);
   j->m.reason = msg_strdup(reason);
   return reason && !j->m.reason ? msg_err_nomem(err) : MSG_OK;
 }
 
-static int append_job_ids(const jobs *l, bson_t *filter, msg_err *err) {
-  msg_mongo_ids ids = {0};
-  int rc = MSG_OK;
-  for (size_t i = 0; rc == MSG_OK && i < l->n; i++)
-    rc = msg_mongo_ids_add(&ids, &l->at[i].m.id);
-  msg_mongo_append_ids(filter, "_id", "$in", ids.at, ids.n);
-  msg_mongo_ids_clear(&ids);
-  return rc == MSG_OK ? rc : msg_err_nomem(err);
+/* Restricts the filter to the jobs that were read for an ending, or for any if `e` is NULL.
+ * Returns whether there are such jobs. */
+static bool append_job_ids(const jobs *l, const msg_mongo_ending *e, bson_t *filter) {
+  msg_oid *ids = bson_malloc(l->n * sizeof *ids);
+  size_t n = 0;
+  for (size_t i = 0; i < l->n; i++)
+    if (!e || l->at[i].ending == e)
+      ids[n++] = l->at[i].m.id;
+  msg_mongo_append_ids(filter, "_id", "$in", ids, n);
+  bson_free(ids);
+  return n > 0;
 }
 
 /* Finds out which jobs have ended and which have died. Only the server knows whether a release
  * kills a job, and a lease can end between the read and the write. */
 static int read_outcomes(jobs *l, int64_t matched, msg_err *err) {
-  const msg_mongo_ending *e = l->ending;
-  bool certain =
-      matched == (int64_t)l->n && (!e->change || (e->how && e->how->verb == MSG_SETTLE_ACK));
+  const msg_mongo_ending *e = l->endings;
+  bool certain = matched == (int64_t)l->n;
+  for (size_t i = 0; certain && i < l->ending_count; i++)
+    certain = !e[i].change || (e[i].how && e[i].how->verb == MSG_SETTLE_ACK);
   for (size_t i = 0; i < l->n; i++)
     l->at[i].ended = matched > 0 && (certain || !e->change);
   if (certain || matched == 0)
     return MSG_OK;
   bson_t filter = BSON_INITIALIZER;
   bson_t *opts = BCON_NEW("projection", "{", "sq", BCON_INT32(1), "}");
-  if (e->change)
-    BSON_APPEND_UTF8(&filter, "sq.mark", e->mark);
   qsort(l->at, l->n, sizeof *l->at, compare_jobs);
-  int rc = append_job_ids(l, &filter, err);
-  if (rc == MSG_OK)
-    rc = msg_mongo_txn_each(l->t, l->t->s->names.messages, e->what, &filter, opts, note_changed, l,
-                            err);
+  append_job_ids(l, NULL, &filter);
+  int rc = msg_mongo_txn_each(l->t, l->t->s->names.messages, e->what, &filter, opts, note_changed,
+                              l, err);
   bson_destroy(opts);
   bson_destroy(&filter);
   return rc;
@@ -167,7 +168,7 @@ static int read_outcomes(jobs *l, int64_t matched, msg_err *err) {
 /* Reads and changes one job with a single command. */
 static int change_one(jobs *l, int64_t *matched, msg_err *err) {
   msg_mongo_txn *t = l->t;
-  const msg_mongo_ending *e = l->ending;
+  const msg_mongo_ending *e = l->endings;
   bson_t *command =
       BCON_NEW("findAndModify", BCON_UTF8(t->s->names.messages), "query", BCON_DOCUMENT(e->filter),
                "update", BCON_ARRAY(e->change), "hint", "_id_");
@@ -193,11 +194,30 @@ static int change_one(jobs *l, int64_t *matched, msg_err *err) {
   return rc;
 }
 
-static int change_many(jobs *l, int64_t *matched, msg_err *err) {
+/* The list of ids lets one index scan serve all the branches. */
+static int append_any_ending(const jobs *l, bson_t *filter, msg_err *err) {
+  if (l->ending_count == 1)
+    return bson_concat(filter, l->endings->filter) ? MSG_OK : msg_err_nomem(err);
+  msg_mongo_ids ids = {0};
+  bson_t branches;
+  uint32_t n = 0;
+  int rc = MSG_OK;
+  BSON_APPEND_ARRAY_BEGIN(filter, "$or", &branches);
+  for (const msg_mongo_ending *e = l->endings; e < l->endings + l->ending_count; e++) {
+    msg_mongo_append_item(&branches, &n, bson_copy(e->filter));
+    for (size_t i = 0; rc == MSG_OK && i < e->item_count; i++)
+      rc = msg_mongo_ids_add(&ids, &e->items[i]->id);
+  }
+  bson_append_array_end(filter, &branches);
+  msg_mongo_append_ids(filter, "_id", "$in", ids.at, ids.n);
+  msg_mongo_ids_clear(&ids);
+  return rc == MSG_OK ? rc : msg_err_nomem(err);
+}
+
+static int read_jobs(jobs *l, msg_err *err) {
   msg_mongo_txn *t = l->t;
-  const msg_mongo_ending *e = l->ending;
-  bson_t opts = BSON_INITIALIZER;
-  bson_t *filter = BCON_NEW("$and", "[", BCON_DOCUMENT(e->filter), "]");
+  const msg_mongo_ending *e = l->endings;
+  bson_t opts = BSON_INITIALIZER, filter = BSON_INITIALIZER;
   if (l->partial && !e->items)
     msg_mongo_append_limit(&opts, BATCH_JOBS + 1);
   else
@@ -206,13 +226,28 @@ static int change_many(jobs *l, int64_t *matched, msg_err *err) {
     append_projection(&opts, "projection");
   if (!t->s->store->plain && bson_has_field(e->filter, "_id"))
     BSON_APPEND_UTF8(&opts, "hint", "_id_");
-  int rc = msg_mongo_txn_each(t, t->s->names.messages, e->what, e->filter, &opts, add_job, l, err);
-  if (rc == MSG_OK || l->more)
-    rc = append_job_ids(l, filter, err);
-  if (rc == MSG_OK && l->n > 0)
-    rc = msg_mongo_txn_update(t, t->s->names.messages, e->what, filter, e->change, matched, err);
-  bson_destroy(filter);
+  int rc = append_any_ending(l, &filter, err);
+  if (rc == MSG_OK)
+    rc = msg_mongo_txn_each(t, t->s->names.messages, e->what, &filter, &opts, add_job, l, err);
+  bson_destroy(&filter);
   bson_destroy(&opts);
+  return l->more ? MSG_OK : rc;
+}
+
+static int change_many(jobs *l, int64_t *matched, msg_err *err) {
+  int rc = read_jobs(l, err);
+  if (rc != MSG_OK)
+    return rc;
+  msg_mongo_updates updates;
+  msg_mongo_updates_begin(&updates, l->t, l->t->s->names.messages, l->endings->what);
+  for (const msg_mongo_ending *e = l->endings; e < l->endings + l->ending_count; e++) {
+    bson_t *filter = BCON_NEW("$and", "[", BCON_DOCUMENT(e->filter), "]");
+    if (append_job_ids(l, e, filter))
+      msg_mongo_updates_add(&updates, filter, e->change, MSG_MONGO_WRITE_MANY);
+    bson_destroy(filter);
+  }
+  rc = msg_mongo_updates_finish(&updates, err);
+  *matched = updates.matched;
   return rc;
 }
 
@@ -233,7 +268,8 @@ static void take_from_item(const job *j, const msg_settle_item *item, msg_run *r
 }
 
 /* Fills in the job's run, and returns how long it is kept. Returns 0 if the job gets none. */
-static int64_t run_of(const msg_mongo_ending *e, const job *j, msg_run *run) {
+static int64_t run_of(const job *j, msg_run *run) {
+  const msg_mongo_ending *e = j->ending;
   const msg_message *m = &j->m;
   bool claimed = m->state == MSG_STATE_CLAIMED;
   bool moves =
@@ -316,9 +352,9 @@ static int write_runs(jobs *l, msg_err *err) {
   int rc = MSG_OK;
   for (size_t i = 0; rc == MSG_OK && i < l->n;) {
     size_t n = 0, bytes = 0;
-    for (; rc == MSG_OK && i < l->n && n < BATCH_JOBS && bytes < STEP_BYTES; i++) {
+    for (; rc == MSG_OK && i < l->n && n < BATCH_JOBS && bytes < INSERT_BYTES; i++) {
       msg_run run;
-      int64_t keep_ms = run_of(l->ending, &l->at[i], &run);
+      int64_t keep_ms = run_of(&l->at[i], &run);
       if (keep_ms <= 0)
         continue;
       docs[n] = bson_new();
@@ -329,9 +365,8 @@ static int write_runs(jobs *l, msg_err *err) {
       bytes += docs[n++]->len;
     }
     if (rc == MSG_OK && n > 0)
-      rc = (t->run_refusals == INSERT ? insert_runs : replace_runs)(t, l->ending->what,
+      rc = (t->run_refusals == INSERT ? insert_runs : replace_runs)(t, l->endings->what,
                                                                     (const bson_t **)docs, n, err);
-    count_bytes(l, i < l->n ? STEP_BYTES : bytes);
     while (n > 0)
       bson_destroy(docs[--n]);
   }
@@ -395,15 +430,15 @@ static bool may_have_runs(const msg_mongo_ending *e) {
 }
 
 /* Unless `more` is NULL, this may leave some jobs for another transaction, and then sets *more. */
-static int end_with_runs(msg_mongo_txn *t, const msg_mongo_ending *e, bool *more, int64_t *matched,
-                         msg_err *err) {
-  jobs l = {.t = t, .ending = e, .partial = more != NULL};
+static int end_with_runs(msg_mongo_txn *t, const msg_mongo_ending *e, size_t count, bool *more,
+                         int64_t *matched, msg_err *err) {
+  jobs l = {.t = t, .endings = e, .ending_count = count, .partial = more != NULL};
   *matched = 0;
   int rc = check_indexes(t, err);
   if (rc != MSG_OK)
     return rc;
   /* On a sharded cluster, findAndModify would need the shard key. */
-  bool one = e->item_count == 1 && t->session && !t->s->store->sharded;
+  bool one = count == 1 && e->item_count == 1 && t->session && !t->s->store->sharded;
   rc = one ? change_one(&l, matched, err) : change_many(&l, matched, err);
   if (rc == MSG_OK)
     rc = read_outcomes(&l, *matched, err);
@@ -422,7 +457,37 @@ int msg_mongo_end(msg_mongo_txn *t, const msg_mongo_ending *e, int64_t *matched,
     return msg_mongo_txn_update(t, t->s->names.messages, e->what, e->filter, e->change, matched,
                                 err);
   int64_t ignored;
-  return end_with_runs(t, e, NULL, matched ? matched : &ignored, err);
+  return end_with_runs(t, e, 1, NULL, matched ? matched : &ignored, err);
+}
+
+size_t msg_mongo_bulk_length(const msg_mongo_ending *endings, size_t count) {
+  size_t n = 1;
+  for (; n < count && n < MSG_MONGO_BULK_ENDINGS; n++)
+    for (size_t earlier = 0; earlier < n; earlier++)
+      for (size_t i = 0; i < endings[n].item_count; i++)
+        if (find_item(&endings[earlier], &endings[n].items[i]->id))
+          return n;
+  return n;
+}
+
+int msg_mongo_end_bulk(msg_mongo_txn *t, const msg_mongo_ending *endings, size_t count,
+                       int64_t *matched, msg_err *err) {
+  msg_mongo_ending with_runs[MSG_MONGO_BULK_ENDINGS];
+  msg_mongo_updates updates;
+  size_t n = 0;
+  msg_mongo_updates_begin(&updates, t, t->s->names.messages, endings->what);
+  for (const msg_mongo_ending *e = endings; e < endings + count; e++) {
+    if (may_have_runs(e))
+      with_runs[n++] = *e;
+    else
+      msg_mongo_updates_add(&updates, e->filter, e->change, MSG_MONGO_WRITE_MANY);
+  }
+  int64_t recorded = 0;
+  int rc = msg_mongo_updates_finish(&updates, err);
+  if (rc == MSG_OK && n > 0)
+    rc = end_with_runs(t, with_runs, n, NULL, &recorded, err);
+  *matched += updates.matched + recorded;
+  return rc;
 }
 
 typedef struct batch {
@@ -436,12 +501,15 @@ static int end_batch(msg_mongo_txn *t, void *arg, msg_err *err) {
   bool more = false;
   b->matched = 0;
   t->run_bytes = 0;
-  for (b->finished = 0; b->finished < b->count && t->run_bytes < BATCH_BYTES; b->finished++) {
+  for (b->finished = 0; b->finished < b->count && t->run_bytes < BATCH_BYTES;) {
+    const msg_mongo_ending *next = &b->endings[b->finished];
+    size_t n = msg_mongo_bulk_length(next, b->count - b->finished);
     int64_t matched = 0;
-    int rc = end_with_runs(t, &b->endings[b->finished], &more, &matched, err);
+    int rc = end_with_runs(t, next, n, &more, &matched, err);
     b->matched += matched;
     if (rc != MSG_OK || more)
       return rc;
+    b->finished += n;
   }
   return MSG_OK;
 }

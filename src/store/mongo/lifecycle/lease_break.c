@@ -138,3 +138,12 @@ int msg_mongo_leases_break(msg_mongo_txn *t, const char *what, const bson_t *whi
   msg_mongo_ids_clear(&w.ids);
   return rc;
 }
+
+int msg_mongo_leases_break_ids(msg_mongo_txn *t, const char *what, const msg_oid *ids, size_t n,
+                               bool *plain, msg_err *err) {
+  bson_t *filter = BCON_NEW("sq.state", "claimed");
+  msg_mongo_append_ids(filter, "_id", "$in", ids, n);
+  int rc = msg_mongo_leases_break(t, what, filter, plain, NULL, NULL, err);
+  bson_destroy(filter);
+  return rc;
+}

@@ -7,8 +7,23 @@
 #include "store/mongo/format/query.h"
 #include "store/mongo/lifecycle/locks.h"
 
-/* The query for the items of one topic. */
+size_t msg_mongo_key_topics_of(const msg_mongo_session *s, msg_put *const *items, size_t n,
+                               msg_mongo_key_topics *out) {
+  size_t most = s->queue->layout->topics ? 1 : sizeof out->at / sizeof *out->at;
+  out->n = 0;
+  for (size_t i = 0; i < n; i++) {
+    if (out->n > 0 && strcmp(items[i]->message->topic, out->at[out->n - 1]) == 0)
+      continue;
+    if (out->n == most)
+      return i;
+    out->at[out->n++] = items[i]->message->topic;
+  }
+  return n;
+}
+
+/* The query for the items of some topics. */
 struct search {
+  const msg_mongo_key_topics *topics;
   msg_put *const *items;
   size_t n;
   int64_t now_ms;
@@ -25,12 +40,13 @@ static int note_job(void *arg, const bson_t *doc, msg_err *err) {
   if (rc != MSG_OK || (rc = msg_mongo_locks_apply(&w->locks, &job, err)) != MSG_OK)
     return rc;
   const char *state = msg_mongo_get_text(doc, "sq.state");
-  bool unfinished = job.key && msg_message_is_unfinished_job(&job);
+  bool unfinished = job.key && job.topic && msg_message_is_unfinished_job(&job);
   if (unfinished && msg_mongo_ids_add(&w->unfinished, &job.id) != MSG_OK)
     rc = msg_err_nomem(err);
   for (size_t i = 0; unfinished && w->marks && i < w->n; i++) {
     msg_put *item = w->items[i];
-    if (item->message->keeps && strcmp(item->message->key, job.key) == 0) {
+    if (item->message->keeps && strcmp(item->message->key, job.key) == 0 &&
+        strcmp(item->message->topic, job.topic) == 0) {
       item->existed = true;
       item->id = job.id;
       item->claimed = state && strcmp(state, "claimed") == 0;
@@ -42,9 +58,9 @@ static int note_job(void *arg, const bson_t *doc, msg_err *err) {
 
 static int find_at(msg_mongo_txn *t, struct search *w, const msg_mongo_place *place,
                    const msg_texts *keys, msg_err *err) {
-  bson_t *filter = BCON_NEW("topic", BCON_UTF8(w->items[0]->message->topic), "exclusive",
-                            BCON_BOOL(true), "sq.state", "{", "$ne", "dead", "}");
+  bson_t *filter = BCON_NEW("exclusive", BCON_BOOL(true), "sq.state", "{", "$ne", "dead", "}");
   bson_t *opts = BCON_NEW("projection", "{", "value", BCON_INT32(0), "}");
+  msg_mongo_append_texts(filter, "topic", "$in", w->topics->at, w->topics->n, false);
   msg_mongo_append_texts(filter, "sq.key", "$in", keys->at, keys->n, false);
   msg_mongo_append_there(filter);
   /* A snapshot may lack an ack that went through another mongos, so a second query confirms it. */
@@ -61,8 +77,10 @@ static int find_at(msg_mongo_txn *t, struct search *w, const msg_mongo_place *pl
   return rc;
 }
 
-static int find_in_topic(msg_mongo_txn *t, msg_put *const *items, size_t n, msg_err *err) {
-  struct search w = {.items = items, .n = n, .now_ms = msg_mongo_now_ms(t->s->store)};
+static int find_in_topics(msg_mongo_txn *t, const msg_mongo_key_topics *topics,
+                          msg_put *const *items, size_t n, msg_err *err) {
+  struct search w = {
+      .topics = topics, .items = items, .n = n, .now_ms = msg_mongo_now_ms(t->s->store)};
   msg_mongo_places places = {0};
   msg_texts keys = {0};
   int rc = MSG_OK;
@@ -86,9 +104,9 @@ static int find_in_topic(msg_mongo_txn *t, msg_put *const *items, size_t n, msg_
 int msg_mongo_keep_find(msg_mongo_txn *t, msg_put *const *items, size_t n, msg_err *err) {
   int rc = MSG_OK;
   for (size_t start = 0, end = 0; rc == MSG_OK && start < n; start = end) {
-    while (end < n && strcmp(items[end]->message->topic, items[start]->message->topic) == 0)
-      end++;
-    rc = find_in_topic(t, items + start, end - start, err);
+    msg_mongo_key_topics topics;
+    end += msg_mongo_key_topics_of(t->s, items + start, n - start, &topics);
+    rc = find_in_topics(t, &topics, items + start, end - start, err);
   }
   return rc;
 }

@@ -9,11 +9,10 @@
 #include "store/mongo/client/clock.h"
 #include "store/mongo/client/fail.h"
 #include "store/mongo/client/pool.h"
+#include "store/mongo/client/updates.h"
 #include "store/mongo/format/query.h"
 #include "store/mongo/producer/producer.h"
 #include "store/mongo/producer/put_keep.h"
-
-#define BATCH_KEYS 1000
 
 struct entering {
   msg_put **at; /* those with a key, by topic, key and place */
@@ -162,28 +161,41 @@ static void find_repeated(struct entering *e) {
   }
 }
 
-/* One whose time is over is taken over, unless another was faster. */
-static int take_over(msg_mongo_txn *t, const struct entering *e, const msg_put *item,
-                     msg_err *err) {
+static void add_takeover(msg_mongo_updates *updates, const struct entering *e,
+                         const msg_put *item) {
   bson_t filter = BSON_INITIALIZER, set = BSON_INITIALIZER;
-  int64_t matched = 0;
   append_key(&filter, "_id", item->message);
   if (!item->message->keeps && !item->resumes)
     BCON_APPEND(&filter, "until", "{", "$lte", BCON_DATE_TIME(e->now_ms), "}");
   msg_mongo_append_oid(&set, "msg", &item->message->id);
-  append_window(&set, t, item);
+  append_window(&set, updates->t, item);
   bson_t *change =
       BCON_NEW("$set", BCON_DOCUMENT(&set), "$unset", "{", "copied", BCON_INT32(1), "}");
-  int rc = msg_mongo_txn_update(t, t->s->names.keys, "send", &filter, change, &matched, err);
-  if (rc == MSG_OK && matched == 0) {
-    t->again = true;
-    rc = msg_err_set(err, MSG_UNAVAILABLE, "send: key '%s' is being sent by others all the time",
-                     msg_show(item->message->key).s);
-  }
+  msg_mongo_updates_add(updates, &filter, change, MSG_MONGO_WRITE_MANY);
   bson_destroy(change);
   bson_destroy(&set);
   bson_destroy(&filter);
-  return rc;
+}
+
+/* Takes over the keys whose windows have ended, unless another sender was faster. */
+static int take_over(msg_mongo_txn *t, const struct entering *e, msg_err *err) {
+  msg_mongo_updates updates;
+  const char *key = NULL;
+  int64_t expected = 0;
+  msg_mongo_updates_begin(&updates, t, t->s->names.keys, "send");
+  for (size_t i = 0; i < e->n; i++) {
+    if (e->known[i] && !e->at[i]->existed && !e->left[i]) {
+      add_takeover(&updates, e, e->at[i]);
+      key = e->at[i]->message->key;
+      expected++;
+    }
+  }
+  int rc = msg_mongo_updates_finish(&updates, err);
+  if (rc != MSG_OK || updates.matched >= expected)
+    return rc;
+  t->again = true;
+  return msg_err_set(err, MSG_UNAVAILABLE, "send: key '%s'%s is being sent by others all the time",
+                     msg_show(key).s, expected > 1 ? " or another of this batch" : "");
 }
 
 static int insert_new(msg_mongo_txn *t, const struct entering *e, msg_err *err) {
@@ -253,11 +265,10 @@ static int enter(msg_mongo_txn *t, struct entering *e, msg_err *err) {
     rc = restart_windows(t, e, err);
   if (rc == MSG_OK)
     rc = mark_copied(t, e, err);
-  if (rc == MSG_OK)
-    find_repeated(e);
-  for (size_t i = 0; rc == MSG_OK && i < e->n; i++)
-    if (e->known[i] && !e->at[i]->existed && !e->left[i])
-      rc = take_over(t, e, e->at[i], err);
+  if (rc != MSG_OK)
+    return rc;
+  find_repeated(e);
+  rc = take_over(t, e, err);
   return rc == MSG_OK ? insert_new(t, e, err) : rc;
 }
 
@@ -312,7 +323,7 @@ typedef int (*batch_fn)(msg_mongo_txn *t, struct entering *batch, msg_err *err);
 static int in_batches(msg_mongo_txn *t, const struct entering *e, batch_fn fn, msg_err *err) {
   int rc = MSG_OK;
   for (size_t start = 0, end = 0; rc == MSG_OK && start < e->n; start = end) {
-    while (end < e->n && (end - start < BATCH_KEYS || !is_first(e, end)))
+    while (end < e->n && (end - start < MSG_MONGO_BATCH_KEYS || !is_first(e, end)))
       end++;
     struct entering batch = *e;
     batch.at += start;
@@ -365,10 +376,10 @@ int msg_mongo_keys_enter(msg_mongo_txn *t, msg_put *items, size_t n, msg_mongo_r
 int msg_mongo_keys_confirm(msg_mongo_txn *t, msg_put *items, size_t n, msg_err *err) {
   int rc = MSG_OK;
   for (size_t i = 0; rc == MSG_OK && !t->session && i < n;) {
-    msg_put *keyed[BATCH_KEYS];
-    msg_oid ids[BATCH_KEYS];
+    msg_put *keyed[MSG_MONGO_BATCH_KEYS];
+    msg_oid ids[MSG_MONGO_BATCH_KEYS];
     struct entering e = {.at = keyed};
-    for (; i < n && e.n < BATCH_KEYS; i++) {
+    for (; i < n && e.n < MSG_MONGO_BATCH_KEYS; i++) {
       if (items[i].message->key && !items[i].existed) {
         ids[e.n] = items[i].id;
         keyed[e.n++] = &items[i];
@@ -397,21 +408,26 @@ int msg_mongo_key_abandon(msg_mongo_txn *t, const msg_message *m, msg_err *err) 
   return rc;
 }
 
-int msg_mongo_key_find(msg_mongo_txn *t, msg_put *item, msg_err *err) {
-  bool known = false, left = false;
-  struct entering e = {.at = &item,
-                       .known = &known,
-                       .left = &left,
-                       .n = 1,
+int msg_mongo_keys_find(msg_mongo_txn *t, msg_put **items, size_t n, msg_err *err) {
+  bool known[MSG_MONGO_BATCH_KEYS], left[MSG_MONGO_BATCH_KEYS], all_keep = true;
+  struct entering e = {.at = items,
+                       .known = known,
+                       .left = left,
+                       .n = n,
                        .standalone = !t->s->store->replicated,
                        .now_ms = msg_mongo_now_ms(t->s->store),
                        .offset_ms = msg_mongo_clock_offset_ms(t->s->store)};
-  item->existed = false;
-  return item->message->keeps ? msg_mongo_keep_find(t, &item, 1, err) : find_known(t, &e, err);
+  for (size_t i = 0; i < n; i++) {
+    items[i]->existed = false;
+    all_keep = all_keep && items[i]->message->keeps;
+  }
+  qsort(items, n, sizeof *items, by_key);
+  int rc = all_keep ? MSG_OK : find_known(t, &e, err);
+  return rc == MSG_OK ? msg_mongo_keep_find(t, items, n, err) : rc;
 }
 
 static int duplicate_work(msg_mongo_txn *t, void *item, msg_err *err) {
-  return msg_mongo_key_find(t, item, err);
+  return msg_mongo_keys_find(t, &(msg_put *){item}, 1, err);
 }
 
 int msg_mongo_find_duplicate(msg_session *base, msg_put *item, msg_err *err) {

@@ -1,10 +1,12 @@
 #include "store/mongo/producer/put_replace.h"
 
+#include <stdlib.h>
 #include <string.h>
 
 #include "base/mem.h"
 #include "store/mongo/format/query.h"
 #include "store/mongo/lifecycle/ending.h"
+#include "store/mongo/producer/put_keep.h"
 
 static bson_t *waiting_filter(void) {
   return BCON_NEW("$or", "[", "{", "sq.state", "{", "$in", "[", "delayed", "blocked", "]", "}", "}",
@@ -12,27 +14,43 @@ static bson_t *waiting_filter(void) {
                   BCON_BOOL(false), "}", "}", "]");
 }
 
-/* Notes how long the runs of the ids from `first` on are kept. */
-static int note_keep_ms(msg_mongo_replaced *out, size_t first, int64_t keep_ms, msg_err *err) {
-  if (msg_grow(&out->keep_ms, &out->keep_cap, out->ids.n, sizeof(int64_t)) != MSG_OK)
+static int add_job(msg_mongo_replaced *out, const msg_oid *id, int64_t keep_ms, msg_err *err) {
+  if (msg_grow(&out->keep_ms, &out->keep_cap, out->ids.n + 1, sizeof(int64_t)) != MSG_OK ||
+      msg_mongo_ids_add(&out->ids, id) != MSG_OK)
     return msg_err_nomem(err);
-  for (size_t i = first; i < out->ids.n; i++)
-    out->keep_ms[i] = keep_ms;
+  out->keep_ms[out->ids.n - 1] = keep_ms;
   return MSG_OK;
 }
 
 int msg_mongo_replaced_add(msg_mongo_txn *t, const msg_message *m, int64_t keep_ms,
                            msg_mongo_replaced *out, msg_err *err) {
   int rc = msg_mongo_places_ever(t->s, m, &out->places, err);
-  if (rc != MSG_OK)
-    return rc;
-  if (msg_mongo_ids_add(&out->ids, &m->id) != MSG_OK)
-    return msg_err_nomem(err);
-  return note_keep_ms(out, out->ids.n - 1, keep_ms, err);
+  return rc == MSG_OK ? add_job(out, &m->id, keep_ms, err) : rc;
 }
 
-static int find_in_topic(msg_mongo_txn *t, msg_put *const *items, size_t n, msg_mongo_replaced *out,
-                         msg_err *err) {
+struct search {
+  msg_put *const *items; /* They are sorted by topic and key. */
+  size_t n;
+  msg_mongo_replaced *out;
+};
+
+static int compare_key(const void *doc, const void *item) {
+  const msg_message *m = (*(msg_put *const *)item)->message;
+  const char *topic = msg_mongo_get_text(doc, "topic"), *key = msg_mongo_get_text(doc, "sq.key");
+  int order = topic && key ? strcmp(topic, m->topic) : -1;
+  return order ? order : strcmp(key, m->key);
+}
+
+static int note_job(void *arg, const bson_t *doc, msg_err *err) {
+  const struct search *w = arg;
+  msg_put *const *item = bsearch(doc, w->items, w->n, sizeof *w->items, compare_key);
+  msg_oid id;
+  return item && msg_mongo_get_oid(doc, "_id", &id) ? add_job(w->out, &id, (*item)->keep_ms, err)
+                                                    : MSG_OK;
+}
+
+static int find_in_topics(msg_mongo_txn *t, const msg_mongo_key_topics *topics,
+                          msg_put *const *items, size_t n, msg_mongo_replaced *out, msg_err *err) {
   msg_mongo_places places = {0};
   msg_mongo_ids own = {
       0}; /* An interrupted attempt without a transaction may have inserted these. */
@@ -44,18 +62,17 @@ static int find_in_topic(msg_mongo_txn *t, msg_put *const *items, size_t n, msg_
     if (msg_texts_add(&keys, m->key) != MSG_OK || msg_mongo_ids_add(&own, &m->id) != MSG_OK)
       rc = msg_err_nomem(err);
   }
-  bson_t *filter = waiting_filter(), *opts = BCON_NEW("projection", "{", "_id", BCON_INT32(1), "}");
-  BSON_APPEND_UTF8(filter, "topic", items[0]->message->topic);
+  bson_t *filter = waiting_filter();
+  bson_t *opts = BCON_NEW("projection", "{", "topic", BCON_INT32(1), "sq.key", BCON_INT32(1), "}");
+  msg_mongo_append_texts(filter, "topic", "$in", topics->at, topics->n, false);
   msg_mongo_append_texts(filter, "sq.key", "$in", keys.at, keys.n, false);
   msg_mongo_append_ids(filter, "_id", "$nin", own.at, own.n);
   for (size_t i = 0; rc == MSG_OK && i < places.n; i++) {
     size_t before = out->ids.n;
-    rc = msg_mongo_txn_each(t, places.at[i]->at.messages, "send", filter, opts, msg_mongo_note_id,
-                            &out->ids, err);
+    rc = msg_mongo_txn_each(t, places.at[i]->at.messages, "send", filter, opts, note_job,
+                            &(struct search){items, n, out}, err);
     if (rc == MSG_OK && out->ids.n > before)
       rc = msg_mongo_places_add(&out->places, places.at[i], err);
-    if (rc == MSG_OK)
-      rc = note_keep_ms(out, before, items[0]->keep_ms, err);
   }
   bson_destroy(opts);
   bson_destroy(filter);
@@ -69,9 +86,9 @@ int msg_mongo_replaced_find(msg_mongo_txn *t, msg_put *const *items, size_t n,
                             msg_mongo_replaced *out, msg_err *err) {
   int rc = MSG_OK;
   for (size_t start = 0, end = 0; rc == MSG_OK && start < n; start = end) {
-    while (end < n && strcmp(items[end]->message->topic, items[start]->message->topic) == 0)
-      end++;
-    rc = find_in_topic(t, items + start, end - start, out, err);
+    msg_mongo_key_topics topics;
+    end += msg_mongo_key_topics_of(t->s, items + start, n - start, &topics);
+    rc = find_in_topics(t, &topics, items + start, end - start, out, err);
   }
   return rc;
 }

@@ -1,0 +1,13 @@
+/* settle_unit.h - writes the settlements of a unit in bulk, as a part of its transaction. */
+#ifndef MSG_MONGO_CONSUMER_SETTLE_UNIT_H
+#define MSG_MONGO_CONSUMER_SETTLE_UNIT_H
+
+#include "store/mongo/catalog/settle_split.h"
+#include "store/mongo/client/work.h"
+
+/** `split` comes from msg_mongo_split_unit. If a claim has ended, a unit from the outbox still
+ *  acknowledges its job, and skips any other settlement. Other units then fail with MSG_LOCKED. */
+int msg_mongo_settle_unit(msg_mongo_txn *t, const msg_unit *unit, const msg_mongo_split *split,
+                          msg_err *err);
+
+#endif
