@@ -159,10 +159,49 @@ static void history_lists_the_newest_first_and_by_outcome(void **state) {
   msg_policies_release(policies);
 }
 
+/* The unit has a late ack that a rejection follows, a timely ack, a failure and a late failure. */
+static void history_has_one_run_for_each_settlement_of_a_relayed_unit(void **state) {
+  contract *k = *state;
+  if (msg_store_has(k->store, MSG_CAP_HOST_TXN))
+    skip(); /* The local store has no outbox. */
+  const char *values[] = {"a", "b", "c", "d"}, *old = "aaaaaaaaaaaaaaaaaaaaaaaa";
+  msg_list claims = MSG_LIST_INIT;
+  for (size_t i = 0; i < 4; i++) {
+    PUT(.topic = "t", .text = values[i], .exclusive = true);
+    contract_claim(k, k->s, "w", "t", 1, HOUR_MS, &claims);
+  }
+  const msg_message *job = claims.at;
+  const msg_settle ack = {.verb = MSG_SETTLE_ACK}, reject = {.verb = MSG_SETTLE_REJECT};
+  const msg_settle failure = {.verb = MSG_SETTLE_RELEASE, .failed = true};
+  msg_settle_item items[] = {{job[0].id, old, .keep_ms = KEEP_MS},
+                             {job[1].id, job[1].token, .keep_ms = KEEP_MS},
+                             {job[2].id, job[2].token, .keep_ms = KEEP_MS},
+                             {job[3].id, old, .keep_ms = KEEP_MS},
+                             {job[0].id, job[0].token, .keep_ms = KEEP_MS}};
+  const int64_t sent_ms = job[3].timestamp_ms + HOUR_MS;
+  struct msg_unit_settle settles[] = {{ack, items, 2, "w", 5, sent_ms},
+                                      {failure, items + 2, 2, "v", 5, sent_ms},
+                                      {reject, items + 4, 1, "w", 5, sent_ms}};
+  const msg_receipt receipt = {.writer = msg_oid_new(), .first = 1, .last = 1};
+  const msg_actor actor = contract_actor(k, "");
+  msg_unit unit = {.settles = settles, .settle_count = 3, .receipt = &receipt};
+  OK(k->s->ops->transaction.apply(k->s, &actor, &unit, &k->err));
+  const char *runs[] = {"a:done", "b:done", "c:failed", ""};
+  const int states[] = {-1, -1, MSG_STATE_READY, MSG_STATE_CLAIMED};
+  for (size_t i = 0; i < 4; i++) {
+    assert_string_equal(runs_of(k, &job[i].id), runs[i]);
+    assert_int_equal(contract_state(k, &job[i].id), states[i]);
+  }
+  unit.receipt = NULL;
+  assert_int_equal(k->s->ops->transaction.apply(k->s, &actor, &unit, &k->err), MSG_LOCKED);
+  msg_list_clear(&claims);
+}
+
 static const struct CMUnitTest tests[] = {
     cmocka_unit_test(history_lists_the_newest_first_and_by_outcome),
     cmocka_unit_test(history_has_a_run_for_each_attempt_that_ends),
     cmocka_unit_test(history_shows_and_removes_a_run),
     cmocka_unit_test(history_records_deaths_and_cancellations_except_of_moved_jobs),
+    cmocka_unit_test(history_has_one_run_for_each_settlement_of_a_relayed_unit),
 };
 const contract_group contract_history = {"history", tests, sizeof tests / sizeof *tests};

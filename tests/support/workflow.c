@@ -103,6 +103,26 @@ static void fail_and_revive_a_set(sqlite3 *db) {
   expect(db, "SELECT detail FROM msg_runs WHERE topic = 'parse' AND outcome = 'dead'", "trace");
 }
 
+static void write_in_bulk(sqlite3 *db) {
+  host_run(db, "INSERT INTO msg_jobs(topic, part_of, wait_for) VALUES ('bulk', 'x', NULL),"
+               " ('bulk', 'y', NULL), ('after', NULL, 'x'), ('after', NULL, 'y');"
+               "CREATE TEMP TABLE bulk AS SELECT id, token FROM msg_claim('bulk', 2, '1h', '1m');"
+               "BEGIN IMMEDIATE; INSERT INTO msg_acks(id, token, action, error)"
+               " SELECT id, token, 'reject', id FROM bulk;"
+               "INSERT INTO msg_policies(topic, max_attempts) VALUES ('x', 1), ('y', 1);"
+               "DELETE FROM msg_policies WHERE topic <> '*';"
+               "INSERT INTO msg_policies(topic, max_attempts) VALUES ('x', 2); COMMIT;"
+               "SELECT msg_flush(120000)");
+  expect(db, "SELECT count(DISTINCT reason) FROM msg_jobs WHERE topic = 'after'", "2");
+  expect(db, "SELECT group_concat(topic) FROM msg_policies WHERE topic <> '*'", "x");
+  for (int i = 1; i <= 2; i++)
+    host_run(db,
+             "INSERT INTO msg_jobs(topic, value, key, on_duplicate)"
+             " VALUES ('x', %d, 'bulk', 'replace'), ('y', %d, 'bulk', 'replace')",
+             i, i);
+  expect(db, "SELECT sum(value) FROM msg_jobs WHERE key = 'bulk'", "4");
+}
+
 static void acknowledge_a_lapsed_lease(sqlite3 *db) {
   host_run(db, "SELECT msg_enqueue('late', 1);"
                "CREATE TEMP TABLE late AS SELECT id, token FROM msg_claim('late', 1, '1h', '1m')");
@@ -229,6 +249,7 @@ void workflow_run(const char *target, const char *layout) {
   finish_a_set_from_several_threads(path, target, layout);
   enqueue_a_successor(db);
   fail_and_revive_a_set(db);
+  write_in_bulk(db);
   acknowledge_a_lapsed_lease(db);
   cancel_a_running_job(db);
   tick_in_a_time_zone(db);
