@@ -11,6 +11,7 @@ MOST = 30  # This covers a commit's check, its delivery, and the work on groups 
 # A write can start a sweep, whose commands the proxy also sees. Even so, a command for each of 100 items is too many.
 SWEEP = 45
 ACK = "INSERT INTO msg_acks(id, token, result) VALUES (?, ?, ?)"
+WAIT = "INSERT INTO msg_acks(id, token, action, signal) VALUES (?, ?, 'snooze', ?)"
 
 
 def for_10_and_100(test):
@@ -173,7 +174,7 @@ class OtherWrites(Counting):
         jobs = self.claims(n)
         with self.delivered():
             for i, job in enumerate(jobs):
-                self.me.rows("INSERT INTO msg_acks(id, token, action, signal) VALUES (?, ?, 'snooze', ?)", *job, f"s{i}")
+                self.me.rows(WAIT, *job, f"s{i}")
         with self.delivered():
             for i, (id, _) in enumerate(jobs):
                 self.me.rows("SELECT msg_signal(?, ?, ?)", id, f"s{i}" if i else "other", i)
@@ -222,7 +223,7 @@ class OtherWrites(Counting):
     def test_sets(self, n):
         jobs = self.claims(n, part_of=self.topic + ".{}")
         with self.delivered(most=None):
-            for i in range(6 * n):  # The first set fills a sample of members.
+            for _ in range(6 * n):  # The first set fills a sample of members.
                 self.me.enqueue(self.topic, -1, part_of=f"{self.topic}.0")
             self.me.enqueue(self.topic, -1, part_of=f"{self.topic}.2")
         with self.delivered():

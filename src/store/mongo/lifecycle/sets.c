@@ -349,7 +349,6 @@ static int carry_out(msg_mongo_session *s, msg_mongo_use *u, struct decision *d,
                      bool *moved, msg_err *err) {
   int rc;
   do {
-    msg_mongo_restart_timeout(u);
     if ((rc = msg_mongo_alone(s, u, run_decision, d, err)) != MSG_OK || d->moved.n == 0)
       break;
     drop_running_sets(d);
