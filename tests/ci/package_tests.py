@@ -127,13 +127,18 @@ def run_class(names: list[str], environment: dict[str, str]) -> tuple[bool, floa
     return process.returncode == 0 and bool(re.search(r"^OK\b", output, re.M)), time.monotonic() - start, output
 
 
-def run(names: list[str], environment: dict[str, str], times: dict[str, float]) -> list[str]:
-    """Runs the longest classes first, updates their times, and returns those that failed."""
+def count_passed(output: str) -> int:
+    """Counts the cases that unittest has reported as "ok". The details of failures may quote other output."""
+    return len(re.findall(r"(^|\.\.\. )ok$", output.partition(unittest.TextTestResult.separator1)[0], re.M))
+
+
+def run(names: list[str], environment: dict[str, str], times: dict[str, float]) -> tuple[int, list[str]]:
+    """Runs the longest classes first and updates their times. Returns how many cases passed, and the failed classes."""
     classes = defaultdict(list)
     for name in names:
         classes[name.rpartition(".")[0]].append(name)
     order = sorted(classes, key=lambda name: -times.get(name, TIMEOUT_S))
-    failed, skipped = [], Counter()
+    passed_cases, failed, skipped = 0, [], Counter()
     pool = ThreadPoolExecutor(int(os.environ.get("JOBS") or min(2 * os.cpu_count(), 12)))
     try:
         runs = {pool.submit(run_class, classes[name], environment): name for name in order}
@@ -144,12 +149,13 @@ def run(names: list[str], environment: dict[str, str], times: dict[str, float]) 
             if not passed:
                 failed.append(name)
                 print(output)
+            passed_cases += count_passed(output)
             skipped.update(re.findall(r"\.\.\. skipped (.*)", output))
     finally:
         pool.shutdown(cancel_futures=True)
     for reason, count in skipped.items():
         print(f"{count} skipped: {reason}")
-    return failed
+    return passed_cases, failed
 
 
 def main() -> None:
@@ -173,11 +179,10 @@ def main() -> None:
     with suppress(OSError, ValueError):
         times = json.loads(options.times.read_text())
     start = time.monotonic()
-    failed = run(names, environment, times)
+    passed, failed = run(names, environment, times)
     if not options.names:
         options.times.write_text(json.dumps(times))
     if options.summary:
-        passed = sum(name.rpartition(".")[0] not in failed for name in names)
         kind = {"quick": "quick cases", "rest": "other cases", None: "cases"}[options.part]
         lines = [f"PASSED: {passed} {kind} of the packages, in {time.monotonic() - start:.0f} s.", *left_out]
         with options.summary.open("a") as summary:

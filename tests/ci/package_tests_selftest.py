@@ -32,6 +32,20 @@ class Bad(unittest.TestCase):
         os._exit(0)
     test_exits.declared_needs = ["slow"]
 """
+MIXED = """
+import unittest
+
+class Skipping(unittest.TestCase):
+    def test_passes(self):
+        print("some output", flush=True)
+
+    def test_skips(self):
+        self.skipTest("a reason")
+
+class Failing(Skipping):
+    def test_fails(self):
+        self.fail("quoted ... ok")
+"""
 
 
 class Case(unittest.TestCase):
@@ -62,6 +76,12 @@ class Runner(Case):
     def test_a_failure_or_an_early_exit_fails_the_run(self):
         self.check("test_fails Good", 1, "the message", "FAILED: test_sample.Bad\n")
         self.check("test_exits", 1, "FAILED: test_sample.Bad\n")
+
+    def test_the_summary_counts_exactly_the_cases_that_passed(self):
+        (self.folder / "test_mixed.py").write_text(MIXED)
+        for name, status in ("Skipping", 0), ("Failing", 1):
+            self.check(f"{name} --summary={name}", status, "1 skipped")
+            self.assertIn("PASSED: 1 ", (self.folder / name).read_text())
 
     def test_a_name_that_runs_nothing_fails_the_run(self):
         self.check("Good misspelt", 1, "'misspelt'")
