@@ -99,6 +99,11 @@ class Runner(Case):
         self.check("--part=rest --without=slow", 0, "test_sample.Remote", "LEFT OUT: 1 ", "0 of 1 ")
         self.check("--part=rest Good", 0, "0 of 1 ")
 
+    def test_the_rest_can_take_the_quick_cases_that_were_left_out(self):
+        self.folder.with_name("quick.txt").write_text("packages.test_sample Good Remote\n")
+        self.check("--part=quick --without=mongodb", 0, "test_sample.Good", "0 of 1 ")
+        self.check("--part=rest --not-quick=mongodb --without=dist", 0, "test_sample.Remote", "0 of 1 ")
+
     def test_the_quick_set_lists_only_tests_that_exist(self):
         self.folder.with_name("quick.txt").write_text("packages.test_sample Goo\n")
         self.check("--part=quick", 1, "'test_sample.Goo'")

@@ -242,21 +242,31 @@ step_all() {
   test_checkout "$@"
 }
 
-# test_release FLAG...: runs the examples and package tests of the last release on today's code.
-test_release() {
+# Puts a copy of today's packages beside the examples and package tests of the last release.
+copy_for_release() {
   run frameworks
   copy_packages "${TMPDIR:-/tmp}"
   use_release packages
-  echo "Running the SQL examples of the release."
-  MSG_SO=$build/msg.so MSG_SOURCE=$work/released bash "$work/released/tests/sql/test_examples.sh"
+}
+
+# test_release FLAG...: runs those package tests.
+test_release() {
   cp -R sql "$work/released" # One test compares the package's scripts with those of its own checkout.
   run_tests "${without[@]}" "$@"
 }
 
 # The release's quick set also has the files that differ from today's. See released_tests.py.
-step_released() { test_release --part=quick --without={mongodb,slow} --rest='tests/ci/packages.sh released_rest'; }
+step_released() {
+  copy_for_release
+  echo "Running the SQL examples of the release."
+  MSG_SO=$build/msg.so MSG_SOURCE=$work/released bash "$work/released/tests/sql/test_examples.sh"
+  test_release --part=quick --without={mongodb,slow} --rest='tests/ci/packages.sh released_rest'
+}
 
-step_released_rest() { test_release; }
+step_released_rest() {
+  copy_for_release
+  test_release --part=rest --not-quick={mongodb,slow}
+}
 
 # Puts a copy of the packages beside the other drivers and their tools.
 copy_for_drivers() {
