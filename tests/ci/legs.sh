@@ -16,6 +16,12 @@ tree_hash() (
   } | sha256sum | cut -c 1-16
 )
 
+# Removes the records of each working tree on which no leg has passed for 30 days.
+remove_old_records() {
+  # Another run may be removing the same folders.
+  find "$MSG_CACHE/passed" -mindepth 1 -maxdepth 1 -mtime +29 -exec rm -rf {} + 2>/dev/null || true
+}
+
 # run_leg LEG: sets `result`. Do not call it in a condition, where bash would ignore the leg's errors.
 run_leg() {
   local status
@@ -39,6 +45,7 @@ run_legs() {
   MSG_REPORTS=$(mktemp) # tests/ci/run-tests.sh collects the sanitizer reports of failed tests here.
   export MSG_REPORTS
   trap 'rm -f "$MSG_REPORTS"' EXIT
+  remove_old_records
   for leg in "${@:2}"; do
     start=$SECONDS record=
     # The leg `deps` always runs, because it depends on the machine. Without git, nothing is recorded.

@@ -94,6 +94,12 @@ class Resume(Case):
         self.check("ab", MSG_PACKAGE_TESTS="one")
         self.check("ab")
 
+    def test_only_old_records_are_removed(self):
+        self.check("ab")
+        self.shell("cd ../passed; touch -d '29 days ago' *; mkdir old; touch old/a; touch -d '31 days ago' old .")
+        self.check("")
+        self.assertFalse((self.folder.parent / "passed/old").exists())
+
     def test_nothing_is_skipped_without_git(self):
         shutil.rmtree(self.folder / ".git")
         self.check("ab")
