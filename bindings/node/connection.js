@@ -155,6 +155,14 @@ function isTemporary(error) {
 }
 
 /**
+ * Tells whether an error has the code UNAVAILABLE.
+ * @param {unknown} error
+ */
+function isOutage(error) {
+  return String(error).includes("msg: UNAVAILABLE");
+}
+
+/**
  * Tells whether the application has neither a transaction nor an iterator open.
  * @param {Connection} db
  */
@@ -195,6 +203,7 @@ module.exports = {
   inTransaction,
   isFree,
   isOpen,
+  isOutage,
   isTemporary,
   load,
   milliseconds,

@@ -2,7 +2,7 @@
 "use strict";
 const { setImmediate: nextTurn, setTimeout: sleep } = require("node:timers/promises");
 const { Background, settingsOf } = require("./background.js");
-const { evaluate, isTemporary, query, storeOf, targets, withoutWaiting } = require("./connection.js");
+const { evaluate, isOutage, isTemporary, query, storeOf, targets, withoutWaiting } = require("./connection.js");
 const { adapterOf } = require("./drivers/index.js");
 const { COLUMNS } = require("./received.js");
 /** @typedef {import("./index.js").Connection} Connection */
@@ -175,7 +175,7 @@ class Hub {
           await nextTurn();
         } catch (error) {
           // A local file that was deleted or replaced stays away.
-          if (!isTemporary(error) || (this.isLocal && String(error).includes("msg: UNAVAILABLE"))) throw error;
+          if (!isTemporary(error) || (this.isLocal && isOutage(error))) throw error;
           this.outage = { error, since: this.outage?.since ?? performance.now() };
           client.onOutage?.(this.outage);
           await sleep(this.isLocal ? RETRY_MS.local : RETRY_MS.server, undefined, { ref: false });

@@ -2,7 +2,7 @@
 "use strict";
 const { setImmediate: nextTurn, setTimeout: sleep } = require("node:timers/promises");
 const { inTurns } = require("./access.js");
-const { isOpen, isTemporary, query, withoutWaiting } = require("./connection.js");
+const { isOpen, isOutage, isTemporary, query, withoutWaiting } = require("./connection.js");
 const { bind } = require("./convert.js");
 const { FILE_CODES, fileCodeOf } = require("./drivers/index.js");
 const { Snooze } = require("./handler.js");
@@ -11,6 +11,7 @@ const { Snooze } = require("./handler.js");
 
 const MAX_RESULTS = 100; // SQLite may limit a call to 127 arguments.
 const FULL_DISK_MS = 500;
+const GROUPS_TO_GROW = 16; // The limit of a group doubles when this many full groups have succeeded.
 
 /** @param {Attempt[]} attempts */
 function claimsOf(attempts) {
@@ -47,6 +48,8 @@ class Settler {
   #inTurn = inTurns();
   /** @type {{group: Finished[], sent: Promise<void>} | undefined} More jobs can join this group. */
   #next;
+  #groupLimit = Infinity;
+  #fullGroups = 0;
 
   /**
    * @param {import("./access.js").Access} access
@@ -146,21 +149,41 @@ class Settler {
 
   /**
    * @param {import("./background.js").Background} background
+   * @param {Finished[]} finished
+   */
+  async #send(background, finished) {
+    /** @param {unknown} error */
+    const skipUnlessTemporary = (error) => isTemporary(error) && Promise.reject(error);
+    for (let start = 0, group = finished; start < finished.length; start += group.length) {
+      const outcome = await this.#access.persist(() => {
+        group = finished.slice(start, start + this.#groupLimit);
+        return this.#sendGroup(background, group).catch(skipUnlessTemporary);
+      });
+      if (outcome === undefined) return;
+      if (outcome === false && group.length > 1) for (const each of group) await this.#send(background, [each]);
+    }
+  }
+
+  /**
+   * A group that times out may be too large for the link to the server, so the next ones are half its size.
+   * @param {import("./background.js").Background} background
    * @param {Finished[]} group
    */
-  async #send(background, group) {
-    const acknowledge = () => {
-      const { claim, busyMs, add } = this.#claimer.prefetch(group.length);
-      const message = { acks: acknowledgements(group), claim, busyMs, isLocal: this.#access.isLocal };
-      return background.call(message, (rows, ageMs) => {
+  async #sendGroup(background, group) {
+    const { claim, busyMs, add } = this.#claimer.prefetch(group.length);
+    const message = { acks: acknowledgements(group), claim, busyMs, isLocal: this.#access.isLocal };
+    try {
+      await background.call(message, (rows, ageMs) => {
         for (const { attempt } of group) attempt.succeed();
         add(rows, ageMs);
       });
-    };
-    /** @param {unknown} error */
-    const skipUnlessTemporary = (error) => isTemporary(error) && Promise.reject(error);
-    const outcome = await this.#access.persist(() => acknowledge().catch(skipUnlessTemporary));
-    if (outcome === false && group.length > 1) for (const each of group) await this.#send(background, [each]);
+    } catch (error) {
+      if (isOutage(error) && group.length > 1) [this.#groupLimit, this.#fullGroups] = [Math.ceil(group.length / 2), 0];
+      throw error;
+    }
+    if (group.length === this.#groupLimit) this.#fullGroups += 1;
+    if (this.#fullGroups === GROUPS_TO_GROW) [this.#groupLimit, this.#fullGroups] = [2 * this.#groupLimit, 0];
+    return true;
   }
 }
 

@@ -3,12 +3,13 @@
 import json
 import logging
 import sqlite3
+import sys
 import time
 import traceback
 from collections.abc import Callable
 from contextlib import suppress
 
-from .._client.connection import is_temporary, query
+from .._client.connection import is_outage, is_temporary, query
 from .attempt import Attempt
 from .endings import DONE, Ending, NotStarted, ending_of
 from .scopes import Scope
@@ -20,6 +21,7 @@ _BEGIN_TRIES = 4
 _LATE_COMMIT_S = 1
 _FULL_DISK_S = 0.5
 _MOST_RESULTS = 100  # SQLite limits a function to 127 arguments.
+_GROUPS_TO_GROW = 16  # The limit of a group doubles when this many full groups have succeeded.
 
 
 class Settler:
@@ -31,6 +33,7 @@ class Settler:
         # These jobs were waiting when a stopping worker gave up on the store. Each would only wait as long again.
         self._given_up: dict[Attempt, sqlite3.Error] = {}
         self._met_full_disk: set[Attempt] = set()  # The worker held these when it last waited for space.
+        self._group_limit, self._full_groups = sys.maxsize, 0
         self.idle_since = time.monotonic()
 
     async def settle(self, conclude: Callable[[Attempt], None]) -> None:
@@ -45,7 +48,7 @@ class Settler:
             group = [] if are_single else [each for each in finished if not each.ending]
             if len(group) > 1 and self._state.exit is None and not self._given_up:
                 with suppress(Exception):  # Each job meets the error again, where it is waited out or reported.
-                    await self._acknowledge_together(group)
+                    await self._acknowledge_in_groups(group)
         for attempt in finished:
             del self._state.finished[attempt]
             try:
@@ -67,6 +70,21 @@ class Settler:
                     self.idle_since = time.monotonic()
                 if attempt.ending is DONE or self._state.is_original_process():
                     conclude(attempt)
+
+    async def _acknowledge_in_groups(self, attempts: list[Attempt]) -> None:
+        """A group that times out may be too large for the link to the server, so the next ones are half its size."""
+        while attempts:
+            group, attempts = attempts[: self._group_limit], attempts[self._group_limit :]
+            try:
+                await self._acknowledge_together(group)
+            except sqlite3.Error as error:
+                if is_outage(error) and len(group) > 1:
+                    self._group_limit, self._full_groups = (len(group) + 1) // 2, 0
+                raise
+            if len(group) == self._group_limit and group[0].ending is DONE:
+                self._full_groups += 1
+            if self._full_groups == _GROUPS_TO_GROW:
+                self._group_limit, self._full_groups = 2 * self._group_limit, 0
 
     async def _acknowledge_together(self, attempts: list[Attempt]) -> None:
         """Acknowledge all these jobs in one commit, or none of them."""
