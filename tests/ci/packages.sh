@@ -268,6 +268,18 @@ step_released_rest() {
   test_release --part=rest --not-quick={mongodb,slow}
 }
 
+# Runs tests/distant in real time, and prints their figures. The classes mostly wait, so many run at once.
+step_distant() {
+  local status=0
+  suite=tests/distant library=$build/msg.so server=(/usr/bin/python3 tests/distant/server.py)
+  run frameworks
+  copy_packages "${TMPDIR:-/tmp}"
+  PYTHONPATH=$(printf '%s:' "$PWD"/tests/{packages,hosts,mongo,sql})$PWD/tests/support MSG_SO=$library \
+    JOBS=${JOBS:-12} run_tests || status=$?
+  [[ ! -e $work/figures ]] || sort "$work/figures"
+  return "$status"
+}
+
 # Puts a copy of the packages beside the other drivers and their tools.
 copy_for_drivers() {
   tests/ci/install-deps.sh drivers

@@ -240,7 +240,7 @@ check_tests() {
     hosts/host_*.c | faults/host_*.c | mongo/host_*.c | fuzz/fuzz_*.c | bench/*.c | support/*.c) continue ;;
     clock/shared_clock.c) continue ;;
     windows/test_mongodb.py) continue ;; # Only the build for Windows has this test.
-    packages/test_*.py | packages/orders.c | drivers/test_*.py | embedding/test_*.py) continue ;; # tests/ci/packages.sh runs these
+    packages/test_*.py | packages/orders.c | distant/test_*.py | drivers/test_*.py | embedding/test_*.py) continue ;; # tests/ci/packages.sh runs these
     contract/contract*.c) continue ;;
     *.c | */test_*) complain test "$file" "no build rule picks up this name" && continue ;;
     *) continue ;;
