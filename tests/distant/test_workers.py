@@ -37,6 +37,17 @@ async function handle({ value, attempts }) {
 load(db);
 new Worker(db, "work", handle, { concurrency: 100, idleMs: "10s" }).run();
 """
+TASKS = """
+import time
+import sqlite_msg
+
+tasks = sqlite_msg.Tasks("shop.db", journal_mode="wal")
+
+@tasks.task()
+def negate(n):
+    time.sleep(n % 7 / 10)
+    return tasks.current_job.step("negate", lambda: -n)
+"""
 
 
 class PythonWorker(Case):
@@ -56,6 +67,18 @@ class PythonWorker(Case):
 
 class NodeWorker(PythonWorker):
     command = ("node", "-e", NODE)
+
+
+class TaskThreads(Case):
+    def test_100_threads_log_in_and_record_steps(self):
+        (self.folder / "shop.py").write_text(TASKS)
+        sql = "SELECT msg_enqueue('tasks.negate', json_object('args', json_array(?), 'kwargs', json_object()))"
+        self.write(self.near, sql, [(n,) for n in range(300)])
+        self.await_delivery(self.near)
+        flags = "--processes=1", "--threads=100", "--burst"
+        with self.measured():
+            self.run_program(sys.executable, "-m", "sqlite_msg", "worker", "shop:tasks", *flags)
+        self.assert_rows("SELECT outcome, result, error FROM msg_runs", [("done", -n, None) for n in range(300)])
 
 
 class PatternClaim(Case):
