@@ -32,6 +32,20 @@ class Bad(unittest.TestCase):
         os._exit(0)
     test_exits.declared_needs = ["slow"]
 """
+MIXED = """
+import unittest
+
+class Skipping(unittest.TestCase):
+    def test_passes(self):
+        print("some output", flush=True)
+
+    def test_skips(self):
+        self.skipTest("a reason")
+
+class Failing(Skipping):
+    def test_fails(self):
+        self.fail("quoted ... ok")
+"""
 
 
 class Case(unittest.TestCase):
@@ -63,6 +77,12 @@ class Runner(Case):
         self.check("test_fails Good", 1, "the message", "FAILED: test_sample.Bad\n")
         self.check("test_exits", 1, "FAILED: test_sample.Bad\n")
 
+    def test_the_summary_counts_exactly_the_cases_that_passed(self):
+        (self.folder / "test_mixed.py").write_text(MIXED)
+        for name, status in ("Skipping", 0), ("Failing", 1):
+            self.check(f"{name} --summary={name}", status, "1 skipped")
+            self.assertIn("PASSED: 1 ", (self.folder / name).read_text())
+
     def test_a_name_that_runs_nothing_fails_the_run(self):
         self.check("Good misspelt", 1, "'misspelt'")
         self.check("Remote --without=mongodb", 1, "All chosen tests were left out.")
@@ -78,6 +98,11 @@ class Runner(Case):
         self.assertRegex((self.folder / "summary").read_text(), "PASSED: 1 .*\nFAILED: test_sample.Bad ")
         self.check("--part=rest --without=slow", 0, "test_sample.Remote", "LEFT OUT: 1 ", "0 of 1 ")
         self.check("--part=rest Good", 0, "0 of 1 ")
+
+    def test_the_rest_can_take_the_quick_cases_that_were_left_out(self):
+        self.folder.with_name("quick.txt").write_text("packages.test_sample Good Remote\n")
+        self.check("--part=quick --without=mongodb", 0, "test_sample.Good", "0 of 1 ")
+        self.check("--part=rest --not-quick=mongodb --without=dist", 0, "test_sample.Remote", "0 of 1 ")
 
     def test_the_quick_set_lists_only_tests_that_exist(self):
         self.folder.with_name("quick.txt").write_text("packages.test_sample Goo\n")
