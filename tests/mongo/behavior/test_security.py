@@ -50,6 +50,14 @@ class Rights(OwnServer):
         db.one("SELECT msg_open('env:SHOP', ?)", json.dumps({"sender_id": node, **options}))
         return db
 
+    def test_a_late_reply_to_a_login_is_no_wrong_password(self):
+        db = self.open("n")
+        if not db.one("SELECT value FROM msg_doctor WHERE item = 'libmongoc'").startswith("1."):
+            self.skipTest("libmongoc 2 does not show that a connection has failed.")
+        self.fail_point({"times": 1}, failCommands=["saslContinue"], appName="late sqlite-msg",
+                        blockConnection=True, blockTimeMS=12000)  # Opening waits 10 s for a reply.
+        self.assertFails("msg: UNAVAILABLE", db.one, "SELECT msg_open(?)", os.environ["SHOP"] + "&appName=late")
+
     def test_a_login_that_times_out_is_no_wrong_password(self):
         db = self.open("n")
         # A large job with a key needs a new connection, which is that of a long transaction.

@@ -38,6 +38,9 @@ bool msg_mongo_socket_has_failed(void) {
 typedef struct bounded {
   mongoc_stream_t vtable;
   mongoc_stream_t *base;
+  /* After a timeout in a login, the driver tries again on the same connection. It would then take
+   * the late reply for that of its new request. */
+  bool has_failed;
 } bounded;
 
 static _Thread_local bool has_failed; /* The last read or write of this thread has failed. */
@@ -67,14 +70,15 @@ static ssize_t stream_readv(mongoc_stream_t *s, mongoc_iovec_t *iov, size_t n, s
   if (n == 1 && min_bytes > PIECE_BYTES)
     return read_in_pieces(base_of(s), iov->iov_base, min_bytes, timeout_ms);
   ssize_t bytes = mongoc_stream_readv(base_of(s), iov, n, min_bytes, within(timeout_ms));
-  has_failed = bytes < (ssize_t)min_bytes;
+  has_failed = ((bounded *)s)->has_failed = bytes < (ssize_t)min_bytes;
   return bytes;
 }
 
 static ssize_t stream_writev(mongoc_stream_t *s, mongoc_iovec_t *iov, size_t n,
                              int32_t timeout_ms) {
-  ssize_t bytes = mongoc_stream_writev(base_of(s), iov, n, within(timeout_ms));
-  has_failed = bytes <= 0;
+  bounded *b = (bounded *)s;
+  ssize_t bytes = b->has_failed ? -1 : mongoc_stream_writev(b->base, iov, n, within(timeout_ms));
+  has_failed = b->has_failed = bytes <= 0;
   return bytes;
 }
 
