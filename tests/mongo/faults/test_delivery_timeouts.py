@@ -99,7 +99,8 @@ class DeliveryTimeouts(OwnServer):
     def test_the_dispatch_writer_repeats_no_half_of_a_batch_that_has_arrived(self):
         node = self.db("n", HELD)
         self.enqueue(node, range(8))
-        self.fail_point("alwaysOn", failCommands=["commitTransaction"], writeConcernError={"code": 64, "errmsg": "late"})
+        self.fail_point("alwaysOn", failCommands=["commitTransaction"],
+                        writeConcernError={"code": 64, "errmsg": "late"})
         self.assertEqual(node.one("SELECT msg_flush(600000)"), 0)
         self.fail_point("off")
         self.enqueue(node, [8])
