@@ -80,6 +80,17 @@ static void note_success(msg_retry *retry, size_t parts, int64_t took_ms) {
   }
 }
 
+static int add_remedy(msg_err *err, const char *condition) {
+  const msg_err cause = *err;
+  msg_err_native(
+      err, MSG_UNAVAILABLE, cause.domain, cause.native,
+      "%.280s; %s and this repeats for minutes, the batch is too large for the link: raise "
+      "write_timeout_ms and the server's transactionLifetimeLimitSeconds",
+      cause.text, condition);
+  err->retry = cause.retry;
+  return MSG_UNAVAILABLE;
+}
+
 int msg_retry_apply(msg_retry *retry, msg_session *session, const msg_actor *actor, msg_unit *unit,
                     size_t parts, msg_err *err) {
   const int64_t began_ms = msg_clock_mono_ms();
@@ -91,20 +102,16 @@ int msg_retry_apply(msg_retry *retry, msg_session *session, const msg_actor *act
     note_success(retry, parts, took_ms);
   else
     retry->progress_ms = 0;
-  if (rc != MSG_UNAVAILABLE || unit->contended ||
+  if (rc != MSG_UNAVAILABLE ||
       (took_ms < actor->settings->write_timeout_ms / 2 && took_ms < SLOW_MS))
     return rc;
+  if (unit->contended)
+    return add_remedy(err, "another process may be delivering this batch; if that one is running");
   retry->timeout.parts = parts;
   retry->timeout.took_ms = took_ms;
   retry->timeout.at_ms = began_ms + took_ms;
   retry->timeout.awaits_probe = true;
-  const msg_err cause = *err;
-  msg_err_native(err, rc, cause.domain, cause.native,
-                 "%.280s; if the server is up and this repeats, the batch is too large for the "
-                 "link: raise write_timeout_ms and the server's transactionLifetimeLimitSeconds",
-                 cause.text);
-  err->retry = cause.retry;
-  return rc;
+  return add_remedy(err, "if the server is up");
 }
 
 void msg_retry_note_probe(msg_retry *retry, int rc) {

@@ -343,15 +343,15 @@ static void a_silent_transaction_is_killed_but_its_repeat_is_not(void **state) {
   close_store(s.store);
 }
 
-static void a_large_job_arrives_whole(void **state) {
+static void large_jobs_arrive_whole(void **state) {
   char uri[URI_MAX];
   (void)state;
   uri_of(NULL, uri);
   sqlite3 *db = host_open_static(":memory:");
   host_run(db, "CREATE TABLE sent AS SELECT hex(randomblob(300001)) AS text");
   host_run(db, "SELECT msg_open('%s')", uri);
-  host_run(db, "SELECT msg_enqueue('large', text) FROM sent");
-  assert_int_equal(host_int(db, "SELECT value IN sent FROM msg_claim('large')"), 1);
+  host_run(db, "SELECT msg_enqueue('large', text) FROM sent, json_each('[1, 2, 3, 4]')");
+  assert_int_equal(host_int(db, "SELECT sum(value IN sent) FROM msg_claim('large', 9)"), 4);
   host_close(db);
 }
 
@@ -375,7 +375,7 @@ int main(void) {
       cmocka_unit_test(a_deadline_replaces_a_shorter_socket_timeout),
       cmocka_unit_test(a_time_limit_stays_within_its_range),
       cmocka_unit_test(a_silent_transaction_is_killed_but_its_repeat_is_not),
-      cmocka_unit_test(a_large_job_arrives_whole),
+      cmocka_unit_test(large_jobs_arrive_whole),
       cmocka_unit_test(large_updates_are_split_and_report_their_errors),
       cmocka_unit_test(the_hosts_log_handler_stays),
   };

@@ -348,6 +348,11 @@ class ByTopic(EitherKey, Case):
             self.assertEqual([job["topic"] for job in db.claims(topic)], [topic])
             self.assertEqual(db.one("SELECT msg_ack(?)", shared["$oid"]), 1)
 
+    def test_large_jobs_are_sent_and_claimed(self):
+        db = self.node()
+        jobs = [db.enqueue(RIGHT, "x" * 1_500_000, key=key) for key in "ab"]
+        self.assertEqual([(job["id"], len(job["value"])) for job in db.claims(RIGHT)], [(id, 1_500_000) for id in jobs])
+
     def test_a_dead_clients_transaction_does_not_block_its_key(self):
         db, dead = self.node(), self.remote()
         count = self.fail_commits("alwaysOn", closeConnection=True)

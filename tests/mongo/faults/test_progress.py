@@ -1,5 +1,5 @@
 """A call ends after write_timeout_ms, but may take longer if each of its steps makes progress."""
-from harness import OwnServer, date, java_message, main, now_ms, support, until
+from harness import Between, OwnServer, date, java_message, main, now_ms, support, until
 from intercept import intercepted
 from stepped import STEP_MS, SteppedWorker
 
@@ -53,6 +53,21 @@ class Progress(OwnServer):
               intercepted(self, "listIndexes", "msg_c", step)):
             worker = SteppedWorker(self, "n", options)
         self.assertEqual(worker.rows("SELECT id FROM msg_claim('*')"), [[jobs[0]]])
+
+    def test_a_slow_claim_returns_the_jobs_that_it_has_and_leaves_the_others_ready(self):
+        other = self.db()
+        jobs = [other.enqueue("work", "x" * 1_500_000, priority=n) for n in (4, 3, 2, 1)][::-1]
+
+        class SlowDownloads(Between):
+            def note(self, command):
+                if command.name == "find" and b"\x02sq.token\0" in command.body:
+                    worker.elapse(STEP_MS)
+
+        self.link(SlowDownloads)
+        worker = SteppedWorker(self, "n")
+        worker.elapse(0)
+        self.assertEqual(worker.rows("SELECT id FROM msg_claim('work', 4)"), [[id] for id in jobs[:2]])
+        self.assertEqual(other.rows("SELECT id, attempts FROM msg_claim('work', 4)"), [(id, 1) for id in jobs[2:]])
 
     def test_a_call_without_progress_ends_at_its_timeout(self):
         """The timeout is below the default, and the worker's clock moves only as far as the timeout."""

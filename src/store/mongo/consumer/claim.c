@@ -9,6 +9,7 @@
 #include <stdlib.h>
 #include <string.h>
 
+#include "base/clock.h"
 #include "base/mem.h"
 #include "model/unknown_task.h"
 #include "store/mongo/catalog/indexes.h"
@@ -45,6 +46,13 @@ void msg_mongo_claiming_go(msg_mongo_claiming *c, size_t spot) {
   msg_mongo_ids_clear(&c->dying);
   msg_mongo_ids_clear(&c->ids);
   msg_mongo_ids_clear(&c->locked);
+}
+
+bool msg_mongo_claiming_is_late(const msg_mongo_claiming *c) {
+  enum { LEASE_PARTS = 6 };
+  return c->handed + c->got.n > 0 &&
+         msg_clock_mono_ms() - c->marked_ms >=
+             BSON_MAX(c->u->timeout.ms, c->claim->lease_ms / LEASE_PARTS);
 }
 
 static void claiming_clear(msg_mongo_claiming *c) {
@@ -224,8 +232,10 @@ static int win_at(msg_mongo_claiming *c, size_t spot, msg_err *err) {
   for (size_t i = 0; rc == MSG_OK && i < c->picked_count; i++)
     if (c->picked[i].spot == spot && msg_mongo_ids_add(&c->ids, &c->picked[i].id) != MSG_OK)
       return msg_err_nomem(err);
-  if (c->ids.n == 0)
+  if (c->ids.n == 0 || msg_mongo_claiming_is_late(c))
     return MSG_OK;
+  if (c->handed + before == 0)
+    c->marked_ms = msg_clock_mono_ms();
   rc = msg_mongo_mark_claimed(c, err);
   if (rc == MSG_OK)
     rc = msg_mongo_read_back(c, err);
@@ -272,17 +282,16 @@ static int sweep_after_miss(msg_mongo_claiming *c, bool *more, msg_err *err) {
 static int play(msg_mongo_claiming *c, msg_list *out, msg_err *err) {
   const size_t count = c->claim->count;
   bool looked = c->among_offers; /* A sweep cannot free an offered job. */
-  size_t got = 0;
-  while (got < count) {
-    size_t won, ask = count - got < ROUND_MAX ? count - got : ROUND_MAX;
+  while (c->handed < count) {
+    size_t won, ask = count - c->handed < ROUND_MAX ? count - c->handed : ROUND_MAX;
     bool tried, more = false;
     int rc = play_round(c, ask, out, &won, &tried, err);
     if (rc != MSG_OK) /* what earlier rounds claimed must reach the caller */
-      return got ? MSG_OK : rc;
-    got += won;
+      return c->handed ? MSG_OK : rc;
+    c->handed += won;
     if (won == ask)
       continue;
-    if (got) /* what is left is for the next claim */
+    if (c->handed) /* what is left is for the next claim */
       return MSG_OK;
     if (tried && c->losses >= LOSSES_MAX) {
       msg_err_set(

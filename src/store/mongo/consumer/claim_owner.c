@@ -10,6 +10,8 @@
 
 #define LOCK_WAIT_MS 200
 #define LOCK_STEP_MS 10
+#define READ_BYTES   2000000 /* One command reads about this much, or a single job. */
+#define SMALL_BYTES  2000    /* A job of this size is read at once, however many there are. */
 #define AS_MARKED    0 /* a time when the lease had not ended: however late it is, it has a token */
 
 /* Those that bear my token. */
@@ -59,33 +61,94 @@ static int read_mine(msg_mongo_claiming *c, const msg_mongo_ids *ids, msg_err *e
   return rc;
 }
 
-/* A row of read_both. */
-static int note_either(void *arg, const bson_t *doc, msg_err *err) {
+/* Returns the stages that find the marked jobs. Of a large one they return only the size. */
+static bson_t *new_job_stages(const msg_mongo_claiming *c) {
+  bson_t mine = BSON_INITIALIZER;
+  append_mine(&mine, c, &c->ids);
+  bson_t *stages = BCON_NEW("0", "{", "$match", BCON_DOCUMENT(&mine), "}");
+  const int64_t most = BSON_MAX(READ_BYTES / (int64_t)c->ids.n, SMALL_BYTES);
+  if (c->ids.n > 1 && !c->s->store->plain)
+    BCON_APPEND(stages, "1", "{", "$replaceWith", "{", "$cond", "[", "{", "$gt", "[", "{",
+                "$bsonSize", "$$ROOT", "}", BCON_INT64(most), "]", "}", "{", "_id", "$_id", "bytes",
+                "{", "$bsonSize", "$$ROOT", "}", "}", "$$ROOT", "]", "}", "}");
+  bson_destroy(&mine);
+  return stages;
+}
+
+/* A row is a job, the size of a large job, or a lock. */
+static int note_row(void *arg, const bson_t *doc, msg_err *err) {
   msg_mongo_claiming *c = arg;
   msg_oid id;
   if (bson_has_field(doc, "sq")) /* A foreign message may have its own field "lock". */
     return note_mine(c, doc, err);
-  if (msg_mongo_get_oid(doc, "_id", &id) && msg_mongo_ids_add(&c->locked, &id) != MSG_OK)
-    return msg_err_nomem(err);
+  if (!msg_mongo_get_oid(doc, "_id", &id))
+    return MSG_OK;
+  if (!bson_has_field(doc, "bytes"))
+    return msg_mongo_ids_add(&c->locked, &id) == MSG_OK ? MSG_OK : msg_err_nomem(err);
+  for (size_t i = 0; i < c->ids.n; i++) {
+    if (msg_oid_cmp(&c->ids.at[i], &id) == 0) {
+      c->unread_bytes[i] = (size_t)msg_mongo_get_int(doc, "bytes", 0);
+      break;
+    }
+  }
   return MSG_OK;
 }
 
 /* The locks, then the messages, in this order: by one call. */
-static int read_both(msg_mongo_claiming *c, msg_err *err) {
-  bson_t locks = BSON_INITIALIZER, mine = BSON_INITIALIZER;
+static int read_both(msg_mongo_claiming *c, const bson_t *job_stages, msg_err *err) {
+  bson_t locks = BSON_INITIALIZER;
   msg_mongo_append_ids(&locks, "_id", "$in", c->ids.at, c->ids.n);
   msg_mongo_append_alive(&locks, c->now_ms);
-  append_mine(&mine, c, &c->ids);
-  bson_t *pipeline =
-      BCON_NEW("pipeline", "[", "{", "$match", BCON_DOCUMENT(&locks), "}", "{", "$project", "{",
-               "lock", "{", "$literal", BCON_BOOL(true), "}", "}", "}", "{", "$unionWith", "{",
-               "coll", BCON_UTF8(c->s->names.messages), "pipeline", "[", "{", "$match",
-               BCON_DOCUMENT(&mine), "}", "]", "}", "}", "]");
-  int rc =
-      msg_mongo_aggregate_each(c->u, c->s->names.locks, "claim", pipeline, note_either, c, err);
+  bson_t *pipeline = BCON_NEW("pipeline", "[", "{", "$match", BCON_DOCUMENT(&locks), "}", "{",
+                              "$project", "{", "lock", "{", "$literal", BCON_BOOL(true), "}", "}",
+                              "}", "{", "$unionWith", "{", "coll", BCON_UTF8(c->s->names.messages),
+                              "pipeline", BCON_ARRAY(job_stages), "}", "}", "]");
+  int rc = msg_mongo_aggregate_each(c->u, c->s->names.locks, "claim", pipeline, note_row, c, err);
   bson_destroy(pipeline);
-  bson_destroy(&mine);
   bson_destroy(&locks);
+  return rc;
+}
+
+/* Of a sharded collection by two calls. */
+static int read_one_by_one(msg_mongo_claiming *c, const bson_t *job_stages, msg_err *err) {
+  bson_t *pipeline = BCON_NEW("pipeline", BCON_ARRAY(job_stages));
+  int rc = msg_mongo_read_locks(c, &c->ids, &c->locked, err);
+  if (rc == MSG_OK)
+    rc = msg_mongo_aggregate_each(c->u, c->s->names.messages, "claim", pipeline, note_row, c, err);
+  bson_destroy(pipeline);
+  return rc;
+}
+
+/* Reads the large jobs a few at a time, in the order of their delivery. On a slow link all leases
+ * could end meanwhile, so a claim that is late gives the remaining jobs back. */
+static int read_large(msg_mongo_claiming *c, msg_err *err) {
+  int rc = MSG_OK;
+  for (size_t i = 0; rc == MSG_OK && i < c->ids.n;) {
+    msg_mongo_ids next = {0}, *to = msg_mongo_claiming_is_late(c) ? &c->shared : &next;
+    for (size_t bytes = 0; rc == MSG_OK && i < c->ids.n; i++) {
+      bytes += c->unread_bytes[i];
+      if (bytes > READ_BYTES && next.n > 0)
+        break;
+      if (c->unread_bytes[i] > 0 && msg_mongo_ids_add(to, &c->ids.at[i]) != MSG_OK)
+        rc = msg_err_nomem(err);
+    }
+    if (rc == MSG_OK && next.n > 0)
+      rc = read_mine(c, &next, err);
+    msg_mongo_ids_clear(&next);
+  }
+  return rc;
+}
+
+static int read_marked(msg_mongo_claiming *c, msg_err *err) {
+  c->unread_bytes = msg_zalloc(c->ids.n * sizeof *c->unread_bytes);
+  if (!c->unread_bytes)
+    return msg_err_nomem(err);
+  bson_t *stages = new_job_stages(c);
+  int rc = c->s->store->sharded ? read_one_by_one(c, stages, err) : read_both(c, stages, err);
+  if (rc == MSG_OK)
+    rc = read_large(c, err);
+  bson_destroy(stages);
+  msg_free(c->unread_bytes);
   return rc;
 }
 
@@ -156,17 +219,11 @@ static int settle_doubtful(msg_mongo_claiming *c, msg_mongo_ids *doubt, msg_err 
   return rc;
 }
 
-/* Of a sharded collection by two calls. */
-static int read_one_by_one(msg_mongo_claiming *c, msg_err *err) {
-  int rc = msg_mongo_read_locks(c, &c->ids, &c->locked, err);
-  return rc == MSG_OK ? read_mine(c, &c->ids, err) : rc;
-}
-
 int msg_mongo_read_back(msg_mongo_claiming *c, msg_err *err) {
   msg_mongo_ids doubt = {0};
   msg_mongo_ids_clear(&c->locked);
   msg_mongo_ids_clear(&c->shared);
-  int rc = c->s->store->sharded ? read_one_by_one(c, err) : read_both(c, err);
+  int rc = read_marked(c, err);
   if (rc == MSG_OK && c->locked.n) {
     msg_mongo_note_locked(c->s);
     rc = take_doubtful(c, &doubt, err);

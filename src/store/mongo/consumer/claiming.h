@@ -30,7 +30,9 @@ typedef struct msg_mongo_claiming {
   size_t spot_count;
   msg_mongo_candidate *picked; /* of a round, in order of delivery */
   size_t picked_count, picked_cap;
-  int losses; /* rounds that tried to mark jobs and won none */
+  int losses;        /* rounds that tried to mark jobs and won none */
+  int64_t marked_ms; /* The oldest lease of this claim began at this monotonic time. */
+  size_t handed;     /* Earlier rounds have won this many jobs. */
   /* the one at work: borrowed from its spot */
   msg_mongo_session *s;
   msg_texts topics;
@@ -43,8 +45,10 @@ typedef struct msg_mongo_claiming {
   msg_mongo_ids dying; /* candidates with too many attempts */
   msg_mongo_ids ids;   /* to be marked, then marked */
   msg_mongo_ids locked;
-  msg_mongo_ids shared; /* another's mark stands beside mine */
-  msg_list got;         /* read back after the mark */
+  msg_mongo_ids shared; /* The claim gives these back, mostly because they have another mark too. */
+  size_t
+      *unread_bytes; /* For each of `ids`, this is the size of a large job that is not read yet. */
+  msg_list got;      /* read back after the mark */
   char token[MSG_OID_HEX + 1];
 } msg_mongo_claiming;
 
@@ -54,6 +58,8 @@ typedef struct msg_mongo_claiming {
  *  message for it. With `skip_idle`, collections without any job may be left out. */
 int msg_mongo_claiming_find(msg_mongo_session *s, msg_mongo_claiming *c, bool skip_idle,
                             msg_err *err);
+/** Returns whether the claim must return the jobs that it has, because their leases are running. */
+bool msg_mongo_claiming_is_late(const msg_mongo_claiming *c);
 /** To work at one of the spots. */
 void msg_mongo_claiming_go(msg_mongo_claiming *c, size_t spot);
 typedef int (*msg_mongo_claiming_fn)(msg_mongo_session *s, msg_mongo_claiming *c, void *arg,
