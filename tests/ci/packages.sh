@@ -275,7 +275,7 @@ step_distant() {
   run frameworks
   copy_packages "${TMPDIR:-/tmp}"
   PYTHONPATH=$(printf '%s:' "$PWD"/tests/{packages,hosts,mongo,sql})$PWD/tests/support MSG_SO=$library \
-    JOBS=${JOBS:-12} run_tests || status=$?
+    JOBS=${JOBS:-8} run_tests || status=$?
   [[ ! -e $work/figures ]] || sort "$work/figures"
   return "$status"
 }

@@ -9,6 +9,7 @@ import uuid
 from collections import Counter
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing, contextmanager
+from functools import partial
 from unittest import mock
 from urllib.parse import urlsplit
 
@@ -23,6 +24,7 @@ HOST = urlsplit(installed.SERVER).netloc.rpartition("@")[2]
 DELAY_S, BYTES_PER_S = 0.04, 1_000_000
 ITEMS = range(1000)
 STALL_S = 120  # Work that makes no progress for this long counts as blocked.
+PATIENT = {"write_timeout_ms": STALL_S * 1000}  # The nodes that are not under test have these settings.
 
 
 class Case(installed.Case):
@@ -37,7 +39,7 @@ class Case(installed.Case):
             admin.run(self.database, {"createUser": "app", "pwd": "secret", "roles": ["readWrite"]})
         self.link = Between(HOST, delay_s=DELAY_S, bytes_per_s=BYTES_PER_S)
         self.target = self.uri(self.enterContext(self.link))
-        self.near = self.open("near.db", self.uri(HOST))
+        self.near = self.open("near.db", self.uri(HOST), **PATIENT)
 
     def uri(self, host):
         return f"mongodb://app:secret@{host}/{self.database}?directConnection=true"
@@ -101,18 +103,20 @@ class Case(installed.Case):
         During a slow call, that version kills the transactions that it takes for orphaned. Its link is
         therefore so thin that each of its jobs takes half a second.
         """
-        link, has_ended = Between(HOST, delay_s=DELAY_S, bytes_per_s=50_000), threading.Event()
+        link, has_ended = Between(HOST, delay_s=DELAY_S, bytes_per_s=200_000), threading.Event()
         with mock.patch.dict(os.environ, MSG_SO=str(extension("ac92d9b"))):
             old = self.enterContext(closing(support.Worker(":memory:")))
-        old.one("SELECT msg_open(?, json_object('layout', ?))", self.uri(self.enterContext(link)), self.layout)
+        old.result = partial(old.result, STALL_S)
+        settings = json.dumps({"layout": self.layout, **PATIENT})
+        old.one("SELECT msg_open(?, ?)", self.uri(self.enterContext(link)), settings)
 
         def run_job():
-            job = old.one("SELECT msg_enqueue('released', ?)", "x" * 25_000)
+            job = old.one("SELECT msg_enqueue('released', ?)", "x" * 100_000)
             self.assertEqual(old.one("SELECT id FROM msg_claim('released')"), job)
             self.assertEqual(old.one("SELECT msg_ack(?)", job), 1)
 
         def work():
-            while not has_ended.wait(0.5):
+            while not has_ended.wait(1):
                 run_job()
 
         run_job()
