@@ -76,6 +76,7 @@ class _Step:
     callbacks: list[Callable[[], object]] | None = field(default_factory=list)  # This is None after the step.
     yield_s: float = 0  # The step first leaves the write lock to other connections for this long.
     pauses_timeout: bool = False
+    data_version: object = None  # The file had this version before the step last waited for the write lock.
     own_error: Exception | None = None  # The function or a callback has raised this, so the handler may go on.
     refusal: Exception | None = None  # The function has called a step, and fails even if it catches this error.
 
@@ -423,6 +424,8 @@ class Steps:
             if can_repeat and not self._attempt.claimer.is_local:
                 with self._waiting_for_server(step):  # This happens before the step takes the lock or runs a callback.
                     require_server(self._connection())
+            if can_repeat:
+                step.data_version = query(self._connection(), "PRAGMA data_version")
             with self._transaction():
                 can_repeat = can_repeat and not has_writes and not callbacks
                 with step.calling():
@@ -461,7 +464,7 @@ class Steps:
                 except _TryAgain as failure:
                     if _is_busy(failure.__cause__):
                         self._refuse_own_lock(blocked)
-                        blocked.refuse_unknown_lock(self._connection())
+                        blocked.refuse_unknown_lock(self._connection(), step.data_version)
                     raise
 
         is_first, blocked = True, BlockedStep(self._attempt, step.name, step.is_async)

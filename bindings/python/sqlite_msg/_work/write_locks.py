@@ -131,8 +131,9 @@ class BlockedStep:
         if earlier & self._own:
             raise self._error("its own task has")
 
-    def refuse_unknown_lock(self, db: sqlite3.Connection) -> None:
+    def refuse_unknown_lock(self, db: sqlite3.Connection, version_before_wait: object = None) -> None:
         """Raise if nobody has committed for a long time, and the process has a connection that cannot be asked."""
+        self._version = self._version or version_before_wait
         with suppress(sqlite3.OperationalError):  # The lock may keep readers out too.
             version = query(db, "PRAGMA data_version")
             if self._version not in (None, version):
