@@ -5,7 +5,7 @@ import secrets
 from itertools import product
 from unittest import mock
 
-from distant import BYTES_PER_S, DELAY_S, ITEMS, Case
+from distant import BYTES_PER_S, DELAY_S, ITEMS, STALL_S, Case
 from installed import column
 from support import HOUR_MS
 
@@ -103,7 +103,12 @@ class AcksInGroups(Write):
         self.enqueue(self.second)
         self.deliver("SELECT msg_ack(?)", [(json.dumps([{"id": id, "token": token} for id, token, _ in claims]),)])
         self.assert_rows("SELECT value, outcome FROM msg_runs", [(n, "done") for n in ITEMS])
-        self.assert_rows("SELECT value, state FROM msg_jobs WHERE topic = 'work'", [(n, "ready") for n in ITEMS])
+        # The next jobs become ready after the server's commit, or else in the sweep of a later claim.
+        values, claim = [], f"SELECT value FROM msg_claim('work', 100, '1h', '{STALL_S}s')"
+        while len(values) < len(ITEMS):
+            self.assertTrue(more := column(self.db, claim), f"Only {len(values)} jobs became ready.")
+            values += more
+        self.assertCountEqual(values, ITEMS)
 
 
 class AcksInSets(AcksInGroups):
