@@ -5,7 +5,7 @@ import secrets
 from itertools import product
 from unittest import mock
 
-from distant import BYTES_PER_S, DELAY_S, ITEMS, Case
+from distant import BYTES_PER_S, DELAY_S, ITEMS, STALL_S, Case
 from installed import column
 from support import HOUR_MS
 
@@ -103,7 +103,12 @@ class AcksInGroups(Write):
         self.enqueue(self.second)
         self.deliver("SELECT msg_ack(?)", [(json.dumps([{"id": id, "token": token} for id, token, _ in claims]),)])
         self.assert_rows("SELECT value, outcome FROM msg_runs", [(n, "done") for n in ITEMS])
-        self.assert_rows("SELECT value, state FROM msg_jobs WHERE topic = 'work'", [(n, "ready") for n in ITEMS])
+        # The next jobs become ready after the server's commit, or else in the sweep of a later claim.
+        values, claim = [], f"SELECT value FROM msg_claim('work', 100, '1h', '{STALL_S}s')"
+        while len(values) < len(ITEMS):
+            self.assertTrue(more := column(self.db, claim), f"Only {len(values)} jobs became ready.")
+            values += more
+        self.assertCountEqual(values, ITEMS)
 
 
 class AcksInSets(AcksInGroups):
@@ -191,8 +196,9 @@ class WithoutOutbox(Write):
     def test_jobs_are_claimed_rejected_redriven_and_purged(self):
         self.enqueue()
         with self.measured():
-            ids = column(self.db, "SELECT id FROM msg_claim('work', 1000, '1h')")
-            self.assertEqual(column(self.db, "SELECT msg_reject(?, 'why')", json.dumps(ids)), [len(ITEMS)])
+            for _ in ITEMS[::100]:
+                ids = column(self.db, "SELECT id FROM msg_claim('work', 100, '1h')")
+                self.assertEqual(column(self.db, "SELECT msg_reject(?, 'why')", json.dumps(ids)), [100])
             self.assertEqual(column(self.db, "SELECT msg_redrive('work')"), [len(ITEMS)])
             self.assertEqual(column(self.db, "SELECT msg_purge('work')"), [len(ITEMS)])
         self.assert_rows("SELECT value, outcome FROM msg_runs", product(ITEMS, ["dead", "cancelled"]))
