@@ -45,6 +45,8 @@ enum msg_field {
 /* A set of fields has one bit for each. */
 #define MSG_FIELD_BIT(name) (1U << MSG_FIELD_##name)
 #define MSG_FIELDS_ALL      (MSG_FIELD_BIT(COUNT) - 1)
+#define MSG_FIELDS_PAYLOAD                                                                         \
+  (MSG_FIELD_BIT(MSG) | MSG_FIELD_BIT(VALUE) | MSG_FIELD_BIT(MAP) | MSG_FIELD_BIT(ADDITIONAL))
 
 /** Returns a value that borrows from `m`. It is NULL for id, in_answer_to and recipients, whose
  *  text would have to be allocated. The text of event_id has no terminator. */

@@ -36,9 +36,9 @@ class Between:
         name, port = host.split(",")[0].rsplit(":", 1)
         self.server, self.swaps = (name, int(port)), swaps or {}
         self.delay_s, self.bytes_per_s = delay_s, bytes_per_s
-        self.commands, self.uploaded_bytes = [], 0
+        self.commands, self.uploaded_bytes, self.downloaded_bytes = [], 0, 0
         self.inserters = set()
-        self.lock = threading.Lock()  # The lock guards `free_at` and `uploaded_bytes`.
+        self.lock = threading.Lock()  # The lock guards `free_at` and the counts of bytes.
         self.free_at = {True: 0, False: 0}  # These are the times until which the two directions are busy.
         self.listening = socket.create_server(("127.0.0.1", 0))
         if bytes_per_s:  # The large buffers of loopback would hide the slow link from the sender.
@@ -79,6 +79,7 @@ class Between:
         now, rate = time.monotonic(), self.bytes_per_s
         with self.lock:
             self.uploaded_bytes += size if is_request else 0
+            self.downloaded_bytes += 0 if is_request else size
             if not rate:
                 return
             # A short credit makes up for sleeps that end late.

@@ -125,6 +125,11 @@ def blocking():
 async def waiting():
     await tasks.current_job.step("charge", asyncio.to_thread, charge)
     await asyncio.sleep(3600)
+
+@tasks.task()
+async def late():
+    await asyncio.to_thread(charge)
+    await tasks.current_job.step("first", lambda: 1)
 """
 
 
@@ -152,3 +157,20 @@ class Timeouts(Case):
                 run.result()
                 self.assertEqual(column(db, "SELECT name FROM msg_steps WHERE id = ?", job), ["charge"])
                 self.assertIn("timeout of 5000 ms", column(db, "SELECT reason FROM msg_jobs WHERE id = ?", job)[0])
+
+    def test_a_first_step_waits_until_it_can_open_its_connection(self):
+        proxy, queue = Proxy(self), f"q{uuid.uuid4().hex}"
+        (self.folder / "shop.py").write_text(TASKS)
+        db = self.enterContext(closing(msg.Tasks(self.folder / "shop.db", self.target, queue=queue).connect()))
+        with db:
+            job = msg.enqueue(db, "tasks.late", {"args": [], "kwargs": {}}, max_attempts=1)
+        command = [sys.executable, "-m", "sqlite_msg", "worker", "shop:tasks", "--processes=1", "--concurrency=2"]
+        with ThreadPoolExecutor(1) as pool:
+            run = pool.submit(self.run_program, *command, "--burst", MSG_TARGET=proxy.target, QUEUE=queue)
+            until((self.folder / job).exists)
+            proxy.down.set()
+            (self.folder / "outage").touch()
+            time.sleep(15)  # Opening a connection fails sooner.
+            proxy.down.clear()
+            run.result()
+        self.assertEqual(column(db, "SELECT outcome FROM msg_runs"), ["done"])

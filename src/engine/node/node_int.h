@@ -125,6 +125,24 @@ static inline int msg_use_get_durable(msg_use *u, msg_session *session, const ms
   return msg_find_by_id(session, filter, id, out, err);
 }
 
+/** Reads a message like the operation `get`, but need not download its payload. A job that only a
+ *  Java node's lock holds may count as ready. Errors: MSG_NOTFOUND. */
+static inline int msg_use_get_header(msg_use *u, msg_session *session, const msg_oid *id,
+                                     msg_message *out, msg_err *err) {
+  if (msg_session_is_local(session))
+    return MSG_STORE(u, session, get, id, out, err);
+  msg_filter filter;
+  msg_filter_init(&filter);
+  filter.bare = filter.ignores_locks = true;
+  filter.unused = MSG_FIELDS_PAYLOAD;
+  msg_node_count(u->node, MSG_STAT_STORE_CALLS, 1);
+  int rc = msg_find_by_id(session, filter, id, out, err);
+  if (rc != MSG_OK || (out->state != MSG_STATE_PROCESSED && out->state != MSG_STATE_EXPIRED))
+    return rc;
+  msg_message_clear(out); /* Only its lock shows that a Java node is still running this job. */
+  return MSG_STORE(u, session, get, id, out, err);
+}
+
 /** Where a call may look and listen without touching the host's transaction. */
 static inline msg_session *msg_call_looks(const msg_call *call) {
   return call->aside ? call->aside : call->session;

@@ -153,6 +153,7 @@ static int read_messages(msg_channel *channel, const msg_settle_item *items, siz
   filter.states = states;
   filter.bare = true;
   filter.ignores_locks = !locks;
+  filter.unused = MSG_FIELDS_PAYLOAD;
   int rc = MSG_OK;
   for (size_t i = 0; rc == MSG_OK && i < n; i++)
     rc = msg_filter_add_id(&filter, &items[i].id);

@@ -48,7 +48,7 @@ int msg_retry_release(msg_use *u, msg_call *call, const msg_settle *how, msg_set
   size_t first = 0;
   for (size_t i = 0; rc == MSG_OK && by_topic && i < n; i++) {
     msg_message job;
-    rc = MSG_STORE(u, call->session, get, &items[i].id, &job, err);
+    rc = msg_use_get_header(u, call->session, &items[i].id, &job, err);
     if (rc != MSG_OK) {
       rc = rc == MSG_NOTFOUND ? MSG_OK : rc;
       continue;

@@ -106,7 +106,7 @@ static int read_job(msg_use *u, const msg_call *call, const msg_oid *id, msg_mes
     rc = channel ? msg_channel_await_job(channel, call, id, err)
                  : msg_session_lock(call->session, err);
   if (rc == MSG_OK)
-    rc = MSG_STORE(u, call->session, get, id, job, err);
+    rc = msg_use_get_header(u, call->session, id, job, err);
   if (rc == MSG_NOTFOUND && channel && channel->settings.outbox) {
     rc = msg_channel_pending(channel, fail_if_refused, &(search){id, err}, err);
     return rc == MSG_OK ? MSG_NOTFOUND : rc;

@@ -81,6 +81,33 @@ class Counting(Case):
         return self.me.rows(f"SELECT {columns} FROM {table} WHERE topic = ? ORDER BY value, {columns}", self.topic)
 
 
+class Downloads(Case):
+    def test_only_its_claim_downloads_a_job_without_history(self):
+        size, link = 1_000_000, self.link()
+        db = self.db()
+        db.rows("CREATE TABLE done(value)")
+        job = db.enqueue("t", "x" * size)
+        token = db.claim("t", HOUR_MS)["token"]
+        db.rows("INSERT INTO msg_steps(id, token, name) VALUES (?, ?, 'step')", job, token)
+        self.assertEqual(db.column("SELECT name FROM msg_steps WHERE id = ?", job), ["step"])
+        db.rows("INSERT INTO done VALUES (msg_signal(?1, 'go')), (msg_retry(?1, 'why', ?2))", job, token)
+        self.assertEqual(db.state(job), "delayed")
+        self.assertEqual(link.downloaded_bytes // size, 1)
+
+    def test_a_worker_does_not_download_a_running_job_again(self):
+        size, link = 1_000_000, self.link()
+        db = self.db()
+        job = bytes.fromhex(db.enqueue("t", "x" * size))
+
+        def await_two_checks():
+            link.commands.clear()
+            until(lambda: sum(each.name == "find" and job in each.body for each in link.commands) >= 2)
+
+        db.con.create_function("work", 0, await_two_checks)
+        self.assertEqual(db.one("SELECT msg_work('t', 'SELECT work()', json_object('max', 1))"), 1)
+        self.assertEqual(link.downloaded_bytes // size, 1)
+
+
 class Settlements(Counting):
     @for_10_and_100
     def test_acks_of_several_nodes(self, n):

@@ -129,7 +129,8 @@ class Healthy(OutageCase):
             for sql in STEP, STEP, ACK:
                 with self.profiling():
                     locked(db, sql, job, "COMMIT")
-                reads = {"op": {"$ne": "update"}, "command.txnNumber": None}  # The relay writes without the lock.
+                reads = {"op": {"$ne": "update"}, "command.txnNumber": None}  # The relay runs without the lock.
+                reads["command.projection"] = {"$ne": {"timestamp": 1, "sq": 1}}  # So does the sweep of steps.
                 commands = self.profile(reads)
                 ours = [each for each in commands if job["id"] in str(each) or "outbox" in str(each["command"])]
                 self.assertEqual(len(ours), 2, ours)

@@ -346,18 +346,19 @@ class Steps:
 
     def _begin(self, step: _Step, signal: str | None = None) -> list[Any]:
         """Return a list with the step's stored result, or with the value of `signal`. It is empty without one."""
-        if self._has_writes():
-            raise RuntimeError(
-                f"The step {step.name!r} cannot begin, because the handler has uncommitted writes or an open "
-                "transaction. Move the writes into a step, or behind the last one."
-            )
         try:
             with self._waiting_for_server(step):
-                found = self._look_up(step, signal)
+                has_writes = self._has_writes()  # This may open the connection.
+                found = [] if has_writes else self._look_up(step, signal)
         except Exception as error:
             if is_temporary(error):
                 raise _TryAgain from error
             raise
+        if has_writes:
+            raise RuntimeError(
+                f"The step {step.name!r} cannot begin, because the handler has uncommitted writes or an open "
+                "transaction. Move the writes into a step, or behind the last one."
+            )
         if not found:
             step.yield_s = self._attempt.claimer.pause_s(self._connection())
             if not step.is_async:  # A parallel task may be reading at this moment.

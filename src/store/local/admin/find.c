@@ -19,9 +19,6 @@ static const char sql_light_at[] =
 static const char sql_get[] =
     "SELECT " MSG_LOCAL_COLUMNS " FROM @.msg_store_message AS m WHERE m.id = ?1 AND m.queue = ?2";
 
-#define PAYLOAD                                                                                    \
-  (MSG_FIELD_BIT(MSG) | MSG_FIELD_BIT(VALUE) | MSG_FIELD_BIT(MAP) | MSG_FIELD_BIT(ADDITIONAL))
-
 typedef struct local_find {
   msg_find base;
   msg_local_session *s;
@@ -118,7 +115,7 @@ int msg_local_find(msg_session *base, const msg_filter *filter, msg_find **out, 
   f->s = (msg_local_session *)base;
   f->now_ms = msg_clock_now_ms();
   msg_filter_init(&f->rest);
-  f->omits_payload = (filter->unused & PAYLOAD) == PAYLOAD;
+  f->omits_payload = (filter->unused & MSG_FIELDS_PAYLOAD) == MSG_FIELDS_PAYLOAD;
   f->takers.bare = filter->bare;
   struct opening o = {.f = f, .filter = filter};
   int rc = impossible(filter) ? MSG_OK : msg_local_read(f->s, "find", find_work, &o, err);

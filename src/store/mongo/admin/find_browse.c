@@ -166,6 +166,9 @@ bson_t *msg_mongo_browse_projection(const msg_filter *f) {
       [MSG_FIELD_REASON] = {"sq.reason"},
       [MSG_FIELD_SINCE] = {"sq.since"},
   };
+  if (f->unused == MSG_FIELDS_PAYLOAD && f->term_count == 0)
+    return BCON_NEW("value", BCON_INT32(0), "msg", BCON_INT32(0), "map_value", BCON_INT32(0),
+                    "additional", BCON_INT32(0));
   if (!f->unused || f->without_step)
     return NULL;
   unsigned needed = ~f->unused | (f->topics ? MSG_FIELD_BIT(TOPIC) : 0) |

@@ -160,7 +160,8 @@ static int query_many(msg_mongo_scan *scan, const msg_filter *f, const struct qu
   if (scan->most < INT64_MAX && !f->without_step)
     BCON_APPEND(&each, "$sort", BCON_DOCUMENT(q->sort), "$limit", BCON_INT64(scan->most));
   if (q->projection) {
-    BSON_APPEND_INT32(q->projection, SORT_TIME, 1);
+    if (bson_has_field(q->projection, "timestamp")) /* It lists what to keep, not what to omit. */
+      BSON_APPEND_INT32(q->projection, SORT_TIME, 1);
     BSON_APPEND_DOCUMENT(&each, "$project", q->projection);
   }
   msg_mongo_pipe_begin_each(&pipe, &scan->places, q->filter, &each);
