@@ -23,6 +23,13 @@
 #define MSG_PRINTF(text, first) __attribute__((format(printf, text, first)))
 #endif
 
+/* This says whether a shared library exports also the functions that it has not marked for that. */
+#ifdef _WIN32
+#define MSG_LIBRARIES_EXPORT_ALL 0
+#else
+#define MSG_LIBRARIES_EXPORT_ALL 1
+#endif
+
 /* Declares `name` as another library's function `symbol`. It is NULL where that cannot be found. */
 #ifdef __ELF__
 #define MSG_OPTIONAL_FUNCTION(type, name, symbol)                                                  \

@@ -11,6 +11,7 @@
 #include "store/mongo/client/pool.h"
 #include "store/mongo/consumer/settle_unit.h"
 #include "store/mongo/lifecycle/compensation.h"
+#include "store/mongo/lifecycle/ending.h"
 #include "store/mongo/lifecycle/group.h"
 #include "store/mongo/lifecycle/sets.h"
 #include "store/mongo/lifecycle/steps.h"
@@ -130,8 +131,9 @@ static int prepare(msg_mongo_session *s, msg_mongo_use *u, struct applying *a, m
 }
 
 /* Estimates the upload of all writes but the sends, which msg_mongo_routes_ready adds. */
-static size_t upload_bytes(const msg_unit *unit) {
+static void expect_upload(const msg_mongo_session *s, msg_mongo_use *u, const msg_unit *unit) {
   enum { STATEMENT_BYTES = 1000 };
+  bool has_runs = false;
   size_t bytes = (unit->step_count + unit->signal_count + unit->change_count) * STATEMENT_BYTES;
   for (size_t i = 0; i < unit->step_count; i++)
     bytes += unit->steps[i].result.n;
@@ -139,10 +141,14 @@ static size_t upload_bytes(const msg_unit *unit) {
     bytes += unit->signals[i].step.result.n;
   for (size_t i = 0; i < unit->settle_count; i++) {
     const struct msg_unit_settle *settle = &unit->settles[i];
-    for (size_t k = 0; k < settle->n; k++)
+    for (size_t k = 0; k < settle->n; k++) {
       bytes += STATEMENT_BYTES + (settle->items[k].result ? settle->items[k].result->n : 0);
+      has_runs = has_runs || settle->items[k].keep_ms > 0;
+    }
   }
-  return bytes;
+  u->upload_bytes += bytes;
+  if (has_runs)
+    msg_mongo_runs_expect(s, u);
 }
 
 static int write_unit(msg_mongo_session *s, const msg_actor *actor, msg_unit *unit,
@@ -152,7 +158,7 @@ static int write_unit(msg_mongo_session *s, const msg_actor *actor, msg_unit *un
   int rc = msg_mongo_take_bounded(s, "commit", &u, err);
   if (rc != MSG_OK)
     return rc;
-  u.upload_bytes = upload_bytes(unit);
+  expect_upload(s, &u, unit);
   u.delivers = unit->receipt != NULL;
   u.timeout.shared_progress_ms = unit->progress_ms;
   rc = prepare(s, &u, &a, err);

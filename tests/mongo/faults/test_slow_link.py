@@ -64,6 +64,23 @@ class SlowLink(OwnServer):
         self.link(bytes_per_s=BYTES_PER_S)
         self.assertEqual(len(self.db("n").claim("t")["value"]), LARGE_BYTES)
 
+    def test_the_run_of_a_large_job_is_not_killed(self):
+        link = self.link()
+        node = self.db("n", {"write_timeout_ms": 20000})
+        node.rows("CREATE TABLE done(count)")
+        node.rows("INSERT INTO msg_policies(topic, keep_ms) VALUES ('t', '1h')")
+        node.enqueue("t", "creates the collection of runs")
+        node.rows("SELECT msg_ack(?)", node.claim("t")["id"])
+        for ack in "SELECT msg_ack(?)", "INSERT INTO done VALUES (msg_ack(?))":
+            node.enqueue("t", "x" * (LARGE_BYTES // 2))
+            job = node.claim("t")["id"]
+            link.commands.clear()
+            link.bytes_per_s = BYTES_PER_S
+            node.rows(ack, job)
+            link.bytes_per_s = None
+            self.assertEqual(transactions(link), 1)
+            self.assertEqual(node.column("SELECT outcome FROM msg_runs WHERE id = ?", job), ["done"])
+
     def slow_publisher(self):
         """Returns a node whose next event takes a transaction of more than six seconds, and its link."""
         link = self.link()

@@ -11,7 +11,7 @@ typedef struct msg_mongo_use {
   mongoc_client_pool_t *pool;
   mongoc_client_t *client;
   msg_mongo_timeout timeout;
-  size_t upload_bytes; /* The next transaction is known to upload at least this much. */
+  size_t upload_bytes; /* The next transaction is expected to upload about this much. */
   bool delivers;       /* The caller finds out by itself whether a timeout was an outage. */
   bool compensates;    /* The server may finish these writes long after the client's timeout. */
   bool yields; /* A transaction that meets another fails with MSG_LOCKED, and is not repeated. */

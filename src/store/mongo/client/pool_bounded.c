@@ -9,7 +9,7 @@ static int32_t left_of(int64_t until_ms) {
   return left_ms < 1 ? 1 : left_ms > INT32_MAX ? INT32_MAX : (int32_t)left_ms;
 }
 
-#if MONGOC_CHECK_VERSION(2, 0, 0)
+#ifndef MSG_MONGO_WRAPS_STREAMS
 
 void msg_mongo_boundable_client(mongoc_client_t *client) {
   (void)client;
@@ -27,7 +27,7 @@ bool msg_mongo_socket_has_failed(void) {
 #else
 
 /* The connections are wrapped, and obey the bound of the thread that uses them. Only a wrapper sees
- * that a large reply is arriving, but libmongoc 2 allows none for the clients of a pool. */
+ * that a large reply is arriving. */
 
 #define PIECE_BYTES 65536
 

@@ -43,8 +43,9 @@ typedef struct msg_mongo_queue {
   _Atomic int64_t run_indexes_due_ms; /* Monotonic: when to check the indexes of runs again. */
   atomic_bool uses_sets;              /* This process has seen a sign of members or waiting jobs. */
   atomic_bool uses_steps;             /* This process has written or read a step. */
-  _Atomic int64_t copy_due_ms;        /* Events are copied next at this monotonic time. */
-  atomic_bool copy_is_blocked;        /* A conflict has ended the last pass that copied events. */
+  _Atomic int64_t large_jobs_until_ms; /* Until this monotonic time, runs are taken to be large. */
+  _Atomic int64_t copy_due_ms;         /* Events are copied next at this monotonic time. */
+  atomic_bool copy_is_blocked;         /* A conflict has ended the last pass that copied events. */
   /* shared: guarded by the store's mtx */
   struct msg_mongo_subscriptions { /* These belong to producer/subscriptions.c. */
     struct msg_subscriptions *set;

@@ -420,7 +420,7 @@ int msg_mongo_claiming_run(msg_session *base, msg_mongo_claiming *c, const char 
 int msg_mongo_claim(msg_session *base, const msg_actor *actor, const msg_claim *claim,
                     msg_list *out, msg_err *err) {
   msg_mongo_session *s = (msg_mongo_session *)base;
-  size_t before = out->n;
+  size_t before = out->n, bytes = 0;
   msg_mongo_claiming c = {.actor = actor, .claim = claim};
   int rc = msg_mongo_claiming_run(base, &c, "claim", claim_with, out, err);
   if (rc == MSG_OK)
@@ -429,7 +429,9 @@ int msg_mongo_claim(msg_session *base, const msg_actor *actor, const msg_claim *
     msg_mongo_note_due(s->store, s->queue, out->at[i].until_ms);
     if (msg_message_uses_sets(&out->at[i]))
       s->queue->uses_sets = true;
+    bytes += out->at[i].value.n;
   }
+  msg_mongo_runs_note_claim(s, bytes);
   if (rc == MSG_OK && out->n == before)
     msg_mongo_ask_due(s->store, s->queue);
   return rc;

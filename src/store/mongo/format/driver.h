@@ -34,8 +34,10 @@ static inline bool msg_mongo_host_has_log_handler(void) {
   return handler != mongoc_log_default_handler;
 }
 
-/* How libmongoc connects when nobody says otherwise: exported, and in no header. */
-#if !MONGOC_CHECK_VERSION(1, 27, 0)
+/* How libmongoc connects when nobody says otherwise: exported, and in no header. Version 2
+ * does not let the clients of a pool connect in any other way. */
+#if !MONGOC_CHECK_VERSION(2, 0, 0) && (MSG_LIBRARIES_EXPORT_ALL || defined(MONGOC_STATIC))
+#define MSG_MONGO_WRAPS_STREAMS
 extern mongoc_stream_t *mongoc_client_default_stream_initiator(const mongoc_uri_t *,
                                                                const mongoc_host_list_t *,
                                                                void *client, bson_error_t *);

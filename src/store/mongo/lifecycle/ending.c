@@ -422,6 +422,17 @@ static int record(jobs *l, msg_err *err) {
 
 /* --- endings --------------------------------------------------------------------------------- */
 
+void msg_mongo_runs_note_claim(msg_mongo_session *s, size_t bytes) {
+  enum { REMEMBER_MS = 600000 };
+  if (bytes >= MSG_MONGO_LARGE_BYTES / 2) /* Each value is downloaded and uploaded. */
+    s->queue->large_jobs_until_ms = msg_clock_mono_ms() + REMEMBER_MS;
+}
+
+void msg_mongo_runs_expect(const msg_mongo_session *s, msg_mongo_use *u) {
+  if (msg_clock_mono_ms() < s->queue->large_jobs_until_ms)
+    u->upload_bytes += MSG_MONGO_LARGE_BYTES;
+}
+
 static bool may_have_runs(const msg_mongo_ending *e) {
   for (size_t i = 0; i < e->item_count; i++)
     if (e->items[i]->keep_ms > 0)
@@ -519,6 +530,7 @@ int msg_mongo_end_each(msg_mongo_session *s, msg_mongo_use *u, const msg_mongo_e
   *matched = 0;
   for (size_t next = 0; next < count;) {
     batch b = {.endings = endings + next, .count = count - next};
+    msg_mongo_runs_expect(s, u);
     int rc = msg_mongo_write_atomically(s, u, endings->what, end_batch, &b, err);
     if (rc != MSG_OK)
       return rc;

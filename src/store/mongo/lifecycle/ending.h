@@ -46,6 +46,12 @@ int msg_mongo_end_each(msg_mongo_session *s, msg_mongo_use *u, const msg_mongo_e
 int msg_mongo_end_by_policy(msg_mongo_session *s, msg_mongo_use *u, const msg_mongo_ending *ending,
                             size_t n, int64_t *matched, msg_err *err);
 
+/** A run copies its job's value, whose size a settlement does not know. Call this with the total
+ *  size of the values that a claim has returned. */
+void msg_mongo_runs_note_claim(msg_mongo_session *s, size_t bytes);
+/** Call this before a transaction that writes runs. After a large claim, it becomes a long one. */
+void msg_mongo_runs_expect(const msg_mongo_session *s, msg_mongo_use *u);
+
 /** Read the policies with the caller's client. Release *out afterwards, also after an error. It is
  *  NULL if the user may not read them. */
 int msg_mongo_policies_load(msg_mongo_session *s, msg_mongo_use *u, msg_policies **out,
