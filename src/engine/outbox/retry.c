@@ -7,7 +7,7 @@
 #define PAUSE_MAX_MS       2000
 #define POLL_STEP_MS       3      /* The pause grows by this while another process delivers. */
 #define REMEMBER_MS        300000 /* A timeout affects the deliveries for this long. */
-#define SLOW_MS            30000 /* The server's own limits can end a delivery before a long timeout does. */
+#define SLOW_MS            30000  /* The server can end a delivery before a long timeout does. */
 #define REJECTIONS         3
 #define UNCLEAR_REJECTIONS 10 /* An unknown error gets about 7 s to pass. */
 #define CONSTRAINT_FAILED  19 /* This is SQLITE_CONSTRAINT, which a trigger's RAISE gives too. */

@@ -27,7 +27,7 @@ void msg_mongo_driver_start(void);
 int msg_mongo_cluster_acquire(msg_mongo_store *store, const char *key, const mongoc_uri_t *uri,
                               msg_err *err);
 
-/** Creates the pool `long_transactions` unless it exists. The errors are those of an SRV look-up. */
+/** Creates the pool `long_transactions` unless it exists. Its SRV look-up can fail. */
 int msg_mongo_cluster_open_long(msg_mongo_store *store, const char *what, msg_err *err);
 
 /** Give these pools to no further store, and close them as soon as they are unused. */

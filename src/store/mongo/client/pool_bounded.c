@@ -54,7 +54,7 @@ static mongoc_stream_t *base_of(mongoc_stream_t *s) {
   return ((bounded *)s)->base;
 }
 
-/* The driver has read the length of a large reply. Each piece of the rest gets the socket timeout. */
+/* The driver has read the length of a large reply. Each later piece gets the socket timeout. */
 static ssize_t read_in_pieces(mongoc_stream_t *base, char *to, size_t bytes, int32_t timeout_ms) {
   for (size_t at = 0; at < bytes; at += PIECE_BYTES) {
     const size_t n = BSON_MIN(bytes - at, PIECE_BYTES);

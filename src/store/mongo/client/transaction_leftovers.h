@@ -3,15 +3,15 @@
  * they hold. Who waits long for the server has them ended sooner, by the store's thread.
  *
  * A transaction is ended if its connection is gone, or if it has run no command for
- * MSG_MONGO_SILENT_MS. An upload is silent too, and releases up to 0.6.0 add up all pauses. A "long"
- * transaction therefore has an application name that those releases do not know, and is ended only
- * if its connection is gone. */
+ * MSG_MONGO_SILENT_MS. An upload is silent too, and releases up to 0.6.0 add up all pauses.
+ * A "long" transaction therefore has an application name that those releases do not know, and is
+ * ended only if its connection is gone. */
 #ifndef MSG_MONGO_TRANSACTION_LEFTOVERS_H
 #define MSG_MONGO_TRANSACTION_LEFTOVERS_H
 
 #include "store/mongo/client/pool.h"
 
-#define MSG_MONGO_APPNAME     "sqlite-msg" /* ends that of our clients: these transactions are ours */
+#define MSG_MONGO_APPNAME     "sqlite-msg" /* This ends the application name of our clients. */
 #define MSG_MONGO_LONG_SUFFIX "-long"
 #define MSG_MONGO_SILENT_MS   3000
 

@@ -48,13 +48,6 @@ void msg_mongo_claiming_go(msg_mongo_claiming *c, size_t spot) {
   msg_mongo_ids_clear(&c->locked);
 }
 
-bool msg_mongo_claiming_is_late(const msg_mongo_claiming *c) {
-  enum { LEASE_PARTS = 6 };
-  return c->handed + c->got.n > 0 &&
-         msg_clock_mono_ms() - c->marked_ms >=
-             BSON_MAX(c->u->timeout.ms, c->claim->lease_ms / LEASE_PARTS);
-}
-
 static void claiming_clear(msg_mongo_claiming *c) {
   msg_mongo_ids_clear(&c->dying);
   msg_mongo_ids_clear(&c->ids);

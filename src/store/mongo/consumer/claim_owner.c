@@ -119,6 +119,13 @@ static int read_one_by_one(msg_mongo_claiming *c, const bson_t *job_stages, msg_
   return rc;
 }
 
+bool msg_mongo_claiming_is_late(const msg_mongo_claiming *c) {
+  enum { LEASE_PARTS = 6 };
+  return c->handed + c->got.n > 0 &&
+         msg_clock_mono_ms() - c->marked_ms >=
+             BSON_MAX(c->u->timeout.ms, c->claim->lease_ms / LEASE_PARTS);
+}
+
 /* Reads the large jobs a few at a time, in the order of their delivery. On a slow link all leases
  * could end meanwhile, so a claim that is late gives the remaining jobs back. */
 static int read_large(msg_mongo_claiming *c, msg_err *err) {

@@ -58,8 +58,6 @@ typedef struct msg_mongo_claiming {
  *  message for it. With `skip_idle`, collections without any job may be left out. */
 int msg_mongo_claiming_find(msg_mongo_session *s, msg_mongo_claiming *c, bool skip_idle,
                             msg_err *err);
-/** Returns whether the claim must return the jobs that it has, because their leases are running. */
-bool msg_mongo_claiming_is_late(const msg_mongo_claiming *c);
 /** To work at one of the spots. */
 void msg_mongo_claiming_go(msg_mongo_claiming *c, size_t spot);
 typedef int (*msg_mongo_claiming_fn)(msg_mongo_session *s, msg_mongo_claiming *c, void *arg,
@@ -109,5 +107,7 @@ void msg_mongo_note_locked(msg_mongo_session *s);
 int msg_mongo_mark_claimed(msg_mongo_claiming *c, msg_err *err);
 /** After the mark: those that are mine alone go to c->got, from the others I step back. */
 int msg_mongo_read_back(msg_mongo_claiming *c, msg_err *err);
+/** Returns whether the claim must return the jobs that it has, because their leases are running. */
+bool msg_mongo_claiming_is_late(const msg_mongo_claiming *c);
 
 #endif

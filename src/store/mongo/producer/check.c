@@ -75,7 +75,7 @@ int msg_mongo_check(msg_session *base, const msg_unit *unit, msg_err *err) {
     rc = msg_mongo_take_bounded(s, "commit", &u, err);
   if (rc != MSG_OK)
     return rc;
-  /* A commit has the write lock, so its only progress is the one-time preparation of collections. */
+  /* A commit has the write lock, so its only progress is to prepare new collections. */
   u.timeout.is_fixed = true;
   rc = probe(s, &u, unit, err);
   u.timeout.is_fixed = false;
