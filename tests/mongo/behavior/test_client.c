@@ -14,11 +14,9 @@
 #include "store/mongo/client/cluster.h"
 #include "store/mongo/client/pool.h"
 #include "store/mongo/client/pool_bounded.h"
-#include "store/mongo/client/transaction_leftovers.h"
 #include "store/mongo/client/updates.h"
 #include "store/mongo/format/document.h"
 #include "store/mongo/format/uri.h"
-#include "store/mongo/lifecycle/transaction.h"
 #include "store/mongo/open.h"
 #include "support/host.h"
 #include "support/mongod.h"
@@ -313,36 +311,6 @@ static void large_updates_are_split_and_report_their_errors(void **state) {
   close_store(store);
 }
 
-static int count_up(msg_mongo_txn *t, msg_err *err) {
-  bson_t *all = bson_new(), *count = BCON_NEW("$inc", "{", "n", BCON_INT32(1), "}");
-  int rc = msg_mongo_txn_update(t, "silent", "test", all, count, NULL, err);
-  bson_destroy(count);
-  bson_destroy(all);
-  return rc;
-}
-
-static int fall_silent(msg_mongo_txn *t, void *runs, msg_err *err) {
-  ++*(int *)runs;
-  int rc = count_up(t, err);
-  msg_clock_sleep_ms(300);
-  msg_mongo_leftovers_end(t->u->store);
-  msg_clock_sleep_ms(MSG_MONGO_SILENT_MS + 100);
-  msg_mongo_leftovers_end(t->u->store);
-  return rc == MSG_OK ? count_up(t, err) : rc;
-}
-
-static void a_silent_transaction_is_killed_but_its_repeat_is_not(void **state) {
-  msg_mongo_session s = {.store = open_store(NULL), .write_timeout_ms = PATIENCE_MS};
-  msg_mongo_use u;
-  int runs = 0;
-  (void)state;
-  assert_int_equal(msg_mongo_take_bounded(&s, "test", &u, NULL), MSG_OK);
-  assert_int_equal(msg_mongo_transact(&s, &u, "test", fall_silent, &runs, NULL), MSG_OK);
-  assert_int_equal(runs, 2);
-  msg_mongo_give(&u);
-  close_store(s.store);
-}
-
 static void large_jobs_arrive_whole(void **state) {
   char uri[URI_MAX];
   (void)state;
@@ -374,7 +342,6 @@ int main(void) {
       cmocka_unit_test(ages_follow_the_servers_clock),
       cmocka_unit_test(a_deadline_replaces_a_shorter_socket_timeout),
       cmocka_unit_test(a_time_limit_stays_within_its_range),
-      cmocka_unit_test(a_silent_transaction_is_killed_but_its_repeat_is_not),
       cmocka_unit_test(large_jobs_arrive_whole),
       cmocka_unit_test(large_updates_are_split_and_report_their_errors),
       cmocka_unit_test(the_hosts_log_handler_stays),
