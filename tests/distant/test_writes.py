@@ -196,8 +196,9 @@ class WithoutOutbox(Write):
     def test_jobs_are_claimed_rejected_redriven_and_purged(self):
         self.enqueue()
         with self.measured():
-            ids = column(self.db, "SELECT id FROM msg_claim('work', 1000, '1h')")
-            self.assertEqual(column(self.db, "SELECT msg_reject(?, 'why')", json.dumps(ids)), [len(ITEMS)])
+            for _ in ITEMS[::100]:
+                ids = column(self.db, "SELECT id FROM msg_claim('work', 100, '1h')")
+                self.assertEqual(column(self.db, "SELECT msg_reject(?, 'why')", json.dumps(ids)), [100])
             self.assertEqual(column(self.db, "SELECT msg_redrive('work')"), [len(ITEMS)])
             self.assertEqual(column(self.db, "SELECT msg_purge('work')"), [len(ITEMS)])
         self.assert_rows("SELECT value, outcome FROM msg_runs", product(ITEMS, ["dead", "cancelled"]))
