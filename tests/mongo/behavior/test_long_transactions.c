@@ -47,6 +47,6 @@ int main(void) {
   const struct CMUnitTest tests[] = {
       cmocka_unit_test(a_silent_transaction_is_killed_but_its_repeat_is_not),
   };
-  mongod_uri();                             /* This skips the tests if there is no server. */
+  mongod_uri(); /* This skips the tests if there is no server. */
   return cmocka_run_group_tests(tests, NULL, NULL);
 }
