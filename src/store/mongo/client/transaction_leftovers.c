@@ -7,9 +7,10 @@
 #include "store/mongo/client/fail.h"
 #include "store/mongo/client/pool.h"
 #include "store/mongo/format/document.h"
+#include "store/mongo/format/query.h"
 
 #define LOOK_MS  1000   /* a stop waits for it */
-#define PAUSE_US 200000 /* A transaction that has been idle for less in all is left alone. */
+#define PAUSE_US 200000 /* A transaction whose pauses add up to less is left alone. */
 
 /* On an overloaded server every call is slow, and the checks of all processes would slow it
  * further. So the interval between two checks doubles for as long as they follow each other
@@ -35,7 +36,7 @@ typedef struct msg_mongo_idle {
   int64_t number, active_us; /* One of these changes with each command of the session. */
   int64_t inactive_us;       /* This is the sum of all its pauses, not the length of this one. */
   int64_t silent_us;         /* This pause is known to have lasted so long. */
-  bool is_connected, is_long;
+  bool is_connected;
 } idle;
 
 typedef struct idle_list {
@@ -72,14 +73,13 @@ static void add_idle(idle_list *list, const bson_t *doc) {
   idle one = {.number = msg_mongo_get_int(doc, "transaction.parameters.txnNumber", 0),
               .active_us = msg_mongo_get_int(doc, "transaction.timeActiveMicros", 0),
               .inactive_us = msg_mongo_get_int(doc, "transaction.timeInactiveMicros", 0),
-              .is_connected = is_true(doc, "connected"),
-              .is_long = is_true(doc, "long")};
+              .is_connected = is_true(doc, "connected")};
   bson_iter_t it;
   uint32_t length = 0;
   const uint8_t *session = NULL;
   if (bson_iter_init_find(&it, doc, "session"))
     bson_iter_binary(&it, NULL, &length, &session);
-  if (length != sizeof one.session || (one.is_long && one.is_connected) ||
+  if (length != sizeof one.session || (is_true(doc, "long") && one.is_connected) ||
       msg_grow(&list->at, &list->cap, list->n + 1, sizeof one) != MSG_OK)
     return;
   memcpy(one.session, session, length);
@@ -120,11 +120,9 @@ static void find_orphans_locked(struct msg_mongo_orphan_check *last, idle_list l
     one->silent_us = silence_of(last, one);
     const int64_t due_ms = now_ms + MSG_MONGO_SILENT_MS - one->silent_us / 1000;
     if (!one->is_connected || due_ms <= now_ms) {
-      char buffer[16];
-      const char *key;
-      bson_uint32_to_string(count++, &key, buffer, sizeof buffer);
-      BCON_APPEND(lsids, key, "{", "id",
-                  BCON_BIN(BSON_SUBTYPE_UUID, one->session, sizeof one->session), "}");
+      msg_mongo_append_item(
+          lsids, &count,
+          BCON_NEW("id", BCON_BIN(BSON_SUBTYPE_UUID, one->session, sizeof one->session)));
     } else if (!last->due_ms || due_ms < last->due_ms) {
       last->due_ms = due_ms;
     }
