@@ -167,7 +167,7 @@ static int tell_topology(const struct telling *t) {
 static int tell_clock(const struct telling *t) {
   msg_mongo_clock_sample sample;
   char text[80];
-  if (!msg_mongo_clock_measure(t->u->client, &sample, NULL))
+  if (!msg_mongo_clock_measure(t->u->client, &sample))
     return report(t, "clock difference", "unknown", NULL);
   int64_t offset_ms = sample.offset_ms, within_ms = sample.within_ms;
   snprintf(text, sizeof text, "server %+lld ms, within %lld ms", (long long)offset_ms,

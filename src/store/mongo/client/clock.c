@@ -4,6 +4,7 @@
 
 #include "base/clock.h"
 #include "store/mongo/client/cluster.h"
+#include "store/mongo/client/timeout.h"
 
 #define INTERVAL_MS 5000
 #define SAMPLES     3
@@ -45,33 +46,44 @@ bool msg_mongo_clock_is_stale(const msg_mongo_store *store) {
          msg_mongo_clock_offset_ms(store) != clock->offset_ms;
 }
 
-bool msg_mongo_clock_measure(mongoc_client_t *client, msg_mongo_clock_sample *out,
-                             bson_error_t *error) {
-  bson_t *hello = BCON_NEW("hello", BCON_INT32(1));
-  bson_t reply;
+/* Call this as soon as the reply has arrived. */
+static bool read_sample(const bson_t *hello, msg_mongo_clock_sample *out) {
   bson_iter_t it;
-  int64_t sent_ms = msg_clock_mono_ms();
-  bool ok = mongoc_client_command_simple(client, "admin", hello, NULL, &reply, error) &&
-            bson_iter_init_find(&it, &reply, "localTime") && BSON_ITER_HOLDS_DATE_TIME(&it);
-  if (ok) {
-    int64_t half_ms = (msg_clock_mono_ms() - sent_ms + 1) / 2;
-    out->epoch_ms = bson_iter_date_time(&it) - sent_ms - half_ms;
-    out->offset_ms = out->epoch_ms - local_epoch_ms();
-    out->within_ms = half_ms + 2; /* Each clock is rounded to whole milliseconds. */
-  }
-  bson_destroy(&reply);
+  if (!bson_iter_init_find(&it, hello, "localTime") || !BSON_ITER_HOLDS_DATE_TIME(&it))
+    return false;
+  int64_t sent_ms = msg_mongo_command_started_ms();
+  int64_t half_ms = (msg_clock_mono_ms() - sent_ms + 1) / 2;
+  out->epoch_ms = bson_iter_date_time(&it) - sent_ms - half_ms;
+  out->offset_ms = out->epoch_ms - local_epoch_ms();
+  out->within_ms = half_ms + 2; /* Each clock is rounded to whole milliseconds. */
+  return true;
+}
+
+bool msg_mongo_hello(mongoc_client_t *client, bson_t *reply, bson_error_t *error) {
+  bson_t *hello = BCON_NEW("hello", BCON_INT32(1));
+  bool ok = mongoc_client_command_simple(client, "admin", hello, NULL, reply, error);
   bson_destroy(hello);
   return ok;
 }
 
-bool msg_mongo_clock_update(msg_mongo_store *store, mongoc_client_t *client, bson_error_t *error) {
+bool msg_mongo_clock_measure(mongoc_client_t *client, msg_mongo_clock_sample *out) {
+  bson_t reply;
+  bool ok = msg_mongo_hello(client, &reply, NULL) && read_sample(&reply, out);
+  bson_destroy(&reply);
+  return ok;
+}
+
+void msg_mongo_clock_update(msg_mongo_store *store, mongoc_client_t *client, const bson_t *hello) {
   msg_mongo_clock *clock = &store->cluster->clock;
   msg_mongo_clock_sample best, next;
-  if (!msg_mongo_clock_measure(client, &best, error))
-    return false;
+  if (!read_sample(hello, &best))
+    return;
   int64_t offset_ms = msg_mongo_clock_offset_ms(store);
-  if (!clock->epoch_ms || llabs(best.offset_ms - offset_ms) > best.within_ms + TOLERANCE_MS) {
-    for (int i = 1; i < SAMPLES && msg_mongo_clock_measure(client, &next, NULL); i++)
+  const int64_t error_ms = llabs(best.offset_ms - offset_ms);
+  /* One quick reply is enough to confirm that the clocks agree. */
+  if (clock->epoch_ms ? error_ms > best.within_ms + TOLERANCE_MS
+                      : error_ms > best.within_ms || best.within_ms > TOLERANCE_MS) {
+    for (int i = 1; i < SAMPLES && msg_mongo_clock_measure(client, &next); i++)
       if (next.within_ms < best.within_ms)
         best = next;
     offset_ms = llabs(best.offset_ms) > best.within_ms ? best.offset_ms : 0;
@@ -79,5 +91,4 @@ bool msg_mongo_clock_update(msg_mongo_store *store, mongoc_client_t *client, bso
   clock->offset_ms = offset_ms;
   clock->epoch_ms = best.epoch_ms - best.offset_ms + offset_ms;
   clock->due_ms = msg_clock_mono_ms() + INTERVAL_MS;
-  return true;
 }

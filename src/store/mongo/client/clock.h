@@ -21,16 +21,18 @@ int64_t msg_mongo_clock_offset_ms(const msg_mongo_store *store);
 
 /** Whether the last measurement is old, or the wall clock has stepped since. */
 bool msg_mongo_clock_is_stale(const msg_mongo_store *store);
-/** Measure and correct the estimate. Returns false, with *error set, if the server is silent. */
-bool msg_mongo_clock_update(msg_mongo_store *store, mongoc_client_t *client, bson_error_t *error);
+/** Runs the command `hello`. The caller destroys *reply, also after a failure. */
+bool msg_mongo_hello(mongoc_client_t *client, bson_t *reply, bson_error_t *error);
+/** Corrects the estimate by the reply to the `hello` that this thread has just run. If that reply
+ *  contradicts the estimate, this asks the server again. */
+void msg_mongo_clock_update(msg_mongo_store *store, mongoc_client_t *client, const bson_t *hello);
 
 typedef struct msg_mongo_clock_sample {
   int64_t offset_ms, epoch_ms; /* These mean the same as in msg_mongo_clock. */
   int64_t within_ms;           /* The possible error, which is half of the round trip. */
 } msg_mongo_clock_sample;
 
-/** Ask the server for its time once. Returns false on failure; `error` may be NULL. */
-bool msg_mongo_clock_measure(mongoc_client_t *client, msg_mongo_clock_sample *out,
-                             bson_error_t *error);
+/** Ask the server for its time once. Returns false on failure. */
+bool msg_mongo_clock_measure(mongoc_client_t *client, msg_mongo_clock_sample *out);
 
 #endif

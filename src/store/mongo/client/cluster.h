@@ -11,10 +11,19 @@
 /* How long a store asks the pools to stay connected after it closes. */
 #define MSG_MONGO_LINGER_MS 10000
 
+enum msg_mongo_server_kind {
+  MSG_MONGO_UNKNOWN, /* No usable server has answered yet, or a command has failed to reach it. */
+  MSG_MONGO_STANDALONE,
+  MSG_MONGO_REPLICA_SET,
+  MSG_MONGO_SHARDED,
+  MSG_MONGO_POPPYDB
+};
+
 typedef struct msg_mongo_cluster {
   mongoc_client_pool_t *operations, *cursors;
   mongoc_client_pool_t *_Atomic long_transactions; /* This is NULL until it is needed. */
   bool poppydb; /* The pools send no heartbeats, which PoppyDB refuses. */
+  _Atomic enum msg_mongo_server_kind kind;
   msg_mongo_clock clock;
 } msg_mongo_cluster;
 

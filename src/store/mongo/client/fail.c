@@ -4,6 +4,7 @@
 
 #include "base/str.h"
 #include "store/health.h"
+#include "store/mongo/client/cluster.h"
 #include "store/mongo/client/fail.h"
 #include "store/mongo/client/pool_bounded.h"
 #include "store/mongo/client/store.h"
@@ -152,5 +153,7 @@ int msg_mongo_fail(const msg_mongo_store *store, const char *what, const bson_er
   err->retry = passing;
   if (rc == MSG_UNAVAILABLE)
     msg_health_note_error(&store->base, err);
+  if (rc == MSG_UNAVAILABLE && store->cluster) /* The next open then tests the server. */
+    store->cluster->kind = MSG_MONGO_UNKNOWN;
   return rc;
 }

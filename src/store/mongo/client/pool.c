@@ -139,7 +139,12 @@ static int probe(msg_mongo_use *u, const char *what, msg_err *err) {
  * vain. The client is then given back. */
 static int update_clock(msg_mongo_use *u, const char *what, msg_err *err) {
   bson_error_t error = {0};
-  if (msg_mongo_clock_update(u->store, u->client, &error) ||
+  bson_t reply;
+  bool ok = msg_mongo_hello(u->client, &reply, &error);
+  if (ok)
+    msg_mongo_clock_update(u->store, u->client, &reply);
+  bson_destroy(&reply);
+  if (ok ||
       (error.domain != MONGOC_ERROR_SERVER_SELECTION && msg_mongo_timeout_left_ms(&u->timeout) > 0))
     return MSG_OK;
   int rc = msg_mongo_fail(u->store, what, &error, NULL, err);
@@ -156,6 +161,10 @@ static int begin(msg_mongo_use *u, const char *what, msg_err *err) {
 int msg_mongo_take(msg_mongo_store *store, const char *what, msg_mongo_use *out, msg_err *err) {
   int rc = take(store, OPERATIONS, what, MSG_MONGO_WRITE_MS, out, err);
   return rc == MSG_OK ? begin(out, what, err) : rc;
+}
+
+int msg_mongo_take_first(msg_mongo_store *store, msg_mongo_use *out, msg_err *err) {
+  return take(store, OPERATIONS, "open", MSG_MONGO_WRITE_MS, out, err);
 }
 
 static int take_for(const msg_mongo_session *s, bool bounded, const char *what, msg_mongo_use *out,

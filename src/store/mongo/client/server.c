@@ -5,6 +5,7 @@
 
 #include "base/clock.h"
 #include "base/str.h"
+#include "store/mongo/client/cluster.h"
 #include "store/mongo/client/fail.h"
 #include "store/mongo/client/pool.h"
 
@@ -15,14 +16,6 @@
 #define DIAGNOSE_MS 1000
 
 /* --- replies ------------------------------------------------------------------------------- */
-
-static bool command(mongoc_client_t *client, const char *name, bson_t *reply, bson_error_t *error) {
-  bson_t cmd = BSON_INITIALIZER;
-  BSON_APPEND_INT32(&cmd, name, 1);
-  bool ok = mongoc_client_command_simple(client, "admin", &cmd, NULL, reply, error);
-  bson_destroy(&cmd);
-  return ok;
-}
 
 static const char *text_of(const bson_t *doc, const char *key) {
   bson_iter_t it;
@@ -56,7 +49,7 @@ static bool ask_set(const mongoc_uri_t *like, const mongoc_host_list_t *host, ch
   mongoc_uri_destroy(uri);
   if (!client)
     return false;
-  bool ok = command(client, "hello", &reply, &error);
+  bool ok = msg_mongo_hello(client, &reply, &error);
   if (ok)
     snprintf(out, size, "%s", text_of(&reply, "setName") ? text_of(&reply, "setName") : "");
   bson_destroy(&reply);
@@ -100,38 +93,53 @@ static int too_old(const msg_mongo_store *s, msg_err *err) {
       "open: the server is older than MongoDB " OLDEST ": upgrade it (MongoDB at %s)", s->hosts);
 }
 
-static int read_hello(msg_mongo_store *s, const bson_t *hello, msg_err *err) {
-  const char *kind = text_of(hello, "msg");
-  s->plain = is_poppydb(hello);
-  s->journal = !s->plain;
-  s->sharded = kind && strcmp(kind, "isdbgrid") == 0;
-  s->replicated = s->sharded || (text_of(hello, "setName") != NULL && !s->plain);
-  return number_of(hello, "maxWireVersion") >= OLDEST_WIRE ? MSG_OK : too_old(s, err);
+static enum msg_mongo_server_kind kind_of(const bson_t *hello) {
+  const char *role = text_of(hello, "msg");
+  if (is_poppydb(hello))
+    return MSG_MONGO_POPPYDB;
+  if (role && strcmp(role, "isdbgrid") == 0)
+    return MSG_MONGO_SHARDED;
+  return text_of(hello, "setName") ? MSG_MONGO_REPLICA_SET : MSG_MONGO_STANDALONE;
 }
 
-static int meet(msg_mongo_store *s, msg_mongo_use *u, msg_err *err) {
+/* One reply tells both the server's kind and its time. */
+static int ask_kind(msg_mongo_store *s, enum msg_mongo_server_kind *kind, msg_err *err) {
+  msg_mongo_use u;
+  int rc = msg_mongo_take_first(s, &u, err);
+  if (rc != MSG_OK)
+    return rc;
   bson_t reply;
   bson_error_t error = {0};
-  bool ok = command(u->client, "hello", &reply, &error);
+  bool ok = msg_mongo_hello(u.client, &reply, &error);
   /* The server may have closed a connection that waited in the shared pool. */
-  if (!ok && error.domain == MONGOC_ERROR_STREAM && msg_mongo_timeout_left_ms(&u->timeout) > 0) {
+  if (!ok && error.domain == MONGOC_ERROR_STREAM && msg_mongo_timeout_left_ms(&u.timeout) > 0) {
     bson_destroy(&reply);
-    ok = command(u->client, "hello", &reply, &error);
+    ok = msg_mongo_hello(u.client, &reply, &error);
   }
-  int rc = ok                         ? read_hello(s, &reply, err)
-           : error.code == NO_COMMAND ? too_old(s, err)
-                                      : msg_mongo_fail(s, "open", &error, NULL, err);
+  if (ok && number_of(&reply, "maxWireVersion") >= OLDEST_WIRE) {
+    msg_mongo_clock_update(s, u.client, &reply);
+    s->cluster->kind = *kind = kind_of(&reply);
+  } else if (ok || error.code == NO_COMMAND) {
+    rc = too_old(s, err);
+  } else {
+    rc = msg_mongo_fail(s, "open", &error, NULL, err);
+  }
   bson_destroy(&reply);
+  msg_mongo_give(&u);
   return rc;
 }
 
 int msg_mongo_server_meet(msg_mongo_store *s, const mongoc_uri_t *uri, msg_err *err) {
-  msg_mongo_use u;
-  int rc = msg_mongo_take(s, "open", &u, err);
-  if (rc == MSG_OK)
-    rc = meet(s, &u, err);
-  msg_mongo_give(&u);
+  enum msg_mongo_server_kind kind = s->cluster->kind;
+  const bool is_known = kind != MSG_MONGO_UNKNOWN && !msg_mongo_clock_is_stale(s);
+  int rc = is_known ? MSG_OK : ask_kind(s, &kind, err);
   if (rc == MSG_UNAVAILABLE)
     diagnose(uri, err);
-  return rc;
+  if (rc != MSG_OK)
+    return rc;
+  s->plain = kind == MSG_MONGO_POPPYDB;
+  s->journal = !s->plain;
+  s->sharded = kind == MSG_MONGO_SHARDED;
+  s->replicated = s->sharded || kind == MSG_MONGO_REPLICA_SET;
+  return MSG_OK;
 }

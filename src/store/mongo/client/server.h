@@ -4,7 +4,8 @@
 
 #include "store/mongo/client/store.h"
 
-/** Meet the first server: sets replicated, sharded, plain and journal of the store.
+/** Meet the first server: sets replicated, sharded, plain and journal of the store. This asks
+ *  nothing if the pools have had an answer in the last seconds.
  *  Errors: MSG_UNAVAILABLE, MSG_AUTH: the text names hosts and cause; MSG_UNSUPPORTED too old. */
 int msg_mongo_server_meet(msg_mongo_store *store, const mongoc_uri_t *uri, msg_err *err);
 
