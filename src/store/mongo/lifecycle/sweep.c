@@ -24,12 +24,15 @@
 #include "store/mongo/lifecycle/transaction.h"
 
 #define PAUSE_MS  50
+#define IDLE_MS   1000 /* A sweep that finds nothing is followed by at most this pause. */
 #define PASS_MS   500  /* between looks for heads that Java nodes took, and ... */
 #define TIDY_MS   1000 /* for documents of leases; */
 #define REPAIR_MS 3000 /* for groups without head; */
 #define ORPHAN_MS 1000 /* A process that blocks a removal for this long may have died. */
 #define SHARE     20   /* at most one part of so many of the time */
 #define BATCH     256
+
+enum { LONGEST_MS = SHARE * MSG_MONGO_SOCKET_MS };
 
 struct due {
   msg_mongo_ids over;          /* past their life */
@@ -355,13 +358,11 @@ static bool is_turn(msg_mongo_session *s, msg_mongo_turn *turn, int64_t pause_ms
 }
 
 /* What takes long is done seldom. */
-static void end_turn(msg_mongo_session *s, msg_mongo_turn *turn) {
+static void end_turn(msg_mongo_session *s, msg_mongo_turn *turn, int64_t longest_ms) {
   msg_mutex_lock(s->store->mtx);
-  int64_t took_ms = msg_clock_mono_ms() - turn->began_mono_ms;
-  if (took_ms > MSG_MONGO_SOCKET_MS)
-    took_ms = MSG_MONGO_SOCKET_MS;
-  if (took_ms * SHARE > turn->pause_ms)
-    turn->pause_ms = took_ms * SHARE;
+  int64_t pause_ms = BSON_MIN(SHARE * (msg_clock_mono_ms() - turn->began_mono_ms), longest_ms);
+  if (pause_ms > turn->pause_ms)
+    turn->pause_ms = pause_ms;
   msg_mutex_unlock(s->store->mtx);
 }
 
@@ -375,11 +376,11 @@ static int tend_groups(msg_mongo_session *s, msg_mongo_use *u, int *moved, msg_e
     return msg_err_nomem(err);
   if (is_turn(s, &p->passed, PASS_MS, false)) {
     rc = msg_mongo_groups_pass(s, u, moved, err);
-    end_turn(s, &p->passed);
+    end_turn(s, &p->passed, LONGEST_MS);
   }
   if (rc == MSG_OK && is_turn(s, &p->repaired, REPAIR_MS, false)) {
     rc = msg_mongo_groups_repair(s, u, err);
-    end_turn(s, &p->repaired);
+    end_turn(s, &p->repaired, LONGEST_MS);
   }
   return rc;
 }
@@ -426,7 +427,7 @@ static int tidy(msg_mongo_session *s, msg_mongo_use *u, msg_mongo_turn *turn, ms
   if (!is_turn(s, turn, TIDY_MS, false))
     return MSG_OK;
   int rc = msg_mongo_leases_tidy(s, u, err);
-  end_turn(s, turn);
+  end_turn(s, turn, LONGEST_MS);
   return rc;
 }
 
@@ -521,7 +522,13 @@ int msg_mongo_sweep_throttled(msg_mongo_session *s, msg_mongo_use *u, size_t sha
   if (!timers)
     return msg_err_nomem(err);
   *swept = is_turn(s, &timers->swept, PAUSE_MS * (int64_t)sharers, false);
-  return *swept ? sweep(s, u, timers, NULL, err) : MSG_OK;
+  if (!*swept)
+    return MSG_OK;
+  int moved = 0, rc = sweep(s, u, timers, &moved, err);
+  /* A claim from a distant server outlasts PAUSE_MS, so each one would sweep in vain. */
+  if (rc == MSG_OK && moved == 0)
+    end_turn(s, &timers->swept, IDLE_MS);
+  return rc;
 }
 
 int msg_mongo_sweep_after_miss(msg_mongo_session *s, msg_mongo_use *u, bool swept, bool *again,
