@@ -28,6 +28,7 @@ typedef struct job {
   char *error;         /* Once this is set, the handler does not run for the message again. */
   bool stopped_worker; /* Its handler or its commit met an error that stops the worker. */
   bool handled;        /* Its handler has run and left nothing that a rollback would undo. */
+  bool is_lost;        /* Its claim has ended for good, so nothing is left to settle. */
   msg_running_job run;
   msg_value run_value; /* This is the value of the option `run`. */
   msg_value result;
@@ -131,10 +132,11 @@ static int fail(const msg_worker *w, job *j, const char *text, msg_err *err) {
   return MSG_OK;
 }
 
-/* An answer cannot join a batch if it has to commit with an acknowledgement or other writes. */
-static bool may_batch_answer(const msg_worker *w, const msg_message *request) {
-  return w->batches_answers && !request->token[0] && !w->o->channel->settings.offline &&
-         w->o->channel->txn->buffer.n == 0 && sqlite3_txn_state(w->c->db, NULL) != SQLITE_TXN_WRITE;
+/* Tells whether a write may go straight to a server, because nothing else has to commit with it. */
+static bool may_bypass_commit(const msg_worker *w) {
+  const msg_channel *channel = w->o->channel;
+  return channel && !channel->settings.offline && channel->txn->buffer.n == 0 &&
+         sqlite3_txn_state(w->c->db, NULL) != SQLITE_TXN_WRITE;
 }
 
 static int reply(msg_worker *w, const msg_message *request, const msg_value *value, msg_err *err) {
@@ -143,7 +145,7 @@ static int reply(msg_worker *w, const msg_message *request, const msg_value *val
   int rc = msg_connection_call(w->c, w->o, MSG_CALL_WRITE, &call, err);
   if (rc != MSG_OK)
     return rc;
-  if (may_batch_answer(w, request)) {
+  if (w->batches_answers && !request->token[0] && may_bypass_commit(w)) {
     w->answers = w->answers ? w->answers : msg_answer_batch_begin(w->o->node, w->o->session);
     call.answer_batch = w->answers;
   }
@@ -283,6 +285,16 @@ static bool is_open(const job *j) {
   return j->m->token[0] && !j->error && !j->run.settled;
 }
 
+static const char CLAIM_ENDED[] = "the job was removed or its claim ended before the commit";
+
+/* On a server, a check of each claim would cost a round trip under the write lock. */
+static msg_settle_item item_of(const msg_worker *w, const job *j) {
+  return (msg_settle_item){.id = j->m->id,
+                           .token = j->m->token,
+                           .result = is_open(j) ? &j->result : NULL,
+                           .claim = w->o->channel ? j->m : NULL};
+}
+
 /* Acknowledges or extends the open jobs. Those whose claim is gone fail, and give MSG_LOCKED. */
 static int settle_open(const msg_worker *w, enum msg_settle_verb verb, job *jobs, size_t n,
                        msg_err *err) {
@@ -292,18 +304,19 @@ static int settle_open(const msg_worker *w, enum msg_settle_verb verb, job *jobs
   size_t count = 0;
   for (size_t i = 0; i < n; i++)
     if (is_open(&jobs[i]))
-      items[count++] = (msg_settle_item){
-          .id = jobs[i].m->id, .token = jobs[i].m->token, .result = &jobs[i].result};
+      items[count++] = item_of(w, &jobs[i]);
   msg_call call;
   msg_settle how = {.verb = verb, .lease_ms = w->lease_ms, .allow_lapsed = true};
   int rc = msg_connection_call(w->c, w->o, MSG_CALL_WRITE, &call, err);
+  if (n == 1 && may_bypass_commit(w)) /* One update needs no transaction on the server. */
+    call.buffered = false;
   if (rc == MSG_OK)
     rc = msg_node_settle(w->o->node, &call, &how, items, count, err);
   bool lost = false;
   for (size_t i = 0, k = 0; rc == MSG_OK && i < n; i++) {
     if (is_open(&jobs[i]) && !items[k++].done) {
       lost = true;
-      rc = fail(w, &jobs[i], "the job was removed or its claim ended before the commit", err);
+      rc = fail(w, &jobs[i], CLAIM_ENDED, err);
     }
   }
   msg_free(items);
@@ -313,7 +326,7 @@ static int settle_open(const msg_worker *w, enum msg_settle_verb verb, job *jobs
 static int retry_failed(const msg_worker *w, const job *jobs, size_t n, msg_err *err) {
   int rc = MSG_OK;
   for (const job *j = jobs; rc == MSG_OK && j < jobs + n; j++) {
-    if (!j->error || !j->m->token[0])
+    if (!j->error || !j->m->token[0] || j->is_lost)
       continue;
     msg_call call;
     bool waits_for_room = j->run.needs_room && !msg_rpc_is_call(j->m);
@@ -323,12 +336,38 @@ static int retry_failed(const msg_worker *w, const job *jobs, size_t n, msg_err 
                       .failed = !waits_for_room,
                       .reason = j->error,
                       .allow_lapsed = true};
-    msg_settle_item item = {.id = j->m->id, .token = j->m->token};
+    msg_settle_item item = item_of(w, j);
     rc = msg_connection_call(w->c, w->o, MSG_CALL_WRITE, &call, err);
     if (rc == MSG_OK)
       rc = msg_node_settle(w->o->node, &call, &how, &item, 1, err);
   }
   return rc;
+}
+
+/* A refused COMMIT does not name the claims that have ended. This finds them by extending all the
+ * claims, while the write lock is free, and returns whether there are any. */
+static bool fail_lost_jobs(const msg_worker *w, job *jobs, size_t n) {
+  msg_settle_item *items = w->o->channel ? msg_zalloc(n * sizeof *items) : NULL;
+  if (!items)
+    return false;
+  size_t count = 0;
+  for (const job *j = jobs; j < jobs + n; j++)
+    if (j->m->token[0] && !j->is_lost)
+      items[count++] = item_of(w, j);
+  const msg_settle how = {.verb = MSG_SETTLE_EXTEND, .lease_ms = w->lease_ms, .allow_lapsed = true};
+  msg_err ignored = MSG_ERR_INIT;
+  bool found = false;
+  if (msg_node_settle(w->o->node, &(msg_call){.session = w->o->session}, &how, items, count,
+                      &ignored) != MSG_OK)
+    count = 0;
+  for (size_t i = 0, k = 0; k < count; i++) {
+    if (items[k].claim != jobs[i].m || items[k++].done)
+      continue;
+    jobs[i].is_lost = jobs[i].error || fail(w, &jobs[i], CLAIM_ENDED, &ignored) == MSG_OK;
+    found = found || jobs[i].is_lost;
+  }
+  msg_free(items);
+  return found;
 }
 
 /* Callers are waiting, so slow handlers end a transaction with calls early. That lowers *n. */
@@ -424,10 +463,14 @@ int msg_worker_process(msg_worker *w, const msg_list *messages, msg_err *err) {
       continue;
     }
     roll_back(w);
+    bool refused = committing && !stops_worker(rc);
+    if (refused && fail_lost_jobs(w, first, size)) {
+      rc = MSG_OK;
+      continue;
+    }
     /* Each job gets its own transaction, because a refused commit does not name the job at fault,
      * and one job that stops the worker must not hold back those before it. After SQLITE_NOMEM the
      * connection runs no statement until this call has ended. */
-    bool refused = committing && !stops_worker(rc);
     if (size > 1 && (refused || (is_resource_error(rc) && rc != MSG_NOMEM))) {
       singly = true;
       rc = MSG_OK;

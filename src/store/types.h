@@ -100,6 +100,9 @@ typedef struct msg_settle_item {
    * no longer show them when the unit arrives. */
   int32_t attempts;
   int64_t started_ms, settled_ms;
+  /* Unless this is NULL, it is the job as its claim returned it, and the caller can repeat its
+   * transaction. The engine may then leave the check of the claim to COMMIT. Stores ignore it. */
+  const msg_message *claim;
 } msg_settle_item;
 
 /* A release with a delay of 0 leaves the job in its place. With this delay the job is also ready at

@@ -60,7 +60,7 @@ static void free_node(msg_node *node) {
     msg_free(node->audience.reached[i].name);
   for (size_t i = 0; i < MSG_MISSED_MAX; i++)
     msg_free(node->audience.missed[i].name);
-  msg_policies_release(node->policies.set);
+  msg_policy_cache_close(node->policies);
   msg_free(node->estimates.at);
   msg_inbox_clear(&node->inbox);
   msg_free(node->listens);
@@ -92,7 +92,7 @@ static int build(msg_node *node, msg_store *store, const msg_settings *settings,
   if (!node->id || !node->queue || !node->mtx || !node->idle || !node->looked_on || !node->changes)
     return msg_err_nomem(err);
   int rc = msg_policy_new(settings, &node->policy, err);
-  if (rc != MSG_OK)
+  if (rc != MSG_OK || (rc = msg_policy_cache_open(node, err)) != MSG_OK)
     return rc;
   node->cursor = msg_registry_cursor(store);
   if (!node->cursor)

@@ -50,6 +50,7 @@ struct msg_node {
   bool automatic;
   int process; /* msg_fork_generation() of the process that opened it */
   int64_t opened_at_ms;
+  msg_policy_cache *policies;
   msg_mutex *mtx;
   msg_cond *idle;    /* calls has become 0 */
   msg_gate *changes; /* its waits sleep on it; the cursor moves it, too */
@@ -87,7 +88,6 @@ struct msg_node {
   msg_recent recent;
   msg_claims claims; /* empty if automatic: no other process has that name */
   msg_audience audience;
-  msg_policy_cache policies;
   msg_estimates estimates;
   msg_serving serving;
 };
@@ -133,7 +133,7 @@ static inline int msg_use_get_header(msg_use *u, msg_session *session, const msg
     return MSG_STORE(u, session, get, id, out, err);
   msg_filter filter;
   msg_filter_init(&filter);
-  filter.bare = filter.ignores_locks = true;
+  filter.bare = filter.ignores_locks = filter.own_claims = true;
   filter.unused = MSG_FIELDS_PAYLOAD;
   msg_node_count(u->node, MSG_STAT_STORE_CALLS, 1);
   int rc = msg_find_by_id(session, filter, id, out, err);

@@ -2,11 +2,40 @@
 
 #include <string.h>
 
+#include "base/mem.h"
 #include "engine/node/node_int.h"
 #include "store/health.h"
 
+static void share(msg_node *other, void *arg) {
+  msg_node *node = arg;
+  if (node->policies || strcmp(other->queue, node->queue) != 0)
+    return;
+  node->policies = other->policies;
+  node->policies->refs++;
+}
+
+int msg_policy_cache_open(msg_node *node, msg_err *err) {
+  if (msg_store_has(node->store, MSG_CAP_SERVER))
+    msg_nodes_each(node->store, share, node);
+  if (node->policies)
+    return MSG_OK;
+  if (!(node->policies = msg_zalloc(sizeof *node->policies)))
+    return msg_err_nomem(err);
+  node->policies->refs = 1;
+  node->policies->mtx = msg_mutex_new();
+  return node->policies->mtx ? MSG_OK : msg_err_nomem(err);
+}
+
+void msg_policy_cache_close(msg_policy_cache *cache) {
+  if (!cache || --cache->refs > 0)
+    return;
+  msg_policies_release(cache->set);
+  msg_mutex_free(cache->mtx);
+  msg_free(cache);
+}
+
 static int refresh(msg_node *node, const msg_call *call, msg_err *err) {
-  msg_policy_cache *cache = &node->policies;
+  msg_policy_cache *cache = node->policies;
   msg_session *session = msg_call_looks(call);
   /* A read inside BEGIN would fix a snapshot, from which the write could not wait for the lock. */
   int rc = call->blind ? MSG_OK : msg_session_lock(session, err);
@@ -24,11 +53,14 @@ static int refresh(msg_node *node, const msg_call *call, msg_err *err) {
     node->store->has_read_policies = true;
 
   msg_mutex_lock(node->mtx);
+  bool has_time = now_ms - began_ms < node->policy->settings.write_timeout_ms / 2;
+  msg_mutex_unlock(node->mtx);
+
+  msg_mutex_lock(cache->mtx);
   if (rc == MSG_OK)
     set = atomic_exchange(&cache->set, set);
   /* The call goes on with the last known policies if it can do without the server or still has
    * time to reach it, and if its user is only allowed to read the messages. */
-  bool has_time = now_ms - began_ms < node->policy->settings.write_timeout_ms / 2;
   if (rc == MSG_UNAVAILABLE && (call->buffered || (has_time && cache->due_ms))) {
     rc = MSG_OK;
   } else if (rc == MSG_OK || rc == MSG_AUTH) {
@@ -37,7 +69,7 @@ static int refresh(msg_node *node, const msg_call *call, msg_err *err) {
     cache->read_ms = msg_clock_now_ms();
     cache->generation = seen;
   }
-  msg_mutex_unlock(node->mtx);
+  msg_mutex_unlock(cache->mtx);
   msg_policies_release(set);
   return rc;
 }
@@ -47,37 +79,37 @@ bool msg_policies_offline(const msg_node *node, const msg_call *call) {
 }
 
 int msg_policies_acquire(msg_node *node, const msg_call *call, msg_policies **out, msg_err *err) {
-  msg_policy_cache *cache = &node->policies;
+  msg_policy_cache *cache = node->policies;
   bool stale = cache->generation != msg_records_generation || msg_clock_mono_ms() >= cache->due_ms;
   int rc = stale && !msg_policies_offline(node, call) ? refresh(node, call, err) : MSG_OK;
   *out = NULL;
   if (rc != MSG_OK || !cache->set)
     return rc;
-  msg_mutex_lock(node->mtx);
+  msg_mutex_lock(cache->mtx);
   *out = cache->set;
   if (*out)
     (*out)->refs++;
-  msg_mutex_unlock(node->mtx);
+  msg_mutex_unlock(cache->mtx);
   return MSG_OK;
 }
 
 bool msg_policies_known_to_keep(msg_node *node) {
-  if (!node->policies.set)
+  if (!node->policies->set)
     return false;
-  msg_mutex_lock(node->mtx);
-  bool keeps = msg_policies_keep_history(node->policies.set);
-  msg_mutex_unlock(node->mtx);
+  msg_mutex_lock(node->policies->mtx);
+  bool keeps = msg_policies_keep_history(node->policies->set);
+  msg_mutex_unlock(node->policies->mtx);
   return keeps;
 }
 
 /* A local acknowledgement wakes the waiting claims only if it may free a place under a limit. */
 static bool known_to_limit(msg_node *node) {
-  if (!node->policies.set)
+  if (!node->policies->set)
     return false;
-  msg_mutex_lock(node->mtx);
-  const msg_policies *set = node->policies.set;
+  msg_mutex_lock(node->policies->mtx);
+  const msg_policies *set = node->policies->set;
   bool limits = set && set->limits_claims;
-  msg_mutex_unlock(node->mtx);
+  msg_mutex_unlock(node->policies->mtx);
   return limits;
 }
 
@@ -87,12 +119,12 @@ static bool is_known_since_claim(const msg_node *node, const msg_settle *how, co
   if (!token)
     return node->automatic && how->verb != MSG_SETTLE_FREE;
   return msg_oid_parse(token, &id) &&
-         msg_oid_seconds(&id) * 1000 <= node->policies.read_ms + MSG_POLICIES_REFRESH_MS;
+         msg_oid_seconds(&id) * 1000 <= node->policies->read_ms + MSG_POLICIES_REFRESH_MS;
 }
 
 int msg_policies_for_settling(msg_node *node, const msg_call *call, const msg_unit *unit,
                               msg_policies **out, msg_err *err) {
-  const msg_policy_cache *cache = &node->policies;
+  const msg_policy_cache *cache = node->policies;
   *out = NULL;
   for (size_t i = 0; i < unit->settle_count; i++) {
     const struct msg_unit_settle *s = &unit->settles[i];

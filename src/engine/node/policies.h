@@ -1,24 +1,32 @@
 /* policies.h - a node's copy of the topic policies of its queue.
  *
- * Each node keeps a copy, which a call reads again when it is a second old or this process has
- * changed a policy. An idle node reads nothing. Any thread may call these functions. */
+ * A call reads the copy again when it is a second old or this process has changed a policy. An idle
+ * node reads nothing. On a server, the open nodes of a queue share one copy. A local node has its
+ * own, because it reads inside its host's transaction. Any thread may call these functions. */
 #ifndef MSG_ENGINE_FLOW_POLICIES_H
 #define MSG_ENGINE_FLOW_POLICIES_H
 
 #include <stdatomic.h>
 
+#include "base/thread.h"
 #include "engine/node/node.h"
 #include "store/policy_set.h"
 
 enum { MSG_POLICIES_MAX = 1000, MSG_POLICIES_REFRESH_MS = 1000 };
 
-/* A node's copy. The node's mutex guards replacing `set` and taking a reference to it. */
 typedef struct msg_policy_cache {
+  atomic_int refs;
+  msg_mutex *mtx; /* It guards replacing the members below, and taking a reference to `set`. */
   msg_policies *_Atomic set;
   _Atomic int64_t due_ms;  /* The monotonic time of the next read; 0 before the first. */
   _Atomic int64_t read_ms; /* The wall-clock time of the last read. */
   atomic_uint generation;
 } msg_policy_cache;
+
+/** Gives a new node its copy, which is shared or empty. Errors: MSG_NOMEM. */
+int msg_policy_cache_open(msg_node *node, msg_err *err);
+/** Gives up a node's reference. NULL is allowed. */
+void msg_policy_cache_close(msg_policy_cache *cache);
 
 /** Get the node's policies for a call that is about to write. Release *out afterwards. A buffered
  *  call gets the last known set if the server is unreachable or the node is offline. */

@@ -124,8 +124,9 @@ static int start(msg_channel *channel, const char *cluster, msg_err *err) {
                        "setting offline keeps messages in the outbox of the main database file: %s",
                        settings->outbox ? "open a file, not a database in memory"
                                         : "leave setting outbox on");
-  int rc = catch_up(channel, MSG_RELAY_BRIEFLY, settings->offline ? 0 : settings->write_timeout_ms,
-                    NULL, err);
+  /* Under the write lock, each new connection would hold up all others for the previous commit. */
+  const bool waits = !settings->offline && !msg_channel_holds_write_lock(channel);
+  int rc = catch_up(channel, MSG_RELAY_BRIEFLY, waits ? settings->write_timeout_ms : 0, NULL, err);
   return rc == MSG_UNAVAILABLE ? MSG_OK : rc;
 }
 

@@ -152,7 +152,7 @@ static int read_messages(msg_channel *channel, const msg_settle_item *items, siz
   msg_filter_init(&filter);
   filter.states = states;
   filter.bare = true;
-  filter.ignores_locks = !locks;
+  filter.ignores_locks = filter.own_claims = !locks;
   filter.unused = MSG_FIELDS_PAYLOAD;
   int rc = MSG_OK;
   for (size_t i = 0; rc == MSG_OK && i < n; i++)
@@ -317,6 +317,13 @@ static int buffer_settle(msg_channel *channel, const msg_actor *actor, const msg
   return msg_err_nomem(err);
 }
 
+/* A server without transactions would keep the other writes of a commit that it refuses, and
+ * another queue's direct sends would be visible by then. */
+bool msg_channel_commit_checks_claims(const msg_channel *channel) {
+  return !channel->settings.offline && msg_store_has(channel->store, MSG_CAP_WHOLE) &&
+         !channel->txn->channels->next;
+}
+
 static int buffer_settles(msg_channel *channel, const msg_actor *actor, const msg_settle *how,
                           msg_settle_item *items, size_t n, msg_err *err) {
   msg_node_count(channel->node, MSG_STAT_STORE_CALLS, 1);
@@ -328,11 +335,15 @@ static int buffer_settles(msg_channel *channel, const msg_actor *actor, const ms
   /* The COMMIT of an offline node checks nothing, so other processes' settles are loaded here. */
   if (channel->settings.offline)
     msg_channel_refresh(channel, MSG_REFRESH_ADDED, NULL);
+  bool reads = !msg_channel_commit_checks_claims(channel);
+  for (size_t i = 0; i < n; i++)
+    reads = reads || !items[i].claim;
   int rc = msg_channel_await_settles(channel, items, n, err);
-  if (rc == MSG_OK)
+  if (rc == MSG_OK && reads)
     rc = read_messages(channel, items, n, CLAIMED, how->verb == MSG_SETTLE_FREE, &claims, err);
   for (size_t i = 0; rc == MSG_OK && i < n; i++) {
-    const msg_message *claim = find_claim(&claims, &items[i], how->verb, actor->node);
+    const msg_message *claim =
+        reads ? find_claim(&claims, &items[i], how->verb, actor->node) : items[i].claim;
     items[i].done = claim && !is_settled(channel, &claim->id);
     if (items[i].done)
       rc = buffer_settle(channel, actor, how, &items[i], claim, err);

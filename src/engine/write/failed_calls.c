@@ -23,20 +23,27 @@ static int read_calls(msg_use *u, msg_session *session, const msg_filter *filter
   return rc == MSG_NOTFOUND ? MSG_OK : rc;
 }
 
-/* An ordinary job that this node has claimed lately costs no read. */
+/* An ordinary job that this node has claimed lately costs no read, nor does an item with a claim. */
 int msg_failed_calls_find(msg_use *u, msg_call *call, msg_settle_item *items, size_t n,
                           msg_list *out, msg_err *err) {
   msg_filter filter;
   msg_filter_init(&filter);
-  filter.bare = filter.ignores_locks = true;
+  filter.bare = filter.ignores_locks = filter.own_claims = true;
   filter.unused = MSG_FIELD_BIT(VALUE) | MSG_FIELD_BIT(ADDITIONAL);
   /* Buffered jobs are stored first, because the read takes the lock that their writer needs. */
   int rc = msg_handoff_settle(u, call, items, n, NULL, err);
   msg_mutex_lock(u->node->mtx);
   for (size_t i = 0; rc == MSG_OK && i < n; i++)
-    if (n > MSG_RECENT_MAX || msg_recent_may_be_call(&u->node->recent, &items[i].id))
+    if (!items[i].claim &&
+        (n > MSG_RECENT_MAX || msg_recent_may_be_call(&u->node->recent, &items[i].id)))
       rc = msg_filter_add_id(&filter, &items[i].id);
   msg_mutex_unlock(u->node->mtx);
+  for (size_t i = 0; rc == MSG_OK && i < n; i++) {
+    if (!items[i].claim || !msg_rpc_is_call(items[i].claim))
+      continue;
+    msg_message *copy = msg_list_add(out);
+    rc = copy ? msg_message_copy(copy, items[i].claim) : MSG_NOMEM;
+  }
   if (rc == MSG_OK && filter.id_count > 0)
     rc = read_calls(u, call->session, &filter, out, err);
   msg_filter_clear(&filter);
@@ -58,7 +65,8 @@ int msg_failed_call_end(msg_use *u, msg_call *call, const msg_settle *how, msg_s
     return fail_handler(call->running, how->reason, err);
   const msg_value error = msg_value_text(how->reason);
   const msg_settle ack = {.verb = MSG_SETTLE_ACK, .allow_lapsed = how->allow_lapsed};
-  msg_settle_item claim = {.id = item->id, .token = item->token, .result = &error};
+  msg_settle_item claim = {
+      .id = item->id, .token = item->token, .result = &error, .claim = item->claim};
   int rc = msg_route_settle(u, call, &ack, &claim, 1, err);
   item->done = claim.done;
   if (rc != MSG_OK || !item->done)

@@ -47,22 +47,23 @@ int msg_retry_release(msg_use *u, msg_call *call, const msg_settle *how, msg_set
   msg_settle run = *how;
   size_t first = 0;
   for (size_t i = 0; rc == MSG_OK && by_topic && i < n; i++) {
-    msg_message job;
-    rc = msg_use_get_header(u, call->session, &items[i].id, &job, err);
-    if (rc != MSG_OK) {
+    msg_message stored = MSG_MESSAGE_INIT;
+    const msg_message *job = items[i].claim ? items[i].claim : &stored;
+    if (!items[i].claim &&
+        (rc = msg_use_get_header(u, call->session, &items[i].id, &stored, err)) != MSG_OK) {
       rc = rc == MSG_NOTFOUND ? MSG_OK : rc;
       continue;
     }
     msg_settle next = *how;
-    next.max_attempts = topic_limit(set, job.topic, 0);
+    next.max_attempts = topic_limit(set, job->topic, 0);
     if (how->backoff) {
       msg_oid unique = msg_oid_new();
       next.delay_ms =
-          msg_retry_delay(msg_policies_find(set, job.topic), job.attempts, msg_oid_hash(&unique));
+          msg_retry_delay(msg_policies_find(set, job->topic), job->attempts, msg_oid_hash(&unique));
       if (next.delay_ms == 0)
         next.delay_ms = MSG_DELAY_REQUEUE;
     }
-    msg_message_clear(&job);
+    msg_message_clear(&stored);
     if (i > first && (next.max_attempts != run.max_attempts || next.delay_ms != run.delay_ms)) {
       rc = msg_route_settle(u, call, &run, items + first, i - first, err);
       first = i;

@@ -3,6 +3,7 @@
 #include "base/mem.h"
 #include "store/mongo/admin/admin.h"
 #include "store/mongo/admin/scan.h"
+#include "store/mongo/catalog/place_where.h"
 #include "store/mongo/client/clock.h"
 #include "store/mongo/client/run.h"
 #include "store/mongo/lifecycle/seen_marks.h"
@@ -65,7 +66,7 @@ static int read_tie(struct msg_mongo_find *f, msg_err *err) {
 
 /* In no wanted order there is nothing to gather for. */
 static int take_row(struct msg_mongo_find *f, msg_message *out, msg_err *err) {
-  if (f->filter.order <= MSG_ORDER_ID)
+  if (f->filter.order <= MSG_ORDER_ID && f->next == f->tied.n)
     return read_row(f, out, err);
   if (f->next == f->tied.n) {
     int rc = read_tie(f, err);
@@ -100,10 +101,43 @@ void msg_mongo_find_close(msg_find *base) {
   msg_free(f);
 }
 
+/* Tries only the collections in which this process has met the jobs, which saves listing all
+ * others. Returns MSG_NOTFOUND unless each of the jobs is claimed there. */
+static int read_own_claims(struct msg_mongo_find *f, msg_err *err) {
+  const msg_filter *w = &f->filter;
+  msg_mongo_scan *scan = &f->scan;
+  *scan = (msg_mongo_scan){.s = f->s, .now_ms = msg_mongo_now_ms(f->s->store)};
+  int rc = MSG_OK;
+  for (size_t i = 0; rc == MSG_OK && i < w->id_count; i++) {
+    msg_mongo_place *place = msg_mongo_last_met(f->s, &w->ids[i]);
+    rc = place ? msg_mongo_places_add(&scan->places, place, err) : MSG_NOTFOUND;
+  }
+  if (rc != MSG_OK || (rc = msg_mongo_take_for_call(f->s, "find", &scan->u, err)) != MSG_OK ||
+      (rc = msg_mongo_scan_query(scan, w, &(msg_mongo_part){0}, INT64_MAX, err)) != MSG_OK)
+    goto done;
+  size_t claimed = 0;
+  msg_message m;
+  while (rc == MSG_OK && (rc = msg_mongo_scan_next(scan, w, &m, err)) == MSG_OK) {
+    claimed += m.state == MSG_STATE_CLAIMED;
+    rc = keep(f, &m, err);
+  }
+  if (rc == MSG_NOTFOUND && claimed == w->id_count)
+    rc = MSG_OK;
+done:
+  msg_mongo_scan_end(scan);
+  if (rc != MSG_OK)
+    msg_list_clear(&f->tied);
+  return rc;
+}
+
 static int start(struct msg_mongo_find *f, msg_err *err) {
   const msg_filter *w = &f->filter;
   msg_mongo_part whole;
-  int rc = msg_mongo_scan_begin(&f->scan, f->s, w, err);
+  const bool has_shortcut = w->own_claims && w->id_count > 0 && f->s->queue->layout->lanes;
+  int rc = has_shortcut ? read_own_claims(f, err) : MSG_NOTFOUND;
+  if (rc != MSG_NOTFOUND)
+    return rc;
+  rc = msg_mongo_scan_begin(&f->scan, f->s, w, err);
   if (rc != MSG_OK || f->scan.places.n == 0)
     return rc;
   if (w->order > MSG_ORDER_ID && w->limit > 0 && w->limit <= FIRST_MAX && !f->s->store->plain) {
