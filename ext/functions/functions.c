@@ -22,7 +22,7 @@ enum {
 };
 
 static const msg_function FUNCTIONS[] = {
-    {"msg_open", 0, 2, DIRECT, 0, msg_run_open, "msg_open([target [, options]])",
+    {"msg_open", 0, 3, DIRECT, 0, msg_run_open, "msg_open([target [, options [, announce]]])",
      "Opens a node on 'local' or 'mongodb://...', and returns its sender id."},
     {"msg_close", 0, 1, DIRECT, 0, msg_run_close, "msg_close([node])",
      "Closes a node, by default the current one."},

@@ -65,12 +65,13 @@ static int announce(msg_invocation *in, msg_opened *o, msg_err *err) {
 static int open_node(msg_invocation *in, const char *target, const msg_settings *settings,
                      msg_err *err) {
   msg_opening opening;
-  int rc = msg_connection_open(in->c, target, settings, &opening, err);
-  if (rc != MSG_OK)
+  bool announces = true;
+  int rc = msg_in_has(in, 2) ? msg_arg_bool(in->argv[2], "announce", &announces, err) : MSG_OK;
+  if (rc != MSG_OK || (rc = msg_connection_open(in->c, target, settings, &opening, err)) != MSG_OK)
     return rc;
   if (msg_in_has(in, 1))
     rc = reconfigure(in, opening.o, err);
-  if (rc == MSG_OK)
+  if (rc == MSG_OK && announces)
     rc = announce(in, opening.o, err);
   if (rc == MSG_OK)
     msg_result_text(in->ctx, msg_node_id(opening.o->node));

@@ -7,13 +7,15 @@ static const unsigned ACTIONS[] = {
     [MSG_CALL_WRITE] = WRITING,
     [MSG_CALL_SEND] = WRITING,
     [MSG_CALL_SETTLE] = WRITING,
+    [MSG_CALL_COMPLETE] = MSG_DO_CONNECT,
     [MSG_CALL_LOOK] = RECEIVING | MSG_DO_MOVE_INTAKE,
     [MSG_CALL_WAIT] = RECEIVING | MSG_DO_WATCH | MSG_DO_MOVE_INTAKE,
     [MSG_CALL_REQUEST] = RECEIVING | MSG_DO_WATCH,
 };
 
 static bool only_writes(enum msg_call_kind kind) {
-  return kind == MSG_CALL_WRITE || kind == MSG_CALL_SEND || kind == MSG_CALL_SETTLE;
+  return kind == MSG_CALL_WRITE || kind == MSG_CALL_SEND || kind == MSG_CALL_SETTLE ||
+         kind == MSG_CALL_COMPLETE;
 }
 
 static bool waits(enum msg_call_kind kind) {
@@ -55,7 +57,8 @@ msg_call_plan msg_call_decide(enum msg_call_kind kind, const msg_call_facts *fac
   if (facts->remote) {
     if (kind == MSG_CALL_OUTBOX || (kind == MSG_CALL_SEND && facts->offline))
       return (msg_call_plan){MSG_PLACE_HOST, MSG_DO_BUFFER};
-    if (plan.actions & MSG_DO_ANNOUNCE) /* The watch sends the participant's heartbeats. */
+    /* The watch sends the participant's heartbeats, and publishes the counters. */
+    if ((plan.actions & MSG_DO_ANNOUNCE) || kind == MSG_CALL_COMPLETE)
       plan.actions |= MSG_DO_WATCH;
     if (only_writes(kind) && (facts->begun || facts->activity == MSG_HOST_WRITES))
       plan.actions |= MSG_DO_BUFFER;

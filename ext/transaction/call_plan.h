@@ -9,12 +9,13 @@ enum msg_call_kind {
   MSG_CALL_PEEK, /* This read connects to the server itself, if it needs to. */
   MSG_CALL_POLL, /* This is a PEEK that is repeated to see what others commit. */
   MSG_CALL_WRITE,
-  MSG_CALL_SEND,   /* An offline node makes this write without the server. */
-  MSG_CALL_SETTLE, /* This write may concern a job that is not stored yet. */
-  MSG_CALL_OUTBOX, /* This write to the outbox for MongoDB never needs the server. */
-  MSG_CALL_LOOK,   /* This await, claim or lock does not wait. */
-  MSG_CALL_WAIT,   /* This await, claim or lock may wait. */
-  MSG_CALL_REQUEST /* This call sends, and then waits for the answer. */
+  MSG_CALL_SEND,     /* An offline node makes this write without the server. */
+  MSG_CALL_SETTLE,   /* This write may concern a job that is not stored yet. */
+  MSG_CALL_COMPLETE, /* This write ends a job that an announced node of this process has claimed. */
+  MSG_CALL_OUTBOX,   /* This write to the outbox for MongoDB never needs the server. */
+  MSG_CALL_LOOK,     /* This await, claim or lock does not wait. */
+  MSG_CALL_WAIT,     /* This await, claim or lock may wait. */
+  MSG_CALL_REQUEST   /* This call sends, and then waits for the answer. */
 };
 
 typedef struct msg_call_facts {

@@ -42,7 +42,25 @@ static int explain_missing(const msg_opened *o, const msg_claim_key *key, msg_er
                      "has open: give the connection the target and the queue of the worker");
 }
 
-int msg_completing_settle(msg_connection *c, msg_opened *o, msg_call *call, const msg_settle *how,
+/* A handler may open a connection for each job, and holds the write lock by now. The worker's node
+ * is a participant already, so this does not announce another one. A named node has to be the
+ * worker's own, which the last of its connections withdraws. */
+static int prepare_call(msg_connection *c, msg_opened *o, const msg_claim_key *key, msg_call *call,
+                        msg_err *err) {
+  const bool is_named = !msg_node_automatic(o->node);
+  if (o->announced || !msg_progress_belongs_to(key, o->node) ||
+      (is_named &&
+       !msg_renewal_find(o->node, &(msg_settle_item){.id = key->id}, 1, &(msg_claim_key){0})))
+    return msg_connection_call(c, o, MSG_CALL_WRITE, call, err);
+  int rc = msg_connection_call(c, o, MSG_CALL_COMPLETE, call, err);
+  if (rc != MSG_OK || !o->channel)
+    return rc;
+  rc = o->session->ops->membership.check_layout(o->session, msg_node_id(o->node), err);
+  o->announced = rc == MSG_OK && is_named;
+  return rc;
+}
+
+int msg_completing_settle(msg_connection *c, msg_opened *o, const msg_settle *how,
                           msg_settle_item *item, msg_err *err) {
   if (!item->token)
     return msg_err_set(err, MSG_INVALID, "complete: column token is NULL: give the claim's token");
@@ -51,12 +69,15 @@ int msg_completing_settle(msg_connection *c, msg_opened *o, msg_call *call, cons
     return msg_err_nomem(err);
   key->id = item->id;
   memcpy(key->token, item->token, sizeof key->token);
-  int rc = check(c, key, err);
+  msg_call call;
+  int rc = prepare_call(c, o, key, &call, err);
+  if (rc == MSG_OK)
+    rc = check(c, key, err);
   /* A claim that is missing here may be in another queue, so its renewal must go on. */
   if (rc == MSG_OK && !msg_progress_belongs_to(key, o->node))
-    rc = msg_node_settle(o->node, call, how, item, 1, err);
+    rc = msg_node_settle(o->node, &call, how, item, 1, err);
   else if (rc == MSG_OK)
-    rc = msg_renewing_settle(c, o, call, how, item, 1, err);
+    rc = msg_renewing_settle(c, o, &call, how, item, 1, err);
   if (rc == MSG_OK)
     rc = item->done ? msg_undo_reserve(c, err) : explain_missing(o, key, err);
   if (rc != MSG_OK || !item->done) {

@@ -4,10 +4,10 @@
 
 #include "ext/transaction/calls.h"
 
-/** Acknowledge one claim as msg_renewing_settle does, and follow the end of the transaction.
+/** Prepare a call, acknowledge one claim as msg_renewing_settle does, and follow the end of the transaction.
  *  Errors: MSG_MISUSE outside a transaction, for another queue and for a second completion;
  *  MSG_LOCKED after the claim's timeout; and those of a settlement. */
-int msg_completing_settle(msg_connection *c, msg_opened *o, msg_call *call, const msg_settle *how,
+int msg_completing_settle(msg_connection *c, msg_opened *o, const msg_settle *how,
                           msg_settle_item *item, msg_err *err);
 
 #endif

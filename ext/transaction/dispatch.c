@@ -68,7 +68,8 @@ int msg_dispatch_prepare(msg_connection *c, msg_opened *o, enum msg_call_kind ki
    * msg_aside_yield has just closed the side connection, which is cheaper to test. */
   int rc =
       o->producer && !o->aside && msg_opened_refusal(o) ? msg_dispatch_close(c, o, err) : MSG_OK;
-  if (rc == MSG_OK && (kind == MSG_CALL_SETTLE || kind == MSG_CALL_WRITE))
+  if (rc == MSG_OK &&
+      (kind == MSG_CALL_SETTLE || kind == MSG_CALL_WRITE || kind == MSG_CALL_COMPLETE))
     rc = sync_other_nodes(c, o, err);
   note_state(c, o, call);
   if (rc != MSG_OK || !o->producer)

@@ -127,13 +127,15 @@ static int settle(msg_table *t, sqlite3_value **columns, msg_err *err) {
       (rc = msg_run_truncate(&result, MSG_RUN_FIELD_MAX, err)) != MSG_OK ||
       (rc = msg_arg_report(columns[ERROR_TEXT], &error, err)) != MSG_OK ||
       (rc = msg_arg_report(columns[DETAIL], &detail, err)) != MSG_OK ||
-      (rc = msg_table_call(t, node, MSG_CALL_WRITE, &o, &call, err)) != MSG_OK)
+      (rc = msg_connection_node(t->c, node, &o, err)) != MSG_OK)
     goto done;
   how.reason = error.n > 0 ? error.p : how.reason;
   how.detail = detail.p;
   how.allow_lapsed |= completes;
-  rc = completes ? msg_completing_settle(t->c, o, &call, &how, &item, err)
-                 : msg_renewing_settle(t->c, o, &call, &how, &item, 1, err);
+  if (completes)
+    rc = msg_completing_settle(t->c, o, &how, &item, err);
+  else if ((rc = msg_connection_call(t->c, o, MSG_CALL_WRITE, &call, err)) == MSG_OK)
+    rc = msg_renewing_settle(t->c, o, &call, &how, &item, 1, err);
   if (rc == MSG_OK)
     rc = msg_worker_note_settled(t->c, o, err);
 done:

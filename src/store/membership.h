@@ -37,6 +37,9 @@ struct msg_membership_ops {
   /** A request was not answered in time: can answers of somebody who lives not come? MSG_MISUSE:
    *  text names one. Only with MSG_CAP_SERVER. */
   int (*unanswered)(msg_session *, const msg_actor *, const msg_message *request, msg_err *);
+  /** Fails with MSG_MISUSE if presence_put would refuse the node because of another node's layout.
+   *  A session asks only until it has succeeded. Only with MSG_CAP_SERVER. */
+  int (*check_layout)(msg_session *, const char *node, msg_err *);
 };
 
 #endif

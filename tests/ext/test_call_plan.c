@@ -69,8 +69,8 @@ static void searches_run_where_they_see_new_commits(void **state) {
 }
 
 static void other_calls_run_on_the_host_and_ask_nothing(void **state) {
-  static const enum msg_call_kind KINDS[] = {MSG_CALL_READ, MSG_CALL_WRITE, MSG_CALL_SEND,
-                                             MSG_CALL_SETTLE, MSG_CALL_OUTBOX};
+  static const enum msg_call_kind KINDS[] = {MSG_CALL_READ,   MSG_CALL_WRITE,    MSG_CALL_SEND,
+                                             MSG_CALL_SETTLE, MSG_CALL_COMPLETE, MSG_CALL_OUTBOX};
   (void)state;
   for (size_t row = 0; row < COUNT(PLACES); row++)
     for (size_t i = 0; i < COUNT(KINDS); i++)
@@ -105,6 +105,7 @@ static void each_kind_has_its_actions(void **state) {
       [MSG_CALL_WRITE] =   {C|A|R,       C|A,       C|A|W,     C|A|W|B,   C|A|W|B,   C|A|W},
       [MSG_CALL_SEND] =    {C|A|R,       C|A,       C|A|W,     C|A|W|B,   C|A|W|B,   B},
       [MSG_CALL_SETTLE] =  {C|A|R,       C|A,       C|A|W,     C|A|W|B,   C|A|W|B,   C|A|W},
+      [MSG_CALL_COMPLETE] ={C|R,         C,         C|W,       C|W|B,     C|W|B,     C|W},
       [MSG_CALL_OUTBOX] =  {0,           0,         B,         B,         B,         B},
       [MSG_CALL_LOOK] =    {C|A|D|I|R,   C|A|D|I,   C|A|D|I|W, C|A|D|I|W, C|A|D|I|W, C|A|D|I|W},
       [MSG_CALL_WAIT] =    {C|A|D|I|W|R, C|A|D|I|W, C|A|D|I|W, C|A|D|I|W, C|A|D|I|W, C|A|D|I|W},

@@ -240,9 +240,9 @@ int msg_mongo_undo(msg_session *base, const msg_actor *actor, msg_unit *unit, ms
 int msg_mongo_check_unit(msg_session *base, const msg_unit *unit, msg_err *err) {
   msg_mongo_session *s = (msg_mongo_session *)base;
   int rc = msg_mongo_check(base, unit, err);
-  if (rc == MSG_OK && unit->signal_count > 0 && !s->writes_signals) {
+  if (rc == MSG_OK && unit->signal_count > 0 && !s->queue->writes_signals) {
     rc = run_alone(s, msg_mongo_steps_create, NULL, err);
-    s->writes_signals = rc == MSG_OK;
+    s->queue->writes_signals = rc == MSG_OK;
   }
   if (rc != MSG_OK)
     return rc;
@@ -250,9 +250,9 @@ int msg_mongo_check_unit(msg_session *base, const msg_unit *unit, msg_err *err) 
   bool changes = unit->change_count > 0;
   for (size_t i = 0; !changes && i < unit->put_count; i++)
     changes = unit->puts[i].message->part_of != NULL; /* The relay keeps holds in records. */
-  if (!changes || s->changes_records)
+  if (!changes || s->queue->changes_records)
     return rc;
   rc = run_alone(s, probe_records, NULL, err);
-  s->changes_records = rc == MSG_OK;
+  s->queue->changes_records = rc == MSG_OK;
   return rc;
 }

@@ -144,6 +144,7 @@ static const struct msg_session_ops SESSION_OPS = {
     .membership.presence_withdraw = msg_mongo_presence_withdraw,
     .membership.lanes = msg_mongo_lanes,
     .membership.lane_drop = msg_mongo_lane_drop,
+    .membership.check_layout = msg_mongo_check_layout,
     .membership.unanswered = msg_mongo_unanswered,
     .admin.find = msg_mongo_find,
     .admin.update = msg_mongo_change,

@@ -94,7 +94,7 @@ def _load_into_pooled(db: Any, target: str | None, settings: dict[str, object]) 
         db.autocommit = False
 
 
-def _load(db: sqlite3.Connection, target: str | None, settings: dict[str, object]) -> None:
+def _load(db: sqlite3.Connection, target: str | None, settings: dict[str, object], announce: bool = True) -> None:
     if inspect.iscoroutinefunction(getattr(db, "load_extension", None)):
         raise TypeError("load() needs a sqlite3.Connection. With aiosqlite, use `await load_async(db)`.")
     if not hasattr(db, "enable_load_extension"):
@@ -120,7 +120,7 @@ def _load(db: sqlite3.Connection, target: str | None, settings: dict[str, object
         finally:
             db.enable_load_extension(False)
     if target is not None or settings:
-        query(db, "SELECT msg_open(?, ?)", target, encode_options(settings))
+        query(db, "SELECT msg_open(?, ?, ?)", target, encode_options(settings), announce)
     elif id(db) in _opened:
         return
     opened = _opened[id(db)] = _Opened(target)

@@ -39,7 +39,7 @@ class TaskCompletion(Completion):
         return has_writes(self._attempt)
 
     def _prepare(self, db: sqlite3.Connection) -> None:
-        open_queue(self._tasks, db)
+        open_queue(self._tasks, db, announce=False)
 
     def _stored_form(self, result: object) -> object:
         return self._tasks._tasks[self._job.topic]._stored_result(self._attempt, result)

@@ -5,7 +5,7 @@ import sqlite3
 from collections.abc import Callable
 from typing import Any, TypeVar
 
-from .._client.connection import _opened, load, store_and_queue
+from .._client.connection import _load, _opened, store_and_queue
 from .running import WorkerConnection
 
 Connection = TypeVar("Connection", bound=sqlite3.Connection)
@@ -59,13 +59,13 @@ class Database:
         return db
 
 
-def open_queue(tasks: Database, db: sqlite3.Connection) -> None:
+def open_queue(tasks: Database, db: sqlite3.Connection, announce: bool = True) -> None:
     """Open the tasks' queue on `db`. Refuse a connection whose jobs no worker would see."""
     if id(db) not in _opened:
         settings = dict(tasks._settings)
         if getattr(db, "in_transaction", False):
             settings.pop("journal_mode", None)  # It cannot change now. The workers will set it.
-        load(db, tasks.target, **settings)
+        _load(db, tasks.target, settings, announce)
     store, queue = store_and_queue(db)
     target = tasks.target or os.environ.get("MSG_TARGET") or "local"
     own_queue = tasks._settings.get("queue", "msg")

@@ -66,11 +66,19 @@ int msg_mongo_set_places(msg_mongo_txn *t, msg_mongo_places *out, msg_err *err) 
 int msg_mongo_sets_detect(msg_mongo_session *s, msg_mongo_use *u, msg_err *err) {
   if (s->queue->uses_sets || !s->store->replicated)
     return MSG_OK;
+  const unsigned announcements = s->queue->announcements;
   bool found = false;
   bson_t *filter = BCON_NEW("_id", CATALOG_ID);
   int rc = msg_mongo_any(u, s->names.keys, "look at sets", filter, NULL, 0, &found, err);
   bson_destroy(filter);
   if (found)
     s->queue->uses_sets = true;
+  s->queue->sets_checked_at = announcements;
   return rc;
+}
+
+bool msg_mongo_sets_in_use(msg_mongo_session *s, msg_mongo_use *u) {
+  if (s->queue->sets_checked_at != s->queue->announcements)
+    (void)msg_mongo_sets_detect(s, u, NULL);
+  return s->queue->uses_sets;
 }

@@ -42,6 +42,11 @@ typedef struct msg_mongo_queue {
   atomic_bool registry_asked;         /* whoever lives could answer since */
   _Atomic int64_t run_indexes_due_ms; /* Monotonic: when to check the indexes of runs again. */
   atomic_bool uses_sets;              /* This process has seen a sign of members or waiting jobs. */
+  atomic_uint announcements;          /* This process has announced so many nodes. */
+  atomic_uint sets_checked_at;        /* `announcements` had this value at the last detection. */
+  atomic_bool writes_signals;         /* The user has proved the right to store signals. */
+  atomic_bool changes_records;        /* A commit has proved that the user may write records. */
+  atomic_bool reads_receipts;         /* A probe has proved that the user may read the receipts. */
   atomic_bool uses_steps;             /* This process has written or read a step. */
   _Atomic int64_t large_jobs_until_ms; /* Until this monotonic time, runs are taken to be large. */
   _Atomic int64_t copy_due_ms;         /* Events are copied next at this monotonic time. */
@@ -148,9 +153,7 @@ typedef struct msg_mongo_session {
   bool lean;             /* only the indexes that we need */
   char check;            /* implementation_check: 'w', 't', 'i' */
   /* the owner's */
-  bool writes_signals;  /* The user has proved the right to store signals. */
-  bool changes_records; /* A commit has proved that the user may write records. */
-  bool reads_receipts;  /* A probe has proved that the user may read the receipts. */
+  bool has_checked_layout; /* msg_mongo_check_layout has succeeded. */
 } msg_mongo_session;
 
 #endif

@@ -402,7 +402,7 @@ static int note_set(void *sets, const bson_t *doc, msg_err *err) {
 
 void msg_mongo_sets_find(msg_mongo_session *at, msg_mongo_use *u, const bson_t *filter,
                          msg_texts *sets) {
-  if (!at->queue->uses_sets)
+  if (!msg_mongo_sets_in_use(at, u))
     return;
   bson_t *awaited = BCON_NEW("$cond", "[", "{", "$eq", "[", "$sq.state", "dead", "]", "}",
                              "$sq.wait_for", BCON_NULL, "]");
@@ -417,7 +417,7 @@ void msg_mongo_sets_find(msg_mongo_session *at, msg_mongo_use *u, const bson_t *
 
 void msg_mongo_sets_after_ending(msg_mongo_session *at, msg_mongo_use *u, const msg_oid *ids,
                                  size_t n) {
-  if (!at->queue->uses_sets)
+  if (!msg_mongo_sets_in_use(at, u))
     return;
   msg_texts sets = {0};
   bson_t filter = BSON_INITIALIZER;
@@ -479,7 +479,7 @@ static int find_next(msg_mongo_txn *t, void *arg, msg_err *err) {
 
 bool msg_mongo_sets_sweep(msg_mongo_session *s, msg_mongo_use *u) {
   msg_mongo_queue *q = s->queue;
-  if (!q->uses_sets)
+  if (!msg_mongo_sets_in_use(s, u))
     return false;
   struct position p = {0};
   int64_t start_ms = msg_clock_mono_ms();

@@ -74,6 +74,20 @@ int msg_mongo_foreign_check(msg_mongo_session *s, msg_mongo_use *u, const char *
                      msg_show(node).s, f.node, s->queue->name, f.implementation);
 }
 
+int msg_mongo_check_layout(msg_session *base, const char *node, msg_err *err) {
+  msg_mongo_session *s = (msg_mongo_session *)base;
+  msg_mongo_use u;
+  if (s->check != 't' || s->has_checked_layout)
+    return MSG_OK;
+  int rc = msg_mongo_take_bounded(s, "announce", &u, err);
+  if (rc != MSG_OK)
+    return rc;
+  rc = msg_mongo_foreign_check(s, &u, node, err);
+  msg_mongo_give(&u);
+  s->has_checked_layout = rc == MSG_OK;
+  return rc;
+}
+
 /* --- a request that nobody answered -------------------------------------------------------- */
 
 /* One who may have been asked, and whose answer cannot come; NULL: none. */

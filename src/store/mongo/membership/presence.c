@@ -8,7 +8,6 @@
 #include "base/mem.h"
 #include "base/process.h"
 #include "base/str.h"
-#include "store/mongo/catalog/set_catalog.h"
 #include "store/mongo/client/clock.h"
 #include "store/mongo/client/pool.h"
 #include "store/mongo/client/run.h"
@@ -174,9 +173,8 @@ int msg_mongo_presence_put(msg_session *base, const msg_participant *p, msg_err 
   if (rc != MSG_OK)
     return rc;
   rc = put(s, &u, p, err);
-  if (rc == MSG_OK) /* A process that only acknowledges a member has no other sign of its set. */
-    (void)msg_mongo_sets_detect(s, &u, NULL);
   msg_mongo_give(&u);
+  s->queue->announcements++;
   if (rc == MSG_OK && strcmp(p->process, msg_process_self()) == 0)
     rc = msg_mongo_own_put(s, p, err);
   if (rc == MSG_OK && s->queue->layout->advice)
@@ -270,27 +268,35 @@ static int no_participant(const char *node, msg_err *err) {
                      msg_show(node).s);
 }
 
+static int remove_node(msg_mongo_session *s, msg_mongo_use *u, const char *node,
+                       const msg_participant *p, msg_err *err) {
+  int64_t gone = 0;
+  msg_mongo_own_drop(s->store, s->queue, node); /* before: or a heartbeat brings it back */
+  if (p && p->automatic)
+    msg_mongo_heard_drop(s->store, s->queue, node);
+  int rc = delete_one(s, u, node, &gone, err);
+  if (rc == MSG_OK && p)
+    rc = msg_mongo_lane_leave(s, u, node,
+                              p->automatic && strcmp(p->process, msg_process_self()) == 0, err);
+  return rc == MSG_OK && gone == 0 ? no_participant(node, err) : rc;
+}
+
 static int withdraw(msg_mongo_session *s, msg_mongo_use *u, const char *node, bool only_dead,
                     msg_err *err) {
+  msg_participant own = {.process = (char *)msg_process_self()};
+  if (!only_dead && msg_mongo_own_find(s->store, s->queue, node, &own.automatic))
+    return remove_node(s, u, node, &own, err);
   msg_mongo_people people;
-  int64_t gone = 0;
   int rc = msg_mongo_people_load(s, u, &people, err);
   const msg_participant *p = rc == MSG_OK ? msg_mongo_people_find(&people, node) : NULL;
   if (rc == MSG_OK && only_dead && p && p->alive)
     rc = msg_err_set(err, MSG_MISUSE,
                      "participant '%s' is alive: close it there, or end its process first",
                      msg_show(node).s);
-  if (rc == MSG_OK) {
-    msg_mongo_own_drop(s->store, s->queue, node); /* before: or a heartbeat brings it back */
-    if (p && p->automatic)
-      msg_mongo_heard_drop(s->store, s->queue, node);
-    rc = delete_one(s, u, node, &gone, err);
-  }
-  if (rc == MSG_OK && p)
-    rc = msg_mongo_lane_leave(s, u, node,
-                              p->automatic && strcmp(p->process, msg_process_self()) == 0, err);
+  if (rc == MSG_OK)
+    rc = remove_node(s, u, node, p, err);
   msg_mongo_people_clear(&people);
-  return rc == MSG_OK && gone == 0 ? no_participant(node, err) : rc;
+  return rc;
 }
 
 int msg_mongo_presence_withdraw(msg_session *base, const char *node, bool only_dead, msg_err *err) {

@@ -83,12 +83,19 @@ int msg_mongo_own_put(msg_mongo_session *s, const msg_participant *p, msg_err *e
   return ok ? MSG_OK : msg_err_nomem(err);
 }
 
-bool msg_mongo_own_has(msg_mongo_store *store, const msg_mongo_queue *queue, const char *node) {
+bool msg_mongo_own_find(msg_mongo_store *store, const msg_mongo_queue *queue, const char *node,
+                        bool *is_automatic) {
   msg_mongo_tend *t = store->tend;
   msg_mutex_lock(t->mtx);
-  bool has = find_own_locked(t, queue, node) < t->own_count;
+  size_t i = find_own_locked(t, queue, node);
+  bool has = i < t->own_count;
+  *is_automatic = has && t->own[i].row.automatic;
   msg_mutex_unlock(t->mtx);
   return has;
+}
+
+bool msg_mongo_own_has(msg_mongo_store *store, const msg_mongo_queue *queue, const char *node) {
+  return msg_mongo_own_find(store, queue, node, &(bool){false});
 }
 
 void msg_mongo_own_drop(msg_mongo_store *store, msg_mongo_queue *queue, const char *node) {

@@ -65,6 +65,9 @@ void msg_mongo_tend_free(msg_mongo_tend *t);
 int msg_mongo_own_put(msg_mongo_session *s, const msg_participant *p, msg_err *err);
 /** Was it announced by this process? */
 bool msg_mongo_own_has(msg_mongo_store *store, const msg_mongo_queue *queue, const char *node);
+/** Does the same, and also tells whether the node's id is automatic. */
+bool msg_mongo_own_find(msg_mongo_store *store, const msg_mongo_queue *queue, const char *node,
+                        bool *is_automatic);
 void msg_mongo_own_drop(msg_mongo_store *store, msg_mongo_queue *queue, const char *node);
 /** A copy of the queue's own nodes: msg_mongo_own_free. Errors: MSG_NOMEM. */
 int msg_mongo_own_list(msg_mongo_store *store, msg_mongo_queue *queue, msg_mongo_own **out,

@@ -55,12 +55,12 @@ int msg_mongo_skip_existing(const msg_mongo_session *s, msg_mongo_use *u, msg_mo
 static int probe(msg_mongo_session *s, msg_mongo_use *u, const msg_unit *unit, msg_err *err) {
   bool found, checks_claim = unit->step_count > 0 ||
                              (unit->settle_count > 0 && unit->settles->how.verb != MSG_SETTLE_FREE);
-  if (checks_claim && s->reads_receipts)
+  if (checks_claim && s->queue->reads_receipts)
     return MSG_OK;
   bson_t *filter = BCON_NEW("_id", "outbox");
   int rc = msg_mongo_any(u, s->names.keys, unit->put_count || checks_claim ? "commit" : "probe",
                          filter, NULL, 0, &found, err);
-  s->reads_receipts = rc == MSG_OK;
+  s->queue->reads_receipts = rc == MSG_OK;
   bson_destroy(filter);
   return rc;
 }
