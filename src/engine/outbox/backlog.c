@@ -224,7 +224,7 @@ static void append_locked(msg_backlog *b, msg_entries *list) {
     char set[MSG_KEY_MAX + 1];
     if (msg_record_part_of(entry->body, entry->row.size, set))
       b->member_serial = entry->serial;
-    if (!msg_record_is_plain_send(entry->body, entry->row.size))
+    if (!msg_record_is_plain(entry->body, entry->row.size))
       b->complex_serial = entry->serial;
     b->count++;
     b->bytes += entry->row.size;

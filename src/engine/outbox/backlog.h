@@ -54,7 +54,7 @@ typedef struct msg_backlog {
   size_t count, bytes; /* of both lists */
   uint64_t last_serial;
   uint64_t member_serial;  /* This is the serial of the last entry that adds to a set. */
-  uint64_t complex_serial; /* This is the serial of the last entry that is not a plain send. */
+  uint64_t complex_serial; /* This is the serial of the last entry that is not plain (record.h). */
   int64_t last_batch;
   int64_t last_created_ms;
   int64_t set_back_ms; /* the sum of the steps by which the clock went back from row to row */

@@ -321,8 +321,8 @@ bool msg_record_part_of(const void *body, size_t size, char set[MSG_KEY_MAX + 1]
   return msg_utf8_valid(set, length);
 }
 
-bool msg_record_is_plain_send(const void *body, size_t size) {
-  static const int TAGS[] = {SETTLES_TAG, KIND_TAG, GROUP_TAG, PART_OF_TAG, WAIT_FOR_TAG, STEP_TAG};
+bool msg_record_is_plain(const void *body, size_t size) {
+  static const int TAGS[] = {KIND_TAG, GROUP_TAG, PART_OF_TAG, WAIT_FOR_TAG, STEP_TAG};
   uint32_t length;
   for (size_t i = 0; i < sizeof TAGS / sizeof *TAGS; i++)
     if (find_field(body, size, TAGS[i], &length))

@@ -70,8 +70,8 @@ bool msg_record_step_id(const void *body, size_t size, msg_oid *id);
 bool msg_record_settles(const void *body, size_t size);
 /** Reads only the set that a stored send adds to. Returns false if the record is no member. */
 bool msg_record_part_of(const void *body, size_t size, char set[MSG_KEY_MAX + 1]);
-/** Tells whether a stored record is a send that has nothing to do with a group or a set. */
-bool msg_record_is_plain_send(const void *body, size_t size);
+/** Tells whether a stored record is a settlement, or a send without a group or a set. */
+bool msg_record_is_plain(const void *body, size_t size);
 
 /* In the layout multi, each topic has a collection and so takes commands of its own. A limit on the
  * topics keeps a transaction within a distant server's time limit. Start with zeroes. */

@@ -66,8 +66,8 @@ static bool is_own(const msg_relay *r, const msg_oid *writer) {
   return msg_oid_cmp(writer, &r->backlog.writer) == 0;
 }
 
-/* Tells whether the waiting batches of different writers may share a transaction. Only plain sends
- * may. The other writes rely on what their own process knows about collections, groups and sets. */
+/* Tells whether the waiting batches of different writers may share a transaction. Only settlements
+ * and plain sends may. The other writes rely on what their own process knows about collections, groups and sets. */
 static bool can_combine_locked(const msg_relay *r) {
   return msg_store_has(r->store, MSG_CAP_WHOLE) &&
          r->backlog.waiting.first->serial > r->backlog.complex_serial;

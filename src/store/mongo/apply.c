@@ -5,6 +5,8 @@
 #include "base/clock.h"
 #include "store/mongo/admin/records.h"
 #include "store/mongo/apply.h"
+#include "store/mongo/catalog/group_presence.h"
+#include "store/mongo/catalog/set_catalog.h"
 #include "store/mongo/catalog/settle_split.h"
 #include "store/mongo/client/events.h"
 #include "store/mongo/client/fail.h"
@@ -74,6 +76,10 @@ static int work(msg_mongo_txn *t, void *arg, msg_err *err) {
 /* The next of a group is called when its head is done, and a first one that came while it went. The
  * sweeper does it too, and decides about sets: no failure is worth telling. */
 static void follow_up(msg_mongo_session *s, msg_mongo_use *u, const struct applying *a) {
+  /* This process may not have met the groups and sets of the jobs that others have settled. */
+  const bool is_shared = a->unit->receipt && a->unit->receipt->next;
+  if (is_shared && a->settled.n > 0)
+    (void)msg_mongo_sets_detect(s, u, NULL);
   msg_mongo_put_groups(s, u, &a->routes);
   msg_mongo_sets_after_put(s, u, a->unit->puts, a->unit->put_count);
   for (size_t i = 0; i < a->settled.n; i++) {
@@ -82,6 +88,8 @@ static void follow_up(msg_mongo_session *s, msg_mongo_use *u, const struct apply
     msg_mongo_ids ids = {0};
     for (size_t n = 0; n < piece->n; n++)
       msg_mongo_ids_add(&ids, &piece->items[n].id);
+    if (is_shared)
+      (void)msg_mongo_look_followers(&at, u, NULL);
     if (msg_mongo_is_grouped(&at))
       msg_mongo_groups_after(&at, u, ids.at, ids.n, NULL);
     msg_mongo_sets_after_ending(&at, u, ids.at, ids.n);
