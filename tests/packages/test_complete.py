@@ -120,6 +120,19 @@ class Local(WithEngine):
                 with self.db:
                     self.db.execute("DELETE FROM done")
 
+    def test_a_connection_that_only_completes_is_no_participant(self):
+        def complete(job):
+            with closing(self.tasks.connect()) as observer, closing(sqlite3.connect(self.tasks.path)) as db:
+                nodes.append(column(observer, "SELECT node FROM msg_participants"))
+                with db:
+                    db.execute("INSERT INTO done VALUES (1)")
+                    job.complete(db, result=1)
+                nodes.append(column(observer, "SELECT node FROM msg_participants"))
+
+        nodes = []
+        self.assertDone(self.run_task(complete))
+        self.assertCountEqual(*nodes)
+
     def test_many_threads_commit_each_row_once(self):
         task = self.task(lambda number: self.complete(self.tasks.current_job, number))
         jobs = [self.enqueue(task, number) for number in range(60)]

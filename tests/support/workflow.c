@@ -145,6 +145,34 @@ static void cancel_a_running_job(sqlite3 *db) {
   expect(db, "SELECT msg_status(id) ->> 'state' FROM job", "cancelled");
 }
 
+static void lose_a_job_of_a_batch(sqlite3 *db) {
+  host_run(db, "CREATE TABLE kept(x); SELECT msg_enqueue('lose', 1), msg_enqueue('lose', 2)");
+  expect(db,
+         "SELECT msg_work('lose', 'INSERT INTO kept VALUES (:value);"
+         " SELECT msg_cancel(:id) WHERE :value = 2', '{\"max\": 2, \"batch\": 2}')",
+         "1");
+  expect(db, "SELECT group_concat(x) FROM kept", "1");
+}
+
+static void complete_on_a_new_connection(sqlite3 *db, const char *path, const char *target,
+                                         const char *layout) {
+  char claim[100];
+  host_run(db, "SELECT msg_enqueue('ship', 1)");
+  snprintf(claim, sizeof claim, "%s",
+           host_text(db, "SELECT quote(id) || ',' || quote(token)"
+                         " FROM msg_claim('ship', 1, '1h', '1m') WHERE renew = 1"));
+  sqlite3 *own = host_open(path);
+  sqlite3_busy_timeout(own, 120000);
+  host_run(own,
+           "BEGIN IMMEDIATE; INSERT INTO kept SELECT msg_open('%s',"
+           " '{\"layout\": \"%s\", \"implementation_check\": \"throw\"}', 0);"
+           "INSERT INTO msg_acks(id, token, action) VALUES (%s, 'complete'); COMMIT",
+           target, layout, claim);
+  expect(own, "SELECT x IN (SELECT node FROM msg_participants) FROM kept WHERE x <> 1", "0");
+  host_close(own);
+  expect(db, "SELECT outcome FROM msg_runs WHERE topic = 'ship'", "done");
+}
+
 static void tick_in_a_time_zone(sqlite3 *db) {
   host_run(db, "INSERT INTO msg_schedules(name, schedule, topic, next_at)"
                " VALUES ('night', 'CRON_TZ=Europe/Berlin 30 2 L * ?', 'tick', 1000)");
@@ -256,6 +284,8 @@ void workflow_run(const char *target, const char *layout) {
   find_a_cycle(db);
   list_each_state(db);
   list_what_workers_serve(db);
+  lose_a_job_of_a_batch(db);
+  complete_on_a_new_connection(db, path, target, layout);
   sqlite3 *other = open_node(path, target, layout);
   call_a_responder(db, other);
   publish_beside_a_writer(db, other);

@@ -58,6 +58,34 @@ class Writers(OwnServer):
         self.assertLessEqual(self.transactions() - before, 3)
         self.assertEqual(self.stored(), [1, 2, 3, 4, 5, 6])
 
+    def test_waiting_acknowledgements_share_a_transaction(self):
+        workers = [self.worker(None, PATIENT) for _ in range(6)]
+        self.other.rows("DELETE FROM msg_messages")
+        for value in range(4):
+            self.other.enqueue("t", value)
+        # Only the last two workers meet a group or a set, and another one delivers their acknowledgements.
+        claim = "SELECT id, token FROM msg_claim('t', 1, '1h')"
+        jobs = [worker.rows(claim)[0] for worker in workers[:4]]
+        self.other.rows(
+            """INSERT INTO msg_jobs(topic, "group", part_of, wait_for)
+            VALUES ('t', 'g', NULL, NULL), ('t', NULL, 's', NULL), ('t', 'g', NULL, NULL), ('t', NULL, NULL, 's')"""
+        )
+        jobs += [worker.rows(claim)[0] for worker in workers[4:]]
+        update = self.hold("update", "msg_keys")
+        for count, (worker, job) in enumerate(zip(workers, jobs, strict=True), 1):
+            worker.rows("PRAGMA busy_timeout = 60000")
+            worker.start("INSERT INTO app VALUES (msg_ack(?, ?))", *job)
+            update.arrived()
+            until(lambda count=count: self.rows() == count)
+        before = self.transactions()
+        update.release()
+        for worker in workers:
+            worker.result()
+        self.assertEqual(self.other.column("SELECT state FROM msg_jobs"), ["ready"] * 2)
+        # The held transaction, one for the rest, and one each for the group and the set.
+        # A relay that starts late can add another.
+        self.assertLessEqual(self.transactions() - before, 5)
+
     def test_interleaved_writers_get_one_receipt_each(self):
         self.abandon(("a", 1), ("b", 2), ("a", 3), ("c", 4), ("b", 5))
         last = self.file.execute("SELECT lower(hex(writer)), max(batch) FROM msg_store_outbox GROUP BY 1").fetchall()
