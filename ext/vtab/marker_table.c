@@ -91,7 +91,7 @@ static int marker_sync(sqlite3_vtab *vtab) {
     if (o->adapter->before_commit)
       err.rc = o->adapter->before_commit(o->session, &err);
   if (err.rc == MSG_OK)
-    err.rc = msg_txn_prepare(&c->txn, &err);
+    err.rc = c->txn.prepare_rc = msg_txn_prepare(&c->txn, &err);
   if (err.rc == MSG_OK)
     return SQLITE_OK;
   return msg_vtab_error(vtab, &err);

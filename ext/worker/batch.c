@@ -78,6 +78,15 @@ static int execute_waiting(const msg_worker *w, enum control which, msg_err *err
   }
 }
 
+/* An outage must not count as a refusal of the commit, which would fail the job. */
+static int commit(const msg_worker *w, msg_err *err) {
+  w->c->txn.prepare_rc = MSG_OK;
+  int rc = execute_waiting(w, COMMIT, err);
+  if (rc != MSG_OK && w->c->txn.prepare_rc == MSG_UNAVAILABLE)
+    rc = err->rc = MSG_UNAVAILABLE;
+  return rc;
+}
+
 /* While an interrupt is pending, SQLite runs no statement, but it rolls back when it refuses one
  * that would write. It then compiles only a single word, and VACUUM never runs in a transaction. */
 static void roll_back(const msg_worker *w) {
@@ -455,7 +464,7 @@ int msg_worker_process(msg_worker *w, const msg_list *messages, msg_err *err) {
     rc = run_jobs(w, first, &size, err);
     bool committing = rc == MSG_OK;
     if (committing)
-      rc = execute_waiting(w, COMMIT, err);
+      rc = commit(w, err);
     if (rc == MSG_OK) {
       for (size_t i = 0; i < size; i++)
         w->done += succeeded(&first[i]);

@@ -24,9 +24,10 @@ typedef struct msg_txn {
 
   struct msg_channel *channels;
   msg_buffer buffer;
-  bool recorded; /* the open transaction has changed an outbox table */
-  bool in_doubt; /* a direct write failed, but may have reached the store */
-  bool stands;   /* A rollback leaves the direct writes alone, because they have ended a job. */
+  int prepare_rc; /* The last msg_txn_prepare returned this. SQLite passes on only its text. */
+  bool recorded;  /* the open transaction has changed an outbox table */
+  bool in_doubt;  /* a direct write failed, but may have reached the store */
+  bool stands;    /* A rollback leaves the direct writes alone, because they have ended a job. */
 } msg_txn;
 
 /* A channel's use of one file, and what the open transaction has recorded in it. */

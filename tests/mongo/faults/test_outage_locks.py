@@ -110,7 +110,7 @@ class Outage(OutageCase):
 
     def test_a_sql_handler_without_writes_runs_once(self):
         db, failures = self.db(), []
-        db.con.create_function("charge", 0, lambda: failures.append(self.stall("find")))
+        db.con.create_function("charge", 0, lambda: failures.append(self.stall("update")))
         db.enqueue("t", 1)
         running = db.running("""SELECT msg_work('t', 'SELECT charge()', '{"max": 1}')""")
         until(lambda: failures and running.rolled_back.is_set())

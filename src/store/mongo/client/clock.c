@@ -4,7 +4,6 @@
 
 #include "base/clock.h"
 #include "store/mongo/client/cluster.h"
-#include "store/mongo/client/timeout.h"
 
 #define INTERVAL_MS 5000
 #define SAMPLES     3
@@ -46,12 +45,18 @@ bool msg_mongo_clock_is_stale(const msg_mongo_store *store) {
          msg_mongo_clock_offset_ms(store) != clock->offset_ms;
 }
 
+/* The thread sent its last command at this monotonic time. Connecting and logging in came before. */
+static _Thread_local int64_t sent_ms;
+
+void msg_mongo_clock_note_command(void) {
+  sent_ms = msg_clock_mono_ms();
+}
+
 /* Call this as soon as the reply has arrived. */
 static bool read_sample(const bson_t *hello, msg_mongo_clock_sample *out) {
   bson_iter_t it;
   if (!bson_iter_init_find(&it, hello, "localTime") || !BSON_ITER_HOLDS_DATE_TIME(&it))
     return false;
-  int64_t sent_ms = msg_mongo_command_started_ms();
   int64_t half_ms = (msg_clock_mono_ms() - sent_ms + 1) / 2;
   out->epoch_ms = bson_iter_date_time(&it) - sent_ms - half_ms;
   out->offset_ms = out->epoch_ms - local_epoch_ms();

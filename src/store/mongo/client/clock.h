@@ -21,6 +21,8 @@ int64_t msg_mongo_clock_offset_ms(const msg_mongo_store *store);
 
 /** Whether the last measurement is old, or the wall clock has stepped since. */
 bool msg_mongo_clock_is_stale(const msg_mongo_store *store);
+/** The driver's callback calls this on the thread that is about to send a command. */
+void msg_mongo_clock_note_command(void);
 /** Runs the command `hello`. The caller destroys *reply, also after a failure. */
 bool msg_mongo_hello(mongoc_client_t *client, bson_t *reply, bson_error_t *error);
 /** Corrects the estimate by the reply to the `hello` that this thread has just run. If that reply

@@ -3,6 +3,7 @@
 #include <string.h>
 
 #include "base/clock.h"
+#include "store/mongo/client/clock.h"
 #include "store/mongo/client/fail.h"
 #include "store/mongo/client/pool_bounded.h"
 
@@ -12,7 +13,6 @@
 
 /* The driver calls back on the thread that runs the command, but does not name the client. */
 static _Thread_local msg_mongo_timeout *current;
-static _Thread_local int64_t started_ms;
 
 /* --- the reply deadline ---------------------------------------------------------------------- */
 
@@ -25,7 +25,7 @@ static void limit_socket(int64_t extra_ms) {
 }
 
 static void on_started(const mongoc_apm_command_started_t *event) {
-  started_ms = msg_clock_mono_ms();
+  msg_mongo_clock_note_command();
   if (!current)
     return;
   const int64_t bytes = current->is_fixed ? 0 : mongoc_apm_command_started_get_command(event)->len;
@@ -65,10 +65,6 @@ void msg_mongo_timeout_callbacks(mongoc_apm_callbacks_t *callbacks) {
   mongoc_apm_set_command_started_cb(callbacks, on_started);
   mongoc_apm_set_command_succeeded_cb(callbacks, on_succeeded);
   mongoc_apm_set_command_failed_cb(callbacks, on_failed);
-}
-
-int64_t msg_mongo_command_started_ms(void) {
-  return started_ms;
 }
 
 void msg_mongo_timeout_enforce(msg_mongo_timeout *t, mongoc_client_t *client) {

@@ -30,8 +30,6 @@ typedef struct msg_mongo_timeout {
 
 /** Adds the callbacks by which a pool reports its commands. */
 void msg_mongo_timeout_callbacks(mongoc_apm_callbacks_t *callbacks);
-/** Returns the monotonic time at which this thread sent its last command, after any login. */
-int64_t msg_mongo_command_started_ms(void);
 /** Enforces the reply deadline for the commands of this thread, until the same thread calls
  *  msg_mongo_timeout_end. Without this, each reply has the pool's socket timeout. A later call
  *  changes the client. */
