@@ -45,7 +45,10 @@ typedef struct msg_filter {
   size_t term_count;
   enum msg_order order;
   bool descending;
-  int64_t limit;      /* -1: none; set only when the store applies every term exactly */
+  int64_t limit; /* -1: none; set only when the store applies every term exactly */
+  /* Unless this is 0, the caller reads at most so many messages of each topic, so the store may
+   * leave out later ones. The jobs with and without `wait_for` are counted separately. */
+  int64_t topic_limit;
   unsigned unused;    /* The caller does not read these fields, so the store may leave them out. */
   bool bare;          /* nobody looks at processed_by: leave it NULL (it costs look-ups) */
   bool ignores_locks; /* A job that only a Java node's lock holds need not count as claimed. */

@@ -36,6 +36,11 @@ typedef struct msg_run_filter {
   /* The caller does not read these members of a run, so the store may leave them out. */
   bool omits_value, omits_result, omits_error, omits_detail;
   size_t batch; /* Unless this is 0, a server sends at most this many runs at a time. */
+  /* Unless topic_count is 0, the listing has only these topics, and may leave out all but the
+   * newest `batch` runs of each. The filter must then set newest_first and omit all four members.
+   * Only with MSG_CAP_SERVER. */
+  char *const *topics;
+  size_t topic_count;
 } msg_run_filter;
 #define MSG_RUN_FILTER_INIT                                                                        \
   { .to_ms = INT64_MAX }

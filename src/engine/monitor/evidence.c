@@ -3,8 +3,8 @@
 #include <string.h>
 
 #include "base/mem.h"
-#include "base/sort.h"
 #include "engine/monitor/history.h"
+#include "engine/monitor/subjects.h"
 #include "engine/node/serving.h"
 #include "model/unknown_task.h"
 
@@ -12,7 +12,7 @@ enum {
   OVERDUE_MS = 10000,
   RECENT_MS = 60000,
   STALE_MS = 60000,
-  ROWS_MAX = 200, /* The failures of a topic are estimated from this many jobs or runs. */
+  ROWS_MAX = MSG_SUBJECT_ROWS_MAX,
   FEW_RUNS = 10,
   SHORTEST_SPAN_MS = 10000
 };
@@ -25,13 +25,13 @@ typedef struct survey {
   msg_session *session;
   int64_t now_ms;
   const char *only_topic; /* This is NULL if all topics are examined. */
-  msg_evidence *topics;
-  size_t n, cap;
+  msg_subjects topics;
   claim *claims;
   size_t claim_count, claim_cap;
+  msg_participant *nodes; /* They have only `node`, `process` and `alive`. */
+  size_t node_count, node_cap;
   msg_texts serving;
-  msg_texts listed, dead; /* These are all participants, and those that are not alive. */
-  msg_texts texts;        /* The topics and the claims borrow these. */
+  msg_texts texts; /* The topics, the claims and the nodes borrow these. */
   bool has_silent_worker;
 } survey;
 
@@ -39,30 +39,14 @@ static int optional(int rc) {
   return rc == MSG_AUTH || rc == MSG_CORRUPT ? MSG_OK : rc;
 }
 
-/* ---- jobs ---- */
-
-/* Passes the jobs that match to `fn`, which can return MSG_NOTFOUND to end the listing. */
-static int each_job(const survey *s, const msg_filter *filter,
-                    int (*fn)(void *arg, const msg_message *job), void *arg, msg_err *err) {
-  msg_find *find;
-  msg_message job;
-  int rc = s->session->ops->admin.find(s->session, filter, &find, err);
-  if (rc != MSG_OK)
-    return rc;
-  while (rc == MSG_OK && (rc = find->ops->find_next(find, &job, err)) == MSG_OK) {
-    rc = fn(arg, &job);
-    msg_message_clear(&job);
-  }
-  find->ops->find_close(find);
-  return rc == MSG_NOTFOUND ? MSG_OK : rc;
+/* Returns a copy that lasts as long as the survey, or NULL if memory is out. */
+static char *keep(survey *s, const char *text) {
+  return msg_texts_add(&s->texts, text ? text : "") == MSG_OK ? s->texts.at[s->texts.n - 1] : NULL;
 }
 
-/* The filter borrows `topic`, which may be NULL, and must not be cleared. */
-static msg_filter filter_of(char **topic, enum msg_state state) {
+static msg_filter filter_of(enum msg_state state) {
   msg_filter filter;
   msg_filter_init(&filter);
-  filter.topics = topic;
-  filter.topic_count = topic != NULL;
   filter.states = 1U << (unsigned)state;
   filter.bare = filter.jobs = true;
   filter.unused = ~(MSG_FIELD_BIT(TOPIC) | MSG_FIELD_BIT(STATE) | MSG_FIELD_BIT(ATTEMPTS) |
@@ -72,202 +56,274 @@ static msg_filter filter_of(char **topic, enum msg_state state) {
   return filter;
 }
 
-static int note_found(void *found, const msg_message *job) {
-  (void)job;
-  *(bool *)found = true;
-  return MSG_NOTFOUND;
+/* ---- topics ---- */
+
+/* The caller sorts the topics afterwards. */
+static int add_topic(void *arg, const msg_count *count) {
+  survey *s = arg;
+  msg_evidence e = {.count = *count,
+                    .oldest_age_ms = count->oldest_ms ? s->now_ms - count->oldest_ms : 0};
+  e.count.ready -= count->broadcasts;
+  e.count.name = keep(s, count->name);
+  if (!e.count.name ||
+      msg_grow(&s->topics.at, &s->topics.cap, s->topics.n + 1, sizeof *s->topics.at) != MSG_OK)
+    return MSG_NOMEM;
+  s->topics.at[s->topics.n++] = (msg_subject){.e = e};
+  return MSG_OK;
 }
 
-/* This finds the job that was sent first, among the first ROWS_MAX that are examined. */
-typedef struct oldest_job {
-  bool follows; /* It looks only at the jobs that nothing but their group holds back. */
-  int examined;
-  msg_message job;
-} oldest_job;
+static int read_topics(survey *s, msg_err *err) {
+  int rc = s->session->ops->admin.topics(s->session, s->only_topic, add_topic, s, err);
+  msg_subjects_sort(&s->topics);
+  return rc;
+}
 
-static int note_oldest(void *arg, const msg_message *job) {
-  oldest_job *o = arg;
-  if (o->follows && job->wait_for)
+static int ask(const survey *s, msg_question question, msg_err *err) {
+  return msg_subjects_ask(&s->topics, s->session, &question, err);
+}
+
+/* ---- overdue jobs ---- */
+
+/* Tells whether no other kind of message than a ready job can be the oldest. */
+static bool has_only_ready(const msg_evidence *e) {
+  return e->count.claimed + e->count.blocked + e->count.broadcasts + e->stale.jobs == 0;
+}
+
+static int64_t ready_if_old(const msg_subject *t) {
+  return t->e.oldest_age_ms >= OVERDUE_MS && !t->e.ready_overdue ? t->e.count.ready : 0;
+}
+
+static int64_t blocked_if_old(const msg_subject *t) {
+  return t->e.oldest_age_ms >= OVERDUE_MS && !t->e.ready_overdue ? t->e.count.blocked : 0;
+}
+
+static int64_t all_if_first_unknown(const msg_subject *t) {
+  return t->follower.group && !t->e.first.group ? t->e.count.depth : 0;
+}
+
+static int keep_oldest(msg_message *oldest, const msg_message *job) {
+  if (oldest->topic && oldest->timestamp_ms <= job->timestamp_ms)
     return MSG_OK;
-  if (o->examined++ == 0 || job->timestamp_ms < o->job.timestamp_ms) {
-    msg_message_clear(&o->job);
-    if (msg_message_copy(&o->job, job) != MSG_OK)
-      return MSG_NOMEM;
-  }
-  return o->examined < ROWS_MAX ? MSG_OK : MSG_NOTFOUND;
+  msg_message_clear(oldest);
+  return msg_message_copy(oldest, job);
 }
 
-static int find_first_of_group(const survey *s, msg_evidence *e, const char *group, msg_err *err) {
-  oldest_job first = {0};
-  msg_filter filter = filter_of(&e->count.name, MSG_STATE_READY);
-  msg_value name = msg_value_text(group);
-  filter.terms = &(msg_term){.field = MSG_FIELD_GROUP, .op = MSG_TERM_IN, .values = &name, .n = 1};
-  filter.term_count = 1;
-  filter.states |= 1U << (unsigned)MSG_STATE_CLAIMED | 1U << (unsigned)MSG_STATE_DELAYED;
-  int rc = each_job(s, &filter, note_oldest, &first, err);
-  if (rc == MSG_OK && first.examined == 0) { /* The first job may wait for a set. */
-    filter.states = 1U << (unsigned)MSG_STATE_BLOCKED;
-    filter.order = MSG_ORDER_SEQ;
-    filter.limit = 1;
-    rc = each_job(s, &filter, note_oldest, &first, err);
-  }
-  if (rc == MSG_OK && first.examined > 0) /* Only this operation reads what a job waits for. */
-    rc = s->session->ops->get(s->session, &first.job.id, &e->first, err);
-  msg_message_clear(&first.job);
+static int note_overdue(msg_subject *t, const msg_message *job) {
+  (void)job;
+  t->e.ready_overdue = true;
+  return MSG_OK;
+}
+
+static int note_follower(msg_subject *t, const msg_message *job) {
+  if (job->wait_for)
+    return MSG_NOTFOUND;
+  t->e.group_overdue = true;
+  return keep_oldest(&t->follower, job);
+}
+
+static int note_first(msg_subject *t, const msg_message *job) {
+  return keep_oldest(&t->e.first, job);
+}
+
+/* On the local store, only `get` reads which signal a job waits for. */
+static int read_signal(const survey *s, msg_message *job, msg_err *err) {
+  const msg_oid id = job->id;
+  msg_message_clear(job);
+  int rc = s->session->ops->get(s->session, &id, job, err);
   if (rc != MSG_OK)
-    msg_message_init(&e->first);
+    msg_message_init(job);
   return rc == MSG_NOTFOUND ? MSG_OK : optional(rc);
 }
 
-static int find_overdue(const survey *s, msg_evidence *e, msg_err *err) {
-  if (e->oldest_age_ms < OVERDUE_MS)
-    return MSG_OK;
-  if (e->count.claimed + e->count.blocked + e->count.broadcasts + e->stale.jobs == 0) {
-    e->ready_overdue = e->count.ready > 0; /* No other kind of message can be the oldest. */
-    return MSG_OK;
-  }
-  msg_filter filter = filter_of(&e->count.name, MSG_STATE_READY);
+static int find_first_of_groups(const survey *s, msg_err *err) {
+  msg_question q = {filter_of(MSG_STATE_READY), true, ROWS_MAX, all_if_first_unknown, note_first};
+  q.filter.states |= 1U << (unsigned)MSG_STATE_CLAIMED | 1U << (unsigned)MSG_STATE_DELAYED;
+  int rc = ask(s, q, err);
+  if (rc != MSG_OK)
+    return optional(rc);
+  q.filter = filter_of(MSG_STATE_BLOCKED); /* The first job may wait for a set. */
+  q.filter.order = MSG_ORDER_SEQ;
+  q.filter.limit = q.most = 1;
+  rc = optional(ask(s, q, err));
+  for (size_t i = 0; rc == MSG_OK && i < s->topics.n; i++)
+    if (s->topics.at[i].e.first.group && msg_session_is_local(s->session))
+      rc = read_signal(s, &s->topics.at[i].e.first, err);
+  return rc;
+}
+
+static int find_overdue(const survey *s, msg_err *err) {
+  for (size_t i = 0; i < s->topics.n; i++)
+    s->topics.at[i].e.ready_overdue =
+        ready_if_old(&s->topics.at[i]) > 0 && has_only_ready(&s->topics.at[i].e);
+  msg_filter filter = filter_of(MSG_STATE_READY);
   msg_value latest = msg_value_int(s->now_ms - OVERDUE_MS);
   msg_term terms[] = {
       {.field = MSG_FIELD_TIMESTAMP, .op = MSG_TERM_LE, .values = &latest, .n = 1},
       {.field = MSG_FIELD_DELIVER_AT, .op = MSG_TERM_LE, .values = &latest, .n = 1}};
   filter.terms = terms;
   filter.term_count = sizeof terms / sizeof *terms;
-  int rc = e->count.ready > 0 ? each_job(s, &filter, note_found, &e->ready_overdue, err) : MSG_OK;
-  if (rc != MSG_OK || e->ready_overdue || e->count.blocked == 0)
+  int rc = ask(s, (msg_question){filter, false, 1, ready_if_old, note_overdue}, err);
+  if (rc != MSG_OK)
     return rc;
   filter.states = 1U << (unsigned)MSG_STATE_BLOCKED;
-  oldest_job blocked = {.follows = true};
-  rc = each_job(s, &filter, note_oldest, &blocked, err);
-  e->group_overdue = blocked.examined > 0;
-  if (rc == MSG_OK && blocked.job.group)
-    rc = find_first_of_group(s, e, blocked.job.group, err);
-  msg_message_clear(&blocked.job);
-  return rc;
+  rc = ask(s, (msg_question){filter, false, ROWS_MAX, blocked_if_old, note_follower}, err);
+  return rc == MSG_OK ? find_first_of_groups(s, err) : rc;
 }
 
-typedef struct reasons {
-  int64_t failed, unknown_tasks;
-  int64_t first_sent_ms; /* This is the earliest send among the unknown tasks. */
-} reasons;
+/* ---- failed and postponed jobs ---- */
 
-static int note_reason(void *arg, const msg_message *job) {
-  reasons *found = arg;
+static bool is_overdue(const msg_evidence *e) {
+  return e->ready_overdue || e->group_overdue;
+}
+
+static int64_t all_delayed(const msg_subject *t) {
+  return t->e.count.delayed;
+}
+
+static int64_t ready_if_overdue(const msg_subject *t) {
+  return is_overdue(&t->e) ? t->e.count.ready : 0;
+}
+
+/* A few postponed jobs can hide among many that were scheduled for later. */
+static int64_t delayed_if_hiding(const msg_subject *t) {
+  return t->delayed.unknown_tasks == 0 && t->e.count.delayed > ROWS_MAX ? t->e.count.delayed : 0;
+}
+
+static int count_reason(msg_reasons *found, const msg_message *job) {
   if (!msg_reason_is_unknown_task(job->reason))
     found->failed += job->attempts > 0 && job->reason;
   else if (found->unknown_tasks++ == 0 || job->timestamp_ms < found->first_sent_ms)
     found->first_sent_ms = job->timestamp_ms;
-  return found->unknown_tasks < ROWS_MAX ? MSG_OK : MSG_NOTFOUND;
+  return MSG_OK;
 }
 
-/* Counts the reasons of the first jobs of the `total` in a state. */
-static int count_reasons(const survey *s, msg_evidence *e, enum msg_state state, int64_t total,
-                         reasons *out, msg_err *err) {
-  msg_filter filter = filter_of(&e->count.name, state);
-  filter.limit = ROWS_MAX;
-  return total > 0 ? each_job(s, &filter, note_reason, out, err) : MSG_OK;
+static int note_delayed(msg_subject *t, const msg_message *job) {
+  return count_reason(&t->delayed, job);
+}
+
+static int note_ready(msg_subject *t, const msg_message *job) {
+  return count_reason(&t->ready, job);
+}
+
+static int note_hidden(msg_subject *t, const msg_message *job) {
+  return count_reason(&t->hidden, job);
+}
+
+static int count_reasons(const survey *s, msg_err *err) {
+  msg_filter delayed = filter_of(MSG_STATE_DELAYED), ready = filter_of(MSG_STATE_READY);
+  delayed.limit = ready.limit = ROWS_MAX;
+  int rc = ask(s, (msg_question){delayed, false, ROWS_MAX, all_delayed, note_delayed}, err);
+  if (rc != MSG_OK ||
+      (rc = ask(s, (msg_question){ready, false, ROWS_MAX, ready_if_overdue, note_ready}, err)) !=
+          MSG_OK)
+    return rc;
+  msg_value from = msg_value_text(MSG_REASON_UNKNOWN_TASK);
+  msg_value to = msg_value_text(MSG_REASON_UNKNOWN_TASK_END);
+  msg_term terms[] = {{.field = MSG_FIELD_REASON, .op = MSG_TERM_GE, .values = &from, .n = 1},
+                      {.field = MSG_FIELD_REASON, .op = MSG_TERM_LT, .values = &to, .n = 1}};
+  delayed.terms = terms;
+  delayed.term_count = sizeof terms / sizeof *terms;
+  return ask(s, (msg_question){delayed, false, ROWS_MAX, delayed_if_hiding, note_hidden}, err);
 }
 
 static int64_t extrapolate(int64_t counted, int64_t total) {
   return total > ROWS_MAX ? counted * total / ROWS_MAX : counted;
 }
 
-/* A few postponed jobs can hide among many that were scheduled for later. */
-static int find_unknown_tasks(const survey *s, msg_evidence *e, reasons *out, msg_err *err) {
-  msg_filter filter = filter_of(&e->count.name, MSG_STATE_DELAYED);
-  msg_value from = msg_value_text(MSG_REASON_UNKNOWN_TASK);
-  msg_value to = msg_value_text(MSG_REASON_UNKNOWN_TASK_END);
-  msg_term terms[] = {{.field = MSG_FIELD_REASON, .op = MSG_TERM_GE, .values = &from, .n = 1},
-                      {.field = MSG_FIELD_REASON, .op = MSG_TERM_LT, .values = &to, .n = 1}};
-  filter.terms = terms;
-  filter.term_count = sizeof terms / sizeof *terms;
-  return each_job(s, &filter, note_reason, out, err);
-}
-
 /* The reason of a ready job no longer holds it back, since a newer worker may be the next. */
-static int weigh_reasons(const survey *s, msg_evidence *e, bool overdue, msg_err *err) {
-  reasons delayed = {0}, ready = {0};
-  int rc = count_reasons(s, e, MSG_STATE_DELAYED, e->count.delayed, &delayed, err);
-  if (rc == MSG_OK && overdue)
-    rc = count_reasons(s, e, MSG_STATE_READY, e->count.ready, &ready, err);
-  int64_t retries = extrapolate(delayed.failed, e->count.delayed);
-  int64_t due_retries = extrapolate(ready.failed, e->count.ready);
-  int64_t postponed = extrapolate(delayed.unknown_tasks, e->count.delayed);
-  e->failed = delayed.failed + ready.failed;
+static void weigh_reasons(msg_subject *t, int64_t now_ms) {
+  msg_evidence *e = &t->e;
+  int64_t retries = extrapolate(t->delayed.failed, e->count.delayed);
+  int64_t due_retries = extrapolate(t->ready.failed, e->count.ready);
+  int64_t postponed = extrapolate(t->delayed.unknown_tasks, e->count.delayed);
+  e->failed = t->delayed.failed + t->ready.failed;
   /* Jobs that were only scheduled for later count on neither side. */
   e->mostly_failed =
       e->failed > 0 && retries + due_retries >= e->count.ready - due_retries + e->count.claimed;
 
-  if (rc == MSG_OK && postponed == 0 && e->count.delayed > ROWS_MAX)
-    rc = find_unknown_tasks(s, e, &delayed, err);
-  if (delayed.unknown_tasks > 0) {
-    e->unknown_tasks.jobs = delayed.unknown_tasks;
-    e->unknown_tasks.oldest_age_ms = s->now_ms - delayed.first_sent_ms;
-    e->unknown_tasks.dominate =
-        !(overdue || e->mostly_failed) || postponed > retries + e->count.ready + e->count.blocked;
+  const msg_reasons *found = postponed > 0 ? &t->delayed : &t->hidden;
+  if (found->unknown_tasks > 0) {
+    e->unknown_tasks.jobs = found->unknown_tasks;
+    e->unknown_tasks.oldest_age_ms = now_ms - found->first_sent_ms;
+    e->unknown_tasks.dominate = !(is_overdue(e) || e->mostly_failed) ||
+                                postponed > retries + e->count.ready + e->count.blocked;
   }
-  return rc;
 }
 
-static int add_topic(void *arg, const msg_count *count) {
-  survey *s = arg;
-  msg_evidence e = {.count = *count,
-                    .oldest_age_ms = count->oldest_ms ? s->now_ms - count->oldest_ms : 0};
-  e.count.ready -= count->broadcasts;
-  e.count.name = msg_texts_keep(&s->texts, count->name);
-  if (!e.count.name || msg_grow(&s->topics, &s->cap, s->n + 1, sizeof e) != MSG_OK)
-    return MSG_NOMEM;
-  s->topics[s->n++] = e;
-  return MSG_OK;
-}
-
-static int compare_topics(const void *a, const void *b) {
-  return strcmp(((const msg_evidence *)a)->count.name, ((const msg_evidence *)b)->count.name);
-}
-
+/* A topic without a backlog has neither a follower nor a first job, so it owns nothing. */
 static int keep_backlogs(survey *s, msg_err *err) {
   size_t kept = 0;
-  int rc = MSG_OK;
-  for (size_t i = 0; rc == MSG_OK && i < s->n; i++) {
-    msg_evidence e = s->topics[i];
-    rc = find_overdue(s, &e, err);
-    bool overdue = e.ready_overdue || e.group_overdue;
-    if (rc == MSG_OK)
-      rc = weigh_reasons(s, &e, overdue, err);
-    if (overdue || e.mostly_failed || e.unknown_tasks.jobs > 0 || e.stale.jobs > 0)
-      s->topics[kept++] = e;
+  int rc;
+  if ((rc = find_overdue(s, err)) != MSG_OK || (rc = count_reasons(s, err)) != MSG_OK)
+    return rc;
+  for (size_t i = 0; i < s->topics.n; i++) {
+    const msg_evidence *e = &s->topics.at[i].e;
+    weigh_reasons(&s->topics.at[i], s->now_ms);
+    if (is_overdue(e) || e->mostly_failed || e->unknown_tasks.jobs > 0 || e->stale.jobs > 0)
+      s->topics.at[kept++] = s->topics.at[i];
   }
-  s->n = kept;
-  msg_sort(s->topics, s->n, sizeof *s->topics, compare_topics);
-  return rc;
+  s->topics.n = kept;
+  return MSG_OK;
 }
 
 /* ---- rates ---- */
 
-static int read_runs(const survey *s, msg_evidence *e, msg_err *err) {
-  const msg_run_filter filter = {.topic = e->count.name,
+static void note_run(msg_evidence *e, const msg_run *run, int64_t now_ms) {
+  if (run->outcome == MSG_OUTCOME_CANCELLED)
+    return;
+  e->runs.done += run->outcome == MSG_OUTCOME_DONE;
+  e->runs.dead += run->outcome == MSG_OUTCOME_DEAD;
+  e->runs.lost += run->outcome == MSG_OUTCOME_LOST;
+  /* After a few runs, the workers may have only just started, and one quick run is no rate. */
+  bool few = ++e->runs.all < FEW_RUNS;
+  int64_t span_ms = now_ms - (few && run->started_ms ? run->started_ms : run->finished_ms);
+  int64_t shortest_ms = few ? SHORTEST_SPAN_MS : 1;
+  e->runs.span_ms = span_ms > shortest_ms ? span_ms : shortest_ms;
+}
+
+/* Reads the newest runs of n topics. Only a server takes more than one. */
+static int read_runs_of(const survey *s, char *const *names, size_t n, msg_err *err) {
+  const msg_run_filter filter = {.topic = n == 1 ? *names : NULL,
+                                 .topics = names,
+                                 .topic_count = n == 1 ? 0 : n,
                                  .from_ms = s->now_ms - RECENT_MS,
                                  .to_ms = INT64_MAX,
-                                 .newest_first = true};
+                                 .newest_first = true,
+                                 .omits_value = true,
+                                 .omits_result = true,
+                                 .omits_error = true,
+                                 .omits_detail = true,
+                                 .batch = ROWS_MAX};
   msg_runs *runs;
   msg_run run;
   int rc = s->session->ops->history.find(s->session, &filter, &runs, err);
   if (rc != MSG_OK)
-    return rc;
-  for (int i = 0; i < ROWS_MAX && (rc = runs->ops->next(runs, &run, err)) == MSG_OK; i++) {
-    if (run.outcome == MSG_OUTCOME_CANCELLED)
+    return optional(rc);
+  while (n > 0 && (rc = runs->ops->next(runs, &run, err)) == MSG_OK) {
+    msg_subject *t = msg_subjects_find(&s->topics, run.topic);
+    if (!t || t->wanted == 0)
       continue;
-    e->runs.done += run.outcome == MSG_OUTCOME_DONE;
-    e->runs.dead += run.outcome == MSG_OUTCOME_DEAD;
-    e->runs.lost += run.outcome == MSG_OUTCOME_LOST;
-    /* After a few runs, the workers may have only just started, and one quick run is no rate. */
-    bool few = ++e->runs.all < FEW_RUNS;
-    int64_t span_ms = s->now_ms - (few && run.started_ms ? run.started_ms : run.finished_ms);
-    int64_t shortest_ms = few ? SHORTEST_SPAN_MS : 1;
-    e->runs.span_ms = span_ms > shortest_ms ? span_ms : shortest_ms;
+    note_run(&t->e, &run, s->now_ms);
+    n -= --t->wanted == 0;
   }
   runs->ops->close(runs);
-  return rc == MSG_NOTFOUND ? MSG_OK : rc;
+  return rc == MSG_NOTFOUND ? MSG_OK : optional(rc);
+}
+
+static int read_runs(const survey *s, msg_err *err) {
+  char **names = msg_zalloc(s->topics.n * sizeof *names);
+  if (!names)
+    return MSG_NOMEM;
+  for (size_t i = 0; i < s->topics.n; i++) {
+    names[i] = s->topics.at[i].e.count.name;
+    s->topics.at[i].wanted = ROWS_MAX;
+  }
+  size_t step = msg_session_is_local(s->session) ? 1 : s->topics.n;
+  int rc = MSG_OK;
+  for (size_t i = 0; rc == MSG_OK && i < s->topics.n; i += step)
+    rc = read_runs_of(s, names + i, step, err);
+  msg_free(names);
+  return rc;
 }
 
 /* A monitor that samples rarely is not late before two of its intervals have passed. */
@@ -276,7 +332,8 @@ static int add_sample(void *arg, const msg_sample *sample) {
   int64_t age_ms = s->now_ms - sample->at_ms;
   if (sample->interval_ms == 0 || (age_ms > RECENT_MS && age_ms > 2 * sample->interval_ms))
     return MSG_OK;
-  for (msg_evidence *e = s->topics; e < s->topics + s->n; e++) {
+  for (size_t i = 0; i < s->topics.n; i++) {
+    msg_evidence *e = &s->topics.at[i].e;
     const msg_tally_row *row = msg_tally_find(&sample->topics, e->count.name);
     if (!row)
       continue;
@@ -292,8 +349,20 @@ static int add_sample(void *arg, const msg_sample *sample) {
 
 static int note_participant(void *arg, const msg_participant *node) {
   survey *s = arg;
-  int rc = msg_texts_add(&s->listed, node->node);
-  return rc == MSG_OK && !node->alive ? msg_texts_add(&s->dead, node->node) : rc;
+  msg_participant copy = {
+      .node = keep(s, node->node), .process = keep(s, node->process), .alive = node->alive};
+  if (!copy.node || !copy.process ||
+      msg_grow(&s->nodes, &s->node_cap, s->node_count + 1, sizeof copy) != MSG_OK)
+    return MSG_NOMEM;
+  s->nodes[s->node_count++] = copy;
+  return MSG_OK;
+}
+
+static const msg_participant *find_node(const survey *s, const char *name) {
+  for (size_t i = 0; i < s->node_count; i++)
+    if (strcmp(s->nodes[i].node, name) == 0)
+      return &s->nodes[i];
+  return NULL;
 }
 
 static void note_stale(msg_evidence *e, const claim *c, const msg_message *job, int64_t age_ms,
@@ -311,25 +380,24 @@ static void note_stale(msg_evidence *e, const claim *c, const msg_message *job, 
 
 static int add_claim(void *arg, const msg_message *job) {
   survey *s = arg;
-  claim c = {.owner = msg_texts_keep(&s->texts, job->owner ? job->owner : ""),
-             .topic = msg_texts_keep(&s->texts, job->topic ? job->topic : "")};
+  claim c = {.owner = keep(s, job->owner), .topic = keep(s, job->topic)};
   if (!c.owner || !c.topic ||
       msg_grow(&s->claims, &s->claim_cap, s->claim_count + 1, sizeof c) != MSG_OK)
     return MSG_NOMEM;
   s->claims[s->claim_count++] = c;
   if (s->only_topic && strcmp(s->only_topic, c.topic) != 0)
     return MSG_OK;
-  size_t i = 0;
-  while (i < s->n && strcmp(s->topics[i].count.name, c.topic) != 0)
-    i++;
   /* The counts leave out a job that a Java node has marked as processed but still locks. */
-  if (i == s->n && add_topic(s, &(msg_count){.name = (char *)c.topic}) != MSG_OK)
-    return MSG_NOMEM;
-  msg_evidence *e = &s->topics[i];
-  bool is_lock = !job->token[0], is_dead = msg_texts_have(&s->dead, c.owner);
+  if (!msg_subjects_find(&s->topics, c.topic)) {
+    if (add_topic(s, &(msg_count){.name = (char *)c.topic}) != MSG_OK)
+      return MSG_NOMEM;
+    msg_subjects_sort(&s->topics);
+  }
+  msg_evidence *e = &msg_subjects_find(&s->topics, c.topic)->e;
+  const msg_participant *owner = find_node(s, c.owner);
+  bool is_lock = !job->token[0], is_dead = owner && !owner->alive;
   /* A script may claim in one process and acknowledge in another, so it gets some time. */
-  bool has_left =
-      !is_lock && s->now_ms - job->since_ms >= STALE_MS && !msg_texts_have(&s->listed, c.owner);
+  bool has_left = !is_lock && s->now_ms - job->since_ms >= STALE_MS && !owner;
   e->claims++;
   e->claims_of_dead_nodes += is_dead || has_left;
   int64_t age_ms =
@@ -340,9 +408,9 @@ static int add_claim(void *arg, const msg_message *job) {
 }
 
 static int read_claims(survey *s, msg_err *err) {
-  const msg_filter claimed = filter_of(NULL, MSG_STATE_CLAIMED);
+  const msg_filter claimed = filter_of(MSG_STATE_CLAIMED);
   int rc = s->session->ops->membership.presence_list(s->session, note_participant, s, err);
-  return rc == MSG_OK ? each_job(s, &claimed, add_claim, s, err) : rc;
+  return rc == MSG_OK ? msg_each_job(s->session, &claimed, add_claim, s, err) : rc;
 }
 
 /* Keeps the first of the topics in byte order, and notes whether they differ. */
@@ -358,7 +426,8 @@ static int add_served(const survey *s, const char *text, const char *running, bo
   int rc = msg_pattern_new(text, &pattern, NULL);
   if (rc != MSG_OK) /* A pattern that only another version accepts matches nothing. */
     return rc == MSG_NOMEM ? rc : MSG_OK;
-  for (msg_evidence *e = s->topics; e < s->topics + s->n; e++) {
+  for (size_t i = 0; i < s->topics.n; i++) {
+    msg_evidence *e = &s->topics.at[i].e;
     if (!msg_pattern_match(pattern, e->count.name))
       continue;
     e->served = true;
@@ -372,8 +441,7 @@ static int add_served(const survey *s, const char *text, const char *running, bo
   return MSG_OK;
 }
 
-static int add_participant(void *arg, const msg_participant *node) {
-  survey *s = arg;
+static int add_participant(survey *s, const msg_participant *node) {
   const char *running = NULL;
   bool runs_more = false, serves = false;
   if (!node->alive)
@@ -393,9 +461,9 @@ static int add_participant(void *arg, const msg_participant *node) {
 
 static int read_workers(survey *s, msg_err *err) {
   int rc = optional(msg_serving_load(s->session, &s->serving, err));
-  if (rc != MSG_OK)
-    return rc;
-  return s->session->ops->membership.presence_list(s->session, add_participant, s, err);
+  for (size_t i = 0; rc == MSG_OK && i < s->node_count; i++)
+    rc = add_participant(s, &s->nodes[i]);
+  return rc;
 }
 
 /* ---- all together ---- */
@@ -403,14 +471,14 @@ static int read_workers(survey *s, msg_err *err) {
 static int report(const survey *s, msg_evidence_fn fn, void *arg, msg_err *err) {
   msg_policies *policies = NULL;
   int loaded = msg_policies_load(s->session, &policies, err), rc = optional(loaded);
-  for (msg_evidence *e = s->topics; rc == MSG_OK && e < s->topics + s->n; e++) {
+  for (size_t i = 0; rc == MSG_OK && i < s->topics.n; i++) {
+    msg_evidence *e = &s->topics.at[i].e;
     const struct msg_policy_row *row = msg_policies_match(policies, e->count.name);
     e->policy = row ? &row->policy : &msg_topic_policy_none;
     e->policy_name = row ? msg_pattern_text(row->pattern) : NULL;
     e->lacks_records = loaded != MSG_OK;
     e->has_silent_worker = s->has_silent_worker;
-    if ((rc = optional(read_runs(s, e, err))) == MSG_OK)
-      rc = fn(arg, e);
+    rc = fn(arg, e);
   }
   msg_policies_release(policies);
   return rc;
@@ -421,21 +489,22 @@ int msg_evidence_list(msg_session *session, const char *topic, msg_evidence_fn f
   survey s = {
       .session = session, .only_topic = topic, .now_ms = session->ops->records.now_ms(session)};
   int rc;
-  if ((rc = session->ops->admin.topics(session, topic, add_topic, &s, err)) != MSG_OK ||
-      (rc = read_claims(&s, err)) != MSG_OK || (rc = keep_backlogs(&s, err)) != MSG_OK ||
-      s.n == 0 || (rc = read_workers(&s, err)) != MSG_OK)
+  if ((rc = read_topics(&s, err)) != MSG_OK || (rc = read_claims(&s, err)) != MSG_OK ||
+      (rc = keep_backlogs(&s, err)) != MSG_OK || s.topics.n == 0 ||
+      (rc = read_workers(&s, err)) != MSG_OK || (rc = read_runs(&s, err)) != MSG_OK)
     goto done;
   rc = optional(msg_history_list(session, s.now_ms - RECENT_MS, add_sample, &s, err));
   if (rc == MSG_OK)
     rc = report(&s, fn, arg, err);
 done:
-  for (size_t i = 0; i < s.n; i++)
-    msg_message_clear(&s.topics[i].first);
-  msg_texts_clear(&s.listed);
-  msg_texts_clear(&s.dead);
+  for (size_t i = 0; i < s.topics.n; i++) {
+    msg_message_clear(&s.topics.at[i].e.first);
+    msg_message_clear(&s.topics.at[i].follower);
+  }
   msg_texts_clear(&s.serving);
   msg_texts_clear(&s.texts);
+  msg_free(s.nodes);
   msg_free(s.claims);
-  msg_free(s.topics);
+  msg_free(s.topics.at);
   return rc == MSG_NOMEM ? msg_err_nomem(err) : rc;
 }

@@ -3,6 +3,7 @@
 #include "base/mem.h"
 #include "store/mongo/client/clock.h"
 #include "store/mongo/client/run.h"
+#include "store/mongo/format/query.h"
 #include "store/mongo/format/run_document.h"
 
 typedef struct listing {
@@ -68,6 +69,34 @@ static void append_projection(bson_t *opts, const msg_run_filter *f) {
   bson_destroy(&fields);
 }
 
+/* Runs the query once for each topic within one command, so that an index ends each after `batch`
+ * runs. The pipeline needs one document to start from. */
+static int query_each_topic(listing *l, const char *runs, const msg_run_filter *f,
+                            const bson_t *query, msg_err *err) {
+  bson_t topics = BSON_INITIALIZER;
+  msg_mongo_append_texts(&topics, "topic", "$literal", f->topics, f->topic_count, false);
+  /* clang-format off */
+  bson_t *pipeline = BCON_NEW("pipeline", "[",
+      "{", "$limit", BCON_INT32(1), "}",
+      "{", "$project", BCON_DOCUMENT(&topics), "}",
+      "{", "$unwind", "$topic", "}",
+      "{", "$lookup", "{", "from", BCON_UTF8(runs), "localField", "topic", "foreignField", "topic",
+          "as", "run", "pipeline", "[",
+          "{", "$match", BCON_DOCUMENT(query), "}",
+          "{", "$sort", "{", "finished_at", BCON_INT32(-1), "}", "}",
+          "{", "$limit", BCON_INT64((int64_t)f->batch), "}",
+          "{", "$unset", "[", "value", "result", "error", "detail", "]", "}", "]", "}", "}",
+      "{", "$unwind", "$run", "}",
+      "{", "$replaceWith", "$run", "}", "]");
+  /* clang-format on */
+  bson_t *opts = BCON_NEW("allowDiskUse", BCON_BOOL(true), "batchSize", BCON_INT32(INT32_MAX));
+  int rc = msg_mongo_aggregate(&l->u, runs, "runs", pipeline, opts, &l->cursor, &l->first, err);
+  bson_destroy(opts);
+  bson_destroy(pipeline);
+  bson_destroy(&topics);
+  return rc;
+}
+
 int msg_mongo_runs_find(msg_session *base, const msg_run_filter *filter, msg_runs **out,
                         msg_err *err) {
   msg_mongo_session *s = (msg_mongo_session *)base;
@@ -86,10 +115,12 @@ int msg_mongo_runs_find(msg_session *base, const msg_run_filter *filter, msg_run
                            BCON_DATE_TIME(filter->to_ms), "}");
   if (filter->topic)
     BSON_APPEND_UTF8(query, "topic", filter->topic);
+  if (filter->topic_count && s->store->plain)
+    msg_mongo_append_texts(query, "topic", "$in", filter->topics, filter->topic_count, false);
   /* With all five outcomes named, the server merges their index scans instead of sorting. */
   if (filter->outcome)
     BSON_APPEND_UTF8(query, "outcome", msg_outcome_name(filter->outcome));
-  else if (filter->newest_first && !filter->topic && !filter->id)
+  else if (filter->newest_first && !filter->topic && !filter->topic_count && !filter->id)
     BCON_APPEND(query, "outcome", "{", "$in", "[", "done", "failed", "lost", "dead", "cancelled",
                 "]", "}");
   int order = filter->newest_first ? -1 : 1;
@@ -110,8 +141,11 @@ int msg_mongo_runs_find(msg_session *base, const msg_run_filter *filter, msg_run
     BSON_APPEND_INT64(&opts, "batchSize", (int64_t)filter->batch);
   if (filter->durable)
     msg_mongo_append_majority(s->store, &opts);
-  rc = msg_mongo_query_first(&l->u, s->queue->runs, "runs", query, &opts, &l->cursor, &l->first,
-                             err);
+  if (filter->topic_count && !s->store->plain)
+    rc = query_each_topic(l, s->queue->runs, filter, query, err);
+  else
+    rc = msg_mongo_query_first(&l->u, s->queue->runs, "runs", query, &opts, &l->cursor, &l->first,
+                               err);
   bson_destroy(query);
   bson_destroy(&opts);
   if (rc != MSG_OK)

@@ -5,6 +5,7 @@
 
 #include "base/mem.h"
 #include "base/sort.h"
+#include "store/mongo/admin/count.h"
 #include "store/mongo/admin/find_browse.h"
 #include "store/mongo/catalog/place_catalog.h"
 #include "store/mongo/catalog/place_pipe.h"
@@ -122,6 +123,7 @@ void msg_mongo_scan_end(msg_mongo_scan *scan) {
 struct query {
   bson_t *filter, *sort, *opts;
   bson_t *projection, *time; /* These may be NULL. `time` computes SORT_TIME. */
+  bool limits_topics;
 };
 
 /* A document's timestamp is its time of delivery, unless the job waits for a set. */
@@ -148,6 +150,25 @@ static void query_one(msg_mongo_scan *scan, const struct query *q) {
       &scan->rows, msg_mongo_query(&scan->u, scan->places.at[0]->at.messages, q->filter, q->opts));
 }
 
+/* Keeps the first documents of each topic. Each state has its own ranks, and each lock adds one, so
+ * that documents which the filter will refuse do not take the place of others. */
+static void limit_topics(const msg_mongo_scan *scan, const msg_filter *f, msg_mongo_pipe *pipe) {
+  bson_t state = BSON_INITIALIZER;
+  msg_mongo_count_append_state(&state);
+  BCON_APPEND(&state, "topic", "{", "$ifNull", "[", "$topic", "$name", "]", "}", "stored",
+              "$sq.state", "waits", "{", "$gt", "[", "$sq.wait_for", BCON_NULL, "]", "}");
+  bson_t *ranks =
+      BCON_NEW("partitionBy", BCON_DOCUMENT(&state), "sortBy", "{", "_id", BCON_INT32(1), "}",
+               "output", "{", "rank", "{", "$denseRank", "{", "}", "}", "}");
+  bson_t *first =
+      BCON_NEW("rank", "{", "$lte", BCON_INT64(f->topic_limit + (int64_t)scan->locks.n), "}");
+  msg_mongo_pipe_add(pipe, "$setWindowFields", ranks);
+  msg_mongo_pipe_add(pipe, "$match", first);
+  bson_destroy(first);
+  bson_destroy(ranks);
+  bson_destroy(&state);
+}
+
 /* The limit applies at each place, so that no copy of a message in several lanes is cut off. */
 static int query_many(msg_mongo_scan *scan, const msg_filter *f, const struct query *q,
                       msg_err *err) {
@@ -167,6 +188,8 @@ static int query_many(msg_mongo_scan *scan, const msg_filter *f, const struct qu
   msg_mongo_pipe_begin_each(&pipe, &scan->places, q->filter, &each);
   if (f->without_step)
     msg_mongo_steps_exclude(scan->s, &pipe, f->without_step);
+  if (q->limits_topics)
+    limit_topics(scan, f, &pipe);
   msg_mongo_pipe_add(&pipe, "$sort", q->sort);
   int rc = msg_mongo_pipe_run(&pipe, &scan->u, "find", q->opts, &cursor, &first, err);
   msg_mongo_rows_begin_merged(&scan->rows, cursor, rc == MSG_OK ? first : NULL);
@@ -183,7 +206,8 @@ int msg_mongo_scan_query(msg_mongo_scan *scan, const msg_filter *f, const msg_mo
                     .sort = bson_new(),
                     .opts = BCON_NEW("allowDiskUse", BCON_BOOL(true)),
                     .projection = scan->s->store->plain ? NULL : msg_mongo_browse_projection(f),
-                    .time = computed_time(scan, f, part->may_wait)};
+                    .time = computed_time(scan, f, part->may_wait),
+                    .limits_topics = f->topic_limit > 0 && !scan->s->store->plain};
   int direction = f->descending ? -1 : 1, rc = MSG_OK;
   if (f->order == MSG_ORDER_DELIVERY)
     BSON_APPEND_INT32(q.sort, "priority", direction);
@@ -191,14 +215,16 @@ int msg_mongo_scan_query(msg_mongo_scan *scan, const msg_filter *f, const msg_mo
     BSON_APPEND_INT32(q.sort, q.time ? SORT_TIME : "timestamp", direction);
   BSON_APPEND_INT32(q.sort, "_id", direction);
   int64_t expected = most < INT64_MAX ? most : f->limit;
-  if (expected > 0 && expected < BATCH_MAX)
+  if (f->topic_limit > 0)
+    BSON_APPEND_INT64(q.opts, "batchSize", BATCH_MAX);
+  else if (expected > 0 && expected < BATCH_MAX)
     BSON_APPEND_INT64(q.opts, "batchSize", expected + 1);
   if (f->durable)
     msg_mongo_append_majority(scan->s->store, q.opts);
   msg_mongo_rows_end(&scan->rows);
   scan->read = 0;
   scan->most = most;
-  if (scan->places.n > 1 || f->without_step || q.time)
+  if (scan->places.n > 1 || f->without_step || q.time || q.limits_topics)
     rc = query_many(scan, f, &q, err);
   else
     query_one(scan, &q);
