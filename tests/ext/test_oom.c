@@ -214,6 +214,11 @@ static void policies(void **state) {
       "INSERT INTO msg_jobs(topic, timestamp, deliver_at) VALUES('t', 9, 9), ('t', 9, 9);"
       "SELECT msg_sample(), msg_claim('t')",
       "SELECT * FROM msg_backlogs");
+  each_allocation(
+      "INSERT INTO msg_jobs(topic, timestamp, deliver_at, options)"
+      " SELECT 't' || (key / 2), 9, 9, '{\"group\": \"g\"}' FROM json_each('[0,0,0,0]');"
+      "SELECT id FROM msg_claim('t*', 2)",
+      "SELECT * FROM msg_backlogs");
   each_allocation("SELECT msg_enqueue('t', 1)",
                   "SELECT msg_snooze(id, 0, token, 'task') FROM msg_claim('t');"
                   "SELECT msg_claim('t')");

@@ -242,6 +242,14 @@ static void publish_while_subscriptions_change(sqlite3 *db, sqlite3 *other, sqli
   expect(db, "SELECT value FROM msg_doctor WHERE item = 'unserved subscription'", "audit");
 }
 
+static void diagnose_two_backlogs(sqlite3 *db) {
+  host_run(db,
+           "INSERT INTO msg_jobs(topic, timestamp, deliver_at, options)"
+           " SELECT 'late.' || (key / 2), 9, 9, '{\"group\": \"g\"}' FROM json_each('[0,0,0,0]');"
+           "SELECT id FROM msg_claim('late.*', 2, '1h')");
+  expect(db, "SELECT count(*) FROM msg_backlogs WHERE explanation LIKE '%''g'' is behind%'", "2");
+}
+
 void workflow_run(const char *target, const char *layout) {
   const char *path = host_path();
   sqlite3 *db = open_node(path, target, layout);
@@ -256,6 +264,7 @@ void workflow_run(const char *target, const char *layout) {
   find_a_cycle(db);
   list_each_state(db);
   list_what_workers_serve(db);
+  diagnose_two_backlogs(db);
   sqlite3 *other = open_node(path, target, layout);
   call_a_responder(db, other);
   publish_beside_a_writer(db, other);

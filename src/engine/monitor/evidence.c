@@ -84,7 +84,7 @@ static int ask(const survey *s, msg_question question, msg_err *err) {
 
 /* ---- overdue jobs ---- */
 
-/* Tells whether no other kind of message than a ready job can be the oldest. */
+/* Tells whether only a ready job can be the topic's oldest message. */
 static bool has_only_ready(const msg_evidence *e) {
   return e->count.claimed + e->count.blocked + e->count.broadcasts + e->stale.jobs == 0;
 }
@@ -213,9 +213,10 @@ static int count_reasons(const survey *s, msg_err *err) {
   msg_filter delayed = filter_of(MSG_STATE_DELAYED), ready = filter_of(MSG_STATE_READY);
   delayed.limit = ready.limit = ROWS_MAX;
   int rc = ask(s, (msg_question){delayed, false, ROWS_MAX, all_delayed, note_delayed}, err);
-  if (rc != MSG_OK ||
-      (rc = ask(s, (msg_question){ready, false, ROWS_MAX, ready_if_overdue, note_ready}, err)) !=
-          MSG_OK)
+  if (rc != MSG_OK)
+    return rc;
+  rc = ask(s, (msg_question){ready, false, ROWS_MAX, ready_if_overdue, note_ready}, err);
+  if (rc != MSG_OK)
     return rc;
   msg_value from = msg_value_text(MSG_REASON_UNKNOWN_TASK);
   msg_value to = msg_value_text(MSG_REASON_UNKNOWN_TASK_END);

@@ -6,9 +6,9 @@
 #include "base/sort.h"
 #include "base/texts.h"
 
-/* A server sorts all jobs of the topics that share a query. For a topic with more jobs than this,
- * that takes longer than a query of its own, which stops early. */
-enum { SHARED_MAX = 10000 };
+/* A server ranks all jobs of the topics that share a query. For a topic with more jobs than this,
+ * that takes longer than the round trips of its own query, which stops early. */
+enum { SHARED_MAX = 2000 };
 
 static int compare_name(const void *name, const void *t) {
   return strcmp(name, ((const msg_subject *)t)->e.count.name);
