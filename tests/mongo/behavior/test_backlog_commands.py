@@ -66,7 +66,9 @@ class Work(Case):
         with self.profiling():
             self.assertEqual(len(db.rows(BACKLOGS)), 20)
         reads = self.profile({"ns": f"{self.database}.msg", "command.aggregate": "msg"})
-        self.assertLess(sum(row["docsExamined"] for row in reads), 2.1 * 20 * 250)
+        # Before MongoDB 6.0, the plan for ready jobs fetches each of them three times.
+        passes = 2 if self.admin.run("admin", {"buildInfo": 1})["versionArray"] >= [6] else 4
+        self.assertLess(sum(row["docsExamined"] for row in reads), (passes + 0.1) * 20 * 250)
         self.assertEqual(max(row["nreturned"] for row in reads), 20 * 200)
 
     def test_the_server_reads_only_the_newest_runs_of_each_topic(self):
