@@ -269,7 +269,7 @@ class UndeliveredAcks(EndingsCase):
             sql = "INSERT INTO app VALUES (msg_ack(?, ?))"
             refusals.append(self.assertFails("locked", worker.rows, sql, job, token))
 
-        with intercepted(self, "delete", "msg", acknowledge):
+        with intercepted(self, "findAndModify", "msg", acknowledge):
             db = self.db()
         self.assertEqual((db.one("SELECT msg_cancel(?)", job), len(refusals)), (1, 1))
         worker.rows("INSERT INTO app VALUES (1)")  # The lock is free again.
@@ -322,14 +322,21 @@ class Races(EndingsCase):
         for state, sql in ("done", ACK), ("dead", REJECT):
             with self.subTest(state):
                 job, token = self.claimed(self.other, state, key="k")
-                db = self.before_the_write("delete", lambda s=sql, j=job, t=token: self.other.one(s, j, t))
+                db = self.before_the_write("findAndModify", lambda s=sql, j=job, t=token: self.other.one(s, j, t))
                 self.assertEqual((db.one("SELECT msg_cancel(?)", job), self.status(job)), (0, state))
                 self.assertEqual(self.other.enqueue(state, key="k"), job)
 
     def test_a_job_that_java_finishes_just_before_the_write_is_not_cancelled(self):
         job = self.other.enqueue("t")
-        db = self.before_the_write("delete", lambda: self.update(job, {"$push": {"processed_by": "java"}}))
+        db = self.before_the_write("findAndModify", lambda: self.update(job, {"$push": {"processed_by": "java"}}))
         self.assertEqual((db.one("SELECT msg_cancel(?)", job), self.other.state(job)), (0, "processed"))
+
+    def test_a_job_that_dies_between_the_read_and_the_write_stays_with_its_key(self):
+        job, token = self.claimed(self.other, key="k")
+        self.update(job, {"$set": {"sq.lease": True}})  # A job of a batch lease is read before its removal.
+        db = self.before_the_write("delete", lambda: self.other.one(REJECT, job, token))
+        self.assertEqual((db.one("SELECT msg_cancel(?)", job), self.status(job)), (0, "dead"))
+        self.assertEqual(self.other.enqueue("t", key="k"), job)
 
     def test_a_job_that_java_is_running_can_be_cancelled(self):
         message = java_message("t", exclusive=True, processed_by=["java"])
@@ -339,7 +346,7 @@ class Races(EndingsCase):
 
     def test_a_cancellation_whose_reply_is_lost_still_says_so(self):
         self.other.rows("DELETE FROM msg_policies")
-        for command in "delete", "commitTransaction":
+        for command in "findAndModify", "commitTransaction":
             with self.subTest(command):
                 job = self.other.enqueue("t")
                 self.fail_point({"times": 1}, failCommands=[command], writeConcernError={"code": 91, "errmsg": "lost"})

@@ -359,6 +359,42 @@ static int remove_work(msg_mongo_txn *t, void *arg, msg_err *err) {
   return rc == MSG_OK && deleted == 0 ? MSG_NOTFOUND : rc;
 }
 
+/* Notes the set and the group in which other jobs may wait for this one. */
+static int note_followers(struct removing *w, msg_err *err) {
+  const msg_message *m = &w->read.m;
+  if ((m->part_of && msg_texts_note(&w->sets, m->part_of) != MSG_OK) ||
+      (m->topic && m->group && !msg_mongo_groups_add(&w->groups, m->topic, m->group)))
+    return msg_err_nomem(err);
+  return MSG_OK;
+}
+
+/* Deletes a job without reading it first. MSG_NOTFOUND aborts the transaction, which brings back a
+ * job that turns out not to be as expected. */
+static int remove_unread_work(msg_mongo_txn *t, void *arg, msg_err *err) {
+  struct removing *w = arg;
+  struct changing *read = &w->read;
+  if (!t->session)
+    return MSG_NOTFOUND;
+  bson_t filter = BSON_INITIALIZER;
+  msg_mongo_append_oid(&filter, "_id", read->id);
+  msg_mongo_append_there(&filter);
+  append_unleased(&filter);
+  msg_mongo_ending ending = {"delete", &filter, .policies = w->policies, .on_deleted = note,
+                             .arg = read};
+  read->there = false;
+  int rc = msg_mongo_end(t, &ending, NULL, err);
+  bson_destroy(&filter);
+  if (rc == MSG_OK && (!read->there || msg_expect_of(&read->m) != w->expect))
+    rc = MSG_NOTFOUND;
+  if (rc == MSG_OK)
+    rc = remove_key(t, &read->m, err);
+  if (rc == MSG_OK)
+    rc = note_followers(w, err);
+  if (read->there)
+    msg_message_clear(&read->m);
+  return rc;
+}
+
 /* Sets *again if the message has changed since it was read. A job is removed in a transaction,
  * because a repeated commit tells whether it took effect, and a repeated delete would not. */
 static int try_remove(struct removing *w, bool *again, msg_err *err) {
@@ -369,10 +405,8 @@ static int try_remove(struct removing *w, bool *again, msg_err *err) {
   int rc = read_it(read, w->expect, err);
   if (rc != MSG_OK)
     return rc;
-  if ((m->part_of && msg_texts_note(&w->sets, m->part_of) != MSG_OK) ||
-      (m->topic && m->group && !msg_mongo_groups_add(&w->groups, m->topic, m->group)))
-    rc = msg_err_nomem(err);
-  else if (read->leased)
+  rc = note_followers(w, err);
+  if (rc == MSG_OK && read->leased)
     rc = break_lease(read->s, read->u, read->id, &acked, err);
   if (rc == MSG_OK && !acked) {
     rc = m->exclusive ? msg_mongo_write_atomically(read->s, read->u, "delete", remove_work, w, err)
@@ -385,10 +419,13 @@ static int try_remove(struct removing *w, bool *again, msg_err *err) {
 
 static int remove_at(msg_mongo_session *s, msg_mongo_use *u, void *arg, msg_err *err) {
   struct removing w = *(const struct removing *)arg;
-  bool again = true;
   int rc = MSG_NOTFOUND;
   w.read.s = s;
   w.read.u = u;
+  if (w.expect != MSG_EXPECT_ANY && !s->store->sharded && !s->store->plain)
+    rc = msg_mongo_write_atomically(s, u, "delete", remove_unread_work, &w, err);
+  /* Only a read tells a job that is gone from one that has a batch lease or a Java node's lock. */
+  bool again = rc == MSG_NOTFOUND;
   for (int i = 0; i < TRIES && again; i++)
     rc = try_remove(&w, &again, err);
   if (rc == MSG_OK) /* The removal stands whatever happens here, and the sweep promotes too. */

@@ -55,6 +55,7 @@ static void append_projection(bson_t *opts, const char *name) {
   msg_mongo_now_expr(&now, 0);
   BCON_APPEND(opts, name, "{", "topic", BCON_INT32(1), "name", BCON_INT32(1), "value",
               BCON_INT32(1), "exclusive", BCON_INT32(1), "timestamp", BCON_INT32(1), "processed_by",
+              BCON_INT32(1), "ttl", BCON_INT32(1), "timing_out", BCON_INT32(1), "delete_at",
               BCON_INT32(1), "sq", BCON_INT32(1), "sq_now", BCON_DOCUMENT(&now), "}");
   bson_destroy(&now);
 }
@@ -169,9 +170,12 @@ static int read_outcomes(jobs *l, int64_t matched, msg_err *err) {
 static int change_one(jobs *l, int64_t *matched, msg_err *err) {
   msg_mongo_txn *t = l->t;
   const msg_mongo_ending *e = l->endings;
-  bson_t *command =
-      BCON_NEW("findAndModify", BCON_UTF8(t->s->names.messages), "query", BCON_DOCUMENT(e->filter),
-               "update", BCON_ARRAY(e->change), "hint", "_id_");
+  bson_t *command = BCON_NEW("findAndModify", BCON_UTF8(t->s->names.messages), "query",
+                             BCON_DOCUMENT(e->filter), "hint", "_id_");
+  if (e->change)
+    BSON_APPEND_ARRAY(command, "update", e->change);
+  else
+    BSON_APPEND_BOOL(command, "remove", true);
   bson_t reply, doc;
   bson_iter_t it;
   bson_error_t error;
@@ -187,6 +191,8 @@ static int change_one(jobs *l, int64_t *matched, msg_err *err) {
     bson_iter_document(&it, &length, &data);
     if (bson_init_static(&doc, data, length))
       rc = add_job(l, &doc, err);
+    if (rc == MSG_OK && l->n > 0 && e->on_deleted)
+      rc = e->on_deleted(e->arg, &doc, err);
   }
   *matched = (int64_t)l->n;
   bson_destroy(&reply);
@@ -445,12 +451,12 @@ static int end_with_runs(msg_mongo_txn *t, const msg_mongo_ending *e, size_t cou
                          int64_t *matched, msg_err *err) {
   jobs l = {.t = t, .endings = e, .ending_count = count, .partial = more != NULL};
   *matched = 0;
-  int rc = check_indexes(t, err);
+  int rc = e->on_deleted && !may_have_runs(e) ? MSG_OK : check_indexes(t, err);
   if (rc != MSG_OK)
     return rc;
   /* On a sharded cluster, findAndModify would need the shard key. */
   bool one = count == 1 && e->item_count == 1 && t->session && !t->s->store->sharded;
-  rc = one ? change_one(&l, matched, err) : change_many(&l, matched, err);
+  rc = one || e->on_deleted ? change_one(&l, matched, err) : change_many(&l, matched, err);
   if (rc == MSG_OK)
     rc = read_outcomes(&l, *matched, err);
   if (rc == MSG_OK)
@@ -464,7 +470,7 @@ static int end_with_runs(msg_mongo_txn *t, const msg_mongo_ending *e, size_t cou
 }
 
 int msg_mongo_end(msg_mongo_txn *t, const msg_mongo_ending *e, int64_t *matched, msg_err *err) {
-  if (!may_have_runs(e))
+  if (!may_have_runs(e) && !e->on_deleted)
     return msg_mongo_txn_update(t, t->s->names.messages, e->what, e->filter, e->change, matched,
                                 err);
   int64_t ignored;

@@ -23,6 +23,10 @@ typedef struct msg_mongo_ending {
   size_t item_count;
   int64_t keep_ms;
   const msg_policies *policies;
+  /* Unless this is NULL, msg_mongo_end deletes one job by its id, and passes its main fields here.
+   * That needs a transaction on a server that is not sharded. An error aborts the transaction. */
+  msg_mongo_row_fn on_deleted;
+  void *arg;
 } msg_mongo_ending;
 
 /** Write the ending to the collection of t->s, as a part of a work. `matched` may be NULL. */
