@@ -9,11 +9,23 @@
 #include "engine/write/records.h"
 #include "ext/host/values.h"
 
+/* A transaction asks the server about each of its first rows, because the table may be large. For
+ * later rows it reads all records, once for each statement. If they exceed SMALL_BYTES, only a
+ * statement with several rows does so again. */
+enum { ROWS_WITHOUT_COPY = 2, SMALL_BYTES = 16384 };
+
 typedef struct record_table {
   msg_snapshot_table base;
   const msg_record_table_def *def;
   bool writing;                /* The host's open transaction writes to the table. */
   const msg_opened *delivered; /* That transaction has delivered this node's earlier changes. */
+  size_t row_count;            /* It has tried to write this many rows. */
+  /* The running statement has written a row through this node. That statement raises the
+   * connection's total changes when it ends, so this holds only while they equal `changes`. */
+  const msg_node *written;
+  int64_t changes;
+  msg_record_copy copy;
+  bool has_copy; /* The running statement has read `copy`. */
 } record_table;
 
 /* One call's view of the table: the stored records, with the changes that wait for the commit. */
@@ -57,20 +69,9 @@ static int add_record(void *arg, const msg_named_record *record, msg_err *err) {
   return v->rows->nomem ? msg_err_nomem(err) : MSG_OK;
 }
 
-/* Leaves *body NULL if there is no such row. */
-static int read_body(const view *v, const char *name, char **body, msg_err *err) {
-  const msg_change *c = msg_records_find_change(&v->call, v->def->kind, name);
-  int64_t version;
-  if (!c)
-    return v->call.session->ops->records.get(v->call.session, v->def->kind, name, body, &version,
-                                             err);
-  *body = msg_strdup(c->body);
-  return *body || !c->body ? MSG_OK : msg_err_nomem(err);
-}
-
 static int load_one(const view *v, const char *name, msg_err *err) {
   char *body = NULL;
-  int rc = read_body(v, name, &body, err);
+  int rc = msg_records_get(&v->call, v->def->kind, name, &body, err);
   if (rc == MSG_OK && body)
     add_row(v, name, body);
   msg_free(body);
@@ -95,14 +96,28 @@ int msg_record_table_read(msg_connection *c, const msg_record_table_def *def, ms
 
 /* --- writing ------------------------------------------------------------------------------- */
 
-/* Asks the store only for the record that would fill the table, so that it sends no others. */
+static int64_t total_changes(const record_table *t) {
+  return sqlite3_total_changes64(msg_connection_db(t->base.table.c));
+}
+
+/* A statement never uses the copy of an earlier one, so it sees all earlier commits. */
+static int use_copy(record_table *t, view *v, msg_err *err) {
+  if (t->written != v->node || t->changes != total_changes(t)) {
+    t->written = NULL;
+    t->has_copy = false;
+  }
+  if (!v->call.buffered || t->row_count++ < ROWS_WITHOUT_COPY ||
+      (!t->written && t->copy.bytes > SMALL_BYTES))
+    return MSG_OK;
+  int rc =
+      t->has_copy ? MSG_OK : msg_record_copy_read(&t->copy, v->call.session, t->def->kind, err);
+  t->has_copy = rc == MSG_OK;
+  v->call.record_copy = &t->copy;
+  return rc;
+}
+
 static int check_room(const view *v, const char *name, msg_err *err) {
-  int64_t room = (int64_t)v->def->max_rows - msg_records_added(&v->call, v->def->kind);
-  const msg_record_range last = {.kind = v->def->kind, .skip = (size_t)room - 1, .limit = 1};
-  msg_session *session = v->call.session;
-  int rc = room > 0
-               ? session->ops->records.list(session, &last, msg_record_report_existence, NULL, err)
-               : MSG_EXISTS;
+  int rc = msg_records_check_fewer(&v->call, v->def->kind, v->def->max_rows, err);
   if (rc != MSG_EXISTS)
     return rc;
   return msg_err_set(err, MSG_INVALID, "%s '%s': a queue has at most %zu %s", v->def->kind,
@@ -118,7 +133,7 @@ static int put_row(const view *v, const msg_change *old, msg_record_row *row, ms
   /* The store is not asked for a name that `encode` is going to refuse. */
   bool may_collide = (!row->updates || row->renames) &&
                      (def->make_name || msg_key_check("name", row->name, NULL) == MSG_OK);
-  int rc = may_collide ? read_body(v, row->name, &taken, err) : MSG_OK;
+  int rc = may_collide ? msg_records_get(&v->call, v->def->kind, row->name, &taken, err) : MSG_OK;
   if (rc != MSG_OK)
     return rc;
   row->old_body = row->updates ? old->previous : taken;
@@ -179,10 +194,12 @@ static int write_row(sqlite3_vtab *table, int argc, sqlite3_value **argv, msg_er
   int rc = find_writing_node(t, argc, argv, &node, err);
   if (rc == MSG_OK)
     rc = open_view(t, node, MSG_CALL_WRITE, &v, err);
+  if (rc == MSG_OK)
+    rc = use_copy(t, &v, err);
   if (rc == MSG_OK && sqlite3_value_type(argv[0]) != SQLITE_NULL)
     rc = msg_arg_text(argv[0], key_column, &old.name, err);
   if (rc == MSG_OK && old.name)
-    rc = read_body(&v, old.name, &old_body, err);
+    rc = msg_records_get(&v.call, t->def->kind, old.name, &old_body, err);
   if (rc != MSG_OK)
     return rc;
   if (old.name && !old_body)
@@ -206,6 +223,10 @@ static int write_row(sqlite3_vtab *table, int argc, sqlite3_value **argv, msg_er
     if (rc == MSG_OK)
       rc = put_row(&v, &old, &row, err);
   }
+  if (rc == MSG_OK) {
+    t->written = v.node;
+    t->changes = total_changes(t);
+  }
   msg_free(made_name);
   msg_free(old_body);
   return rc;
@@ -228,6 +249,9 @@ static int table_end(sqlite3_vtab *table) {
   record_table *t = (record_table *)table;
   t->writing = false;
   t->delivered = NULL;
+  t->row_count = 0;
+  t->written = NULL;
+  msg_record_copy_clear(&t->copy);
   msg_records_generation++;
   return SQLITE_OK;
 }
@@ -239,7 +263,8 @@ static int table_savepoint(sqlite3_vtab *table, int number) {
 }
 
 static int table_rollback_to(sqlite3_vtab *table, int number) {
-  (void)table, (void)number;
+  (void)number;
+  ((record_table *)table)->written = NULL; /* A statement that is undone counts no changes. */
   msg_records_generation++;
   return SQLITE_OK;
 }
@@ -263,12 +288,18 @@ static int table_connect(sqlite3 *db, void *aux, int argc, const char *const *ar
   return rc;
 }
 
+static int table_disconnect(sqlite3_vtab *table) {
+  msg_record_copy_clear(&((record_table *)table)->copy);
+  return msg_table_disconnect(table);
+}
+
 static sqlite3_module module;
 
 static void init_module(void) {
   module = msg_snapshot_module();
   module.iVersion = 2;
   module.xCreate = module.xConnect = table_connect;
+  module.xDisconnect = module.xDestroy = table_disconnect;
   module.xUpdate = table_update;
   module.xBegin = table_begin;
   module.xCommit = module.xRollback = table_end;

@@ -51,6 +51,8 @@ typedef struct msg_call {
   msg_session *aside;
   /* Not NULL on a store that cannot join the host's transaction: see outbox/channel.h. */
   struct msg_channel *channel;
+  /* Unless NULL, write/records.h reads the stored records of one kind from this copy. */
+  const struct msg_record_copy *record_copy;
   /* Sends and settles go to the channel, and take effect when the host commits. */
   bool buffered;
   /* A buffered call must not wait for the store: see msg_channel_offline. */

@@ -4,7 +4,8 @@
 
 #include "base/clock.h"
 #include "store/mongo/catalog/place_topics.h"
-#include "store/mongo/producer/check.h"
+#include "store/mongo/client/pool.h"
+#include "store/mongo/producer/put_route.h"
 
 static msg_subscriptions *retain(msg_subscriptions *set) {
   if (set)
@@ -68,6 +69,15 @@ int msg_mongo_check_subscription(msg_session *base, const char *name, msg_err *e
   if (rc != MSG_OK)
     return rc;
   const msg_message job = {.topic = (char *)name, .exclusive = true};
-  return msg_mongo_check(base, &(msg_unit){.puts = &(msg_put){.message = &job}, .put_count = 1},
-                         err);
+  msg_put put = {.message = &job};
+  msg_mongo_routes routes = {0};
+  msg_mongo_use u = {0};
+  rc = msg_mongo_routes_of(s, &put, 1, &routes, err);
+  if (rc == MSG_OK)
+    rc = msg_mongo_take_bounded(s, "commit", &u, err);
+  if (rc == MSG_OK)
+    rc = msg_mongo_routes_ready(s, &u, &routes, err);
+  msg_mongo_give(&u);
+  msg_mongo_routes_clear(&routes);
+  return rc;
 }
