@@ -20,7 +20,7 @@ const MAX_ISSUES = 10;
 const WITHOUT_HISTORY = "SELECT value FROM json_each(?) WHERE msg_policy(value, 'keep_ms') IS NULL";
 const KEEP_HISTORY = "INSERT OR IGNORE INTO msg_policies(topic, keep_ms) SELECT value, '7d' FROM json_each(?)";
 const SUBSCRIBE = `INSERT OR IGNORE INTO msg_subscriptions(name, topic)
-  SELECT value ->> 'name', value ->> 'topic' FROM json_each(?)`;
+  SELECT value ->> 'name', value ->> 'topic' FROM json_each(?) EXCEPT SELECT name, topic FROM msg_subscriptions`;
 
 /**
  * @typedef {object} Definition

@@ -1,11 +1,12 @@
 """What a task layer needs besides a worker: options, a history, unknown tasks, and dependencies."""
 
+import json
 import logging
 import sqlite3
 import sys
 import time
 import warnings
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable, Iterator, Mapping
 from contextlib import contextmanager
 from typing import NoReturn
 
@@ -40,13 +41,27 @@ def keep_history(db: sqlite3.Connection, topic: str, pattern: str | None = None)
     without a pattern, or if other policies set keep_ms, since older versions may prefer the pattern's row to them.
     The engine knows both rows by their spelling (policy_set.c), and lets any other keep_ms override them.
     """
-    if query(db, "SELECT msg_policy(?, 'keep_ms')", topic) != [(None,)]:
+    keep_histories(db, {topic: pattern})
+
+
+def keep_histories(db: sqlite3.Connection, patterns: Mapping[str, str | None]) -> None:
+    """Do what keep_history() does for each topic and its pattern, with one read and one write."""
+    sql = "SELECT value FROM json_each(?) WHERE msg_policy(value, 'keep_ms') IS NULL"
+    topics = [topic for (topic,) in query(db, sql, json.dumps(list(patterns)))]
+    if not topics:
         return
     # msg_policy() may not show a row that another process has just added, but the table does.
-    matches = query(db, "SELECT msg_topic_matches(topic, ?) FROM msg_policies WHERE keep_ms IS NOT NULL", topic)
-    if (1,) not in matches:
-        row = f"[{topic[0]}]{topic[1:]}" if matches or not pattern else f"{pattern}*"
-        query(db, "INSERT OR IGNORE INTO msg_policies(topic, keep_ms) VALUES (?, ?)", row, _KEEP)
+    kept = [row for (row,) in query(db, "SELECT topic FROM msg_policies WHERE keep_ms IS NOT NULL")]
+    shared = None if kept else patterns[topics[0]]
+    sql = "SELECT 1 FROM json_each(?) WHERE msg_topic_matches(value, ?)"
+    rows = {
+        f"{shared}*" if shared and patterns[topic] == shared else f"[{topic[0]}]{topic[1:]}"
+        for topic in topics
+        if not query(db, sql, json.dumps(kept), topic)
+    }
+    if rows:
+        sql = "INSERT OR IGNORE INTO msg_policies(topic, keep_ms) SELECT value, ? FROM json_each(?)"
+        query(db, sql, _KEEP, json.dumps(sorted(rows)))
 
 
 class UnknownTasks:

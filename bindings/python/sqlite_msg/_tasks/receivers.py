@@ -42,8 +42,8 @@ class Receiver(Task[[Message], Any]):
     def _message_of(self, job: Job) -> Message:
         return _message_with(job.id, job.topic, job)
 
-    def _declare(self, db: sqlite3.Connection) -> None:
-        """Store what a worker needs before its first claim."""
+    def _declare(self, db: sqlite3.Connection, subscribed: set[tuple[str, str]]) -> None:
+        """Store what a worker needs before its first claim. `subscribed` has the stored names and patterns."""
 
 
 class Responder(Receiver):
@@ -68,11 +68,10 @@ class Subscriber(Receiver):
         event_id, event_topic = job._attempt.event
         return _message_with(event_id or job.id, event_topic or job.topic, job)
 
-    def _declare(self, db: sqlite3.Connection) -> None:
+    def _declare(self, db: sqlite3.Connection, subscribed: set[tuple[str, str]]) -> None:
         keep_history(db, self.topic)
-        stored = {topic for (topic,) in query(db, "SELECT topic FROM msg_subscriptions WHERE name = ?", self.topic)}
-        for pattern in sorted(set(self.patterns) - stored):
-            query(db, "INSERT OR IGNORE INTO msg_subscriptions(name, topic) VALUES (?, ?)", self.topic, pattern)
+        stored = {pattern for name, pattern in subscribed if name == self.topic}
+        subscribe(db, [(self.topic, pattern) for pattern in sorted(set(self.patterns) - stored)])
         for pattern in sorted(stored.difference(self.patterns)):
             # It may belong to a newer deployment, so only a person can decide to delete it.
             _log.warning(
@@ -81,6 +80,13 @@ class Subscriber(Receiver):
                 self.name,
                 pattern,
             )
+
+
+def subscribe(db: sqlite3.Connection, rows: Sequence[tuple[str, str]]) -> None:
+    """Store pairs of a name and a pattern in one statement, so that MongoDB is asked once for all of them."""
+    if rows:
+        sql = "INSERT OR IGNORE INTO msg_subscriptions(name, topic) VALUES " + ", ".join(["(?, ?)"] * len(rows))
+        query(db, sql, *(text for row in rows for text in row))
 
 
 def _message_with(id: str, topic: str, job: Job) -> Message:

@@ -6,14 +6,17 @@ from contextlib import suppress
 from functools import cached_property
 from typing import Any
 
-from .._client.connection import query
+from .._client.connection import is_temporary, query
 from .._client.coordination import schedule, unschedule
-from .calls import PATTERN, PREFIX, keep_history
+from .calls import PATTERN, PREFIX, keep_histories, keep_history
 from .database import Database
-from .receivers import Receiver
+from .receivers import Receiver, Responder, Subscriber, subscribe
 from .task import Task
 
 _log = logging.getLogger("sqlite_msg")
+
+# On the layout multi, each new subscriber creates its collections while the statement holds the write lock.
+_ROWS_PER_COMMIT = 25
 
 
 class Registry(Database):
@@ -37,14 +40,37 @@ class Registry(Database):
             return task._conversion.result.load(status["result"], f"the stored result of the task {task.name!r}")
         return super()._result_in(status)
 
+    def _declare_together(self, db: sqlite3.Connection) -> set[tuple[str, str]]:
+        """Store the policies and subscriptions in few commits, and return the subscriptions that now exist.
+
+        If the store refuses a row, _declare() tries it again, and can then name its task in the error.
+        """
+        tasks = [task for task in self._tasks.values() if not isinstance(task, Responder)]
+        wanted = {(task.topic, pattern) for task in tasks if isinstance(task, Subscriber) for pattern in task.patterns}
+        subscribed = set(query(db, "SELECT name, topic FROM msg_subscriptions")) if wanted else set()
+        missing = sorted(wanted - subscribed)
+        try:
+            with db:
+                keep_histories(db, {task.topic: None if isinstance(task, Subscriber) else PATTERN for task in tasks})
+            for start in range(0, len(missing), _ROWS_PER_COMMIT):
+                rows = missing[start : start + _ROWS_PER_COMMIT]
+                with db:
+                    subscribe(db, rows)
+                subscribed.update(rows)
+        except sqlite3.Error as error:
+            if is_temporary(error):
+                raise
+        return subscribed
+
     def _declare(self, db: sqlite3.Connection) -> None:
         """Store the tasks' schedules and subscriptions, and the policy that keeps their history."""
         stored = {name for (name,) in query(db, "SELECT name FROM msg_schedules")}
+        subscribed = self._declare_together(db)
         for task in self._tasks.values():
             try:
                 with db:
                     if isinstance(task, Receiver):
-                        task._declare(db)
+                        task._declare(db, subscribed)
                         continue
                     keep_history(db, task.topic, PATTERN)
                     if task._schedule is not None:
