@@ -108,7 +108,7 @@ title "3. Ask and answer: one process knows the names of countries, another asks
 questions=(DEU JPN BRA XXX) # The last one has no name, so its answer is NULL.
 answer="
 SELECT msg_serve('country.name', 'SELECT name FROM entry WHERE list = ''3166-1'' AND code = :value',
-                 json_object('max', ${#questions[@]}, 'idle_ms', '30s'));"
+                 json_object('batch', 100, 'max', ${#questions[@]}, 'idle_ms', '30s'));"
 show atlas "SELECT msg_open('$target', '{\"sender_id\":\"atlas\"}');"
 show atlas "$answer"
 {

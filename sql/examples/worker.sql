@@ -11,5 +11,5 @@ SELECT value, state, attempts, reason FROM msg_jobs;
 
 -- Ask several questions at once, and collect the answers afterwards.
 CREATE TEMP TABLE asked AS SELECT item, msg_enqueue('stock', item) AS id FROM stock;
-SELECT msg_serve('stock', 'SELECT kg FROM stock WHERE item = :value', '{"idle_ms":0}') AS answered;
+SELECT msg_serve('stock', 'SELECT kg FROM stock WHERE item = :value', '{"batch":100, "idle_ms":0}') AS answered;
 SELECT item, msg_answers(id) AS kg FROM asked ORDER BY item;
