@@ -6,6 +6,7 @@
 #include <stddef.h>
 
 #include "base/err.h"
+#include "base/texts.h"
 #include "model/regex.h"
 
 #define MSG_TOPIC_MAX   255 /* bytes */
@@ -67,6 +68,9 @@ enum msg_pattern_kind msg_pattern_kind_of(const msg_pattern *p);
 /** How many bytes of its text every topic that matches begins with; of a regular expression
  *  none. */
 size_t msg_pattern_prefix(const msg_pattern *p);
+/** Add the pattern's *cover*: names, and prefixes that end with '*'. Every topic that the pattern
+ *  matches is one of the names or begins with one of the prefixes. Errors: MSG_NOMEM. */
+int msg_pattern_cover(const msg_pattern *p, msg_texts *cover);
 /** Thread: any, any number at once. */
 bool msg_pattern_match(const msg_pattern *p, const char *topic);
 /** Compile a pattern for one match. A pattern that cannot be compiled matches only its own text. */

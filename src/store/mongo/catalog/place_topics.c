@@ -55,37 +55,60 @@ static int distinct(const msg_mongo_session *s, msg_mongo_use *u, const char *fi
   return ok ? MSG_OK : msg_mongo_fail(s->store, "look for topics", &error, reply, err);
 }
 
-static int gather(const bson_t *reply, const msg_pattern *pattern, const msg_pattern *const *paused,
-                  size_t paused_count, msg_texts *out, bool *unnamed, msg_err *err) {
+/* The result of a search for topics. */
+struct found {
+  msg_texts *topics;
+  bool unnamed; /* A document has no topic. */
+};
+
+static int note_values(void *arg, const bson_t *reply, msg_err *err) {
+  struct found *found = arg;
   bson_iter_t values, it;
   if (!bson_iter_init_find(&values, reply, "values") || !bson_iter_recurse(&values, &it))
     return MSG_OK;
   while (bson_iter_next(&it)) {
-    *unnamed = *unnamed || BSON_ITER_HOLDS_NULL(&it);
+    found->unnamed = found->unnamed || BSON_ITER_HOLDS_NULL(&it);
     if (BSON_ITER_HOLDS_UTF8(&it) &&
-        is_wanted(bson_iter_utf8(&it, NULL), pattern, paused, paused_count) &&
-        msg_texts_add(out, bson_iter_utf8(&it, NULL)) != MSG_OK)
+        msg_texts_add(found->topics, bson_iter_utf8(&it, NULL)) != MSG_OK)
       return msg_err_nomem(err);
   }
   return MSG_OK;
 }
 
 static int gather_from(const msg_mongo_session *s, msg_mongo_use *u, const char *field,
-                       const bson_t *query, const msg_pattern *pattern,
-                       const msg_pattern *const *paused, size_t paused_count, msg_texts *out,
-                       bool *unnamed, msg_err *err) {
+                       const bson_t *query, struct found *found, msg_err *err) {
   bson_t reply;
   int rc = distinct(s, u, field, query, &reply, err);
   if (rc == MSG_OK)
-    rc = gather(&reply, pattern, paused, paused_count, out, unnamed, err);
+    rc = note_values(found, &reply, err);
   bson_destroy(&reply);
+  return rc;
+}
+
+/* Reads one index key for each topic within the cover. Documents without a topic have their own
+ * branch, because null among the prefixes would make the server read every message in them. */
+static int gather_within(const msg_mongo_session *s, msg_mongo_use *u, const msg_texts *cover,
+                         struct found *found, msg_err *err) {
+  bson_t match = BSON_INITIALIZER;
+  msg_mongo_append_cover(&match, "topic", cover, false);
+  bson_t *unnamed = BCON_NEW("coll", BCON_UTF8(s->names.messages), "pipeline", "[", "{", "$match",
+                             "{", "topic", BCON_NULL, "}", "}", "{", "$limit", BCON_INT32(1), "}",
+                             "{", "$group", "{", "_id", BCON_NULL, "}", "}", "]");
+  bson_t *pipeline =
+      BCON_NEW("pipeline", "[", "{", "$match", BCON_DOCUMENT(&match), "}", "{", "$group", "{",
+               "_id", "$topic", "}", "}", "{", "$unionWith", BCON_DOCUMENT(unnamed), "}", "{",
+               "$project", "{", "_id", BCON_INT32(0), "values", "[", "$_id", "]", "}", "}", "]");
+  int rc = msg_mongo_aggregate_each(u, s->names.messages, "look for topics", pipeline, note_values,
+                                    found, err);
+  bson_destroy(pipeline);
+  bson_destroy(unnamed);
+  bson_destroy(&match);
   return rc;
 }
 
 static int topics_in(const msg_mongo_session *at, msg_mongo_use *u, msg_texts *out, msg_err *err) {
   bson_t all = BSON_INITIALIZER;
-  bool unnamed = false;
-  int rc = gather_from(at, u, "topic", &all, NULL, NULL, 0, out, &unnamed, err);
+  int rc = gather_from(at, u, "topic", &all, &(struct found){.topics = out}, err);
   bson_destroy(&all);
   return rc;
 }
@@ -121,8 +144,9 @@ static int met(const msg_mongo_session *s, const msg_mongo_place *p, msg_texts *
 
 int msg_mongo_place_topics(const msg_mongo_session *s, msg_mongo_use *u, msg_mongo_place *p,
                            msg_texts *out, msg_err *err) {
+  const size_t before = out->n;
   int rc = met(s, p, out, err);
-  if (rc != MSG_OK || out->n)
+  if (rc != MSG_OK || out->n > before)
     return rc;
   msg_mongo_session at = msg_mongo_session_at(s, p);
   rc = sample(&at, u, err);
@@ -175,44 +199,46 @@ int msg_mongo_place_check_topic(msg_mongo_store *store, const msg_mongo_place *p
 
 /* ---- of a pattern ---- */
 
-/* At the place of a topic: of those met there. Which was never met may be on its way. */
-static int topics_at(msg_mongo_session *s, msg_mongo_use *u, const msg_pattern *pattern,
-                     const msg_pattern *const *paused, size_t paused_count, msg_texts *out,
-                     msg_err *err) {
-  msg_texts met = {0};
-  bool exact = pattern && msg_pattern_kind_of(pattern) == MSG_PATTERN_EXACT;
-  int rc = exact ? MSG_OK : msg_mongo_place_topics(s, u, s->place, &met, err);
-  if (exact && msg_mongo_place_is_of(s->place, msg_pattern_text(pattern)) &&
-      msg_texts_add(&met, msg_pattern_text(pattern)) != MSG_OK)
-    rc = msg_err_nomem(err);
-  for (size_t i = 0; rc == MSG_OK && i < met.n; i++)
-    if (is_wanted(met.at[i], pattern, paused, paused_count) &&
-        msg_texts_add(out, met.at[i]) != MSG_OK)
-      rc = msg_err_nomem(err);
-  msg_texts_clear(&met);
+int msg_mongo_topics_within(msg_mongo_session *s, msg_mongo_use *u, const msg_texts *cover,
+                            msg_texts *out, msg_err *err) {
+  if (s->place->kind == MSG_MONGO_TOPIC) /* A topic that was never met there may be on its way. */
+    return msg_mongo_place_topics(s, u, s->place, out, err);
+  bson_t query = BSON_INITIALIZER;
+  struct found found = {.topics = out};
+  /* PoppyDB lacks $unionWith, and a shard may read every document for a $group. */
+  bool reads_all = s->store->plain || s->store->sharded || msg_texts_have(cover, "*");
+  int rc = reads_all ? gather_from(s, u, "topic", &query, &found, err)
+                     : gather_within(s, u, cover, &found, err);
+  if (rc == MSG_OK && found.unnamed) { /* documents of old nodes */
+    note_unnamed(s);
+    BSON_APPEND_NULL(&query, "topic");
+    rc = gather_from(s, u, "name", &query, &found, err);
+  }
+  bson_destroy(&query);
   return rc;
 }
 
 int msg_mongo_topics_of(msg_mongo_session *s, msg_mongo_use *u, const msg_pattern *pattern,
                         const msg_pattern *const *paused, size_t paused_count, msg_texts *out,
                         msg_err *err) {
-  bson_t query = BSON_INITIALIZER;
-  bool unnamed = false, ignored = false;
-  if (s->place->kind == MSG_MONGO_TOPIC)
-    return topics_at(s, u, pattern, paused, paused_count, out, err);
   if (pattern && msg_pattern_kind_of(pattern) == MSG_PATTERN_EXACT) {
     const char *topic = msg_pattern_text(pattern);
+    if (s->place->kind == MSG_MONGO_TOPIC && !msg_mongo_place_is_of(s->place, topic))
+      return MSG_OK;
     return !is_wanted(topic, pattern, paused, paused_count) || msg_texts_add(out, topic) == MSG_OK
                ? MSG_OK
                : msg_err_nomem(err);
   }
-  int rc = gather_from(s, u, "topic", &query, pattern, paused, paused_count, out, &unnamed, err);
-  if (rc == MSG_OK && unnamed) { /* documents of old nodes */
-    note_unnamed(s);
-    BSON_APPEND_NULL(&query, "topic");
-    rc = gather_from(s, u, "name", &query, pattern, paused, paused_count, out, &ignored, err);
-  }
-  bson_destroy(&query);
+  msg_texts cover = {0}, stored = {0};
+  int rc = pattern ? msg_pattern_cover(pattern, &cover) : msg_texts_add(&cover, "*");
+  rc = rc == MSG_OK ? msg_mongo_topics_within(s, u, &cover, &stored, err) : msg_err_nomem(err);
+  msg_texts_sort_unique(&stored);
+  for (size_t i = 0; rc == MSG_OK && i < stored.n; i++)
+    if (is_wanted(stored.at[i], pattern, paused, paused_count) &&
+        msg_texts_add(out, stored.at[i]) != MSG_OK)
+      rc = msg_err_nomem(err);
+  msg_texts_clear(&stored);
+  msg_texts_clear(&cover);
   return rc;
 }
 

@@ -13,6 +13,9 @@
 int msg_mongo_topics_of(msg_mongo_session *s, msg_mongo_use *u, const msg_pattern *pattern,
                         const msg_pattern *const *paused, size_t paused_count, msg_texts *out,
                         msg_err *err);
+/** Add the stored topics within a cover (msg_pattern_cover). The result may have others too. */
+int msg_mongo_topics_within(msg_mongo_session *s, msg_mongo_use *u, const msg_texts *cover,
+                            msg_texts *out, msg_err *err);
 /** Topics a query takes at most. */
 #define MSG_MONGO_TOPICS_MAX 60
 /** topic: {$in: [...]}, and `name` where there is no topic. */

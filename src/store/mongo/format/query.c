@@ -63,6 +63,37 @@ void msg_mongo_append_texts(bson_t *doc, const char *key, const char *op, char *
   bson_append_document_end(doc, &in);
 }
 
+/* The server turns such an expression into a range of an index. Without memory it matches all. */
+static void append_prefix(bson_t *array, const char *key, const char *starred) {
+  msg_str regex = MSG_STR_INIT;
+  msg_str_append(&regex, "^");
+  msg_mongo_append_quoted(&regex, starred);
+  if (!regex.nomem)
+    regex.s[regex.n - strlen("\\*")] = '\0';
+  BSON_APPEND_REGEX(array, key, regex.nomem ? "^" : regex.s, "");
+  msg_str_clear(&regex);
+}
+
+void msg_mongo_append_cover(bson_t *doc, const char *key, const msg_texts *cover, bool null) {
+  bson_t in, array;
+  char buffer[16];
+  const char *k;
+  BSON_APPEND_DOCUMENT_BEGIN(doc, key, &in);
+  BSON_APPEND_ARRAY_BEGIN(&in, "$in", &array);
+  for (size_t i = 0; i < cover->n + null; i++) {
+    bson_uint32_to_string((uint32_t)i, &k, buffer, sizeof buffer);
+    const char *star = i < cover->n ? strrchr(cover->at[i], '*') : NULL;
+    if (star && !star[1])
+      append_prefix(&array, k, cover->at[i]);
+    else if (i < cover->n)
+      BSON_APPEND_UTF8(&array, k, cover->at[i]);
+    else
+      BSON_APPEND_NULL(&array, k);
+  }
+  bson_append_array_end(&in, &array);
+  bson_append_document_end(doc, &in);
+}
+
 void msg_mongo_append_alive(bson_t *doc, int64_t now_ms) {
   BCON_APPEND(doc, "delete_at", "{", "$not", "{", "$lte", BCON_DATE_TIME(now_ms), "}", "}");
 }

@@ -22,6 +22,8 @@ void msg_mongo_append_ids(bson_t *doc, const char *key, const char *op, const ms
 /** key: {op: [texts]}. `null`: and null, which means missing, too. */
 void msg_mongo_append_texts(bson_t *doc, const char *key, const char *op, char *const *texts,
                             size_t n, bool null);
+/** key: {$in: [...]} for the names and prefixes of msg_pattern_cover. `null` is as above. */
+void msg_mongo_append_cover(bson_t *doc, const char *key, const msg_texts *cover, bool null);
 /** Not expired at `now_ms`: delete_at: {$not: {$lte: now}}. */
 void msg_mongo_append_alive(bson_t *doc, int64_t now_ms);
 /** The same by the server's own clock: $expr. */

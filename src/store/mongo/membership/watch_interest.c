@@ -17,21 +17,16 @@
 
 /* The topics of one kind of messages. */
 struct topics {
-  char *at[MSG_MONGO_TOPICS_MAX];
-  size_t n;
-  bool all; /* a pattern, or too many */
+  msg_texts cover;
+  bool all; /* The cover admits every topic, is too long, or is incomplete. */
 };
 
 static void add_topic(struct topics *t, const msg_pattern *p) {
-  const char *text = msg_pattern_text(p);
-  bool exact = msg_pattern_kind_of(p) == MSG_PATTERN_EXACT;
-  for (size_t i = 0; exact && i < t->n; i++)
-    if (strcmp(t->at[i], text) == 0)
-      return;
-  if (exact && t->n < MSG_MONGO_TOPICS_MAX)
-    t->at[t->n++] = (char *)text;
-  else
-    t->all = true;
+  if (t->all)
+    return;
+  bool failed = msg_pattern_cover(p, &t->cover) != MSG_OK;
+  msg_texts_sort_unique(&t->cover);
+  t->all = failed || t->cover.n > MSG_MONGO_TOPICS_MAX || msg_texts_have(&t->cover, "*");
 }
 
 static void add_claimed_locked(const msg_mongo_tend *t, const msg_mongo_queue *queue,
@@ -50,7 +45,7 @@ static void begin_one(bson_t *array, int *n, bson_t *one) {
 /* Old nodes have `name` alone. */
 static void append_of_topics(bson_t *any, int *n, const struct topics *t, bool exclusive) {
   bson_t one;
-  if (!t->all && t->n == 0)
+  if (!t->all && t->cover.n == 0)
     return;
   for (int old = 0; old < (t->all ? 1 : 2); old++) {
     begin_one(any, n, &one);
@@ -61,8 +56,8 @@ static void append_of_topics(bson_t *any, int *n, const struct topics *t, bool e
     if (old)
       BSON_APPEND_NULL(&one, "fullDocument.topic");
     if (!t->all)
-      msg_mongo_append_texts(&one, old ? "fullDocument.name" : "fullDocument.topic", "$in", t->at,
-                             t->n, false);
+      msg_mongo_append_cover(&one, old ? "fullDocument.name" : "fullDocument.topic", &t->cover,
+                             false);
     bson_append_document_end(any, &one);
   }
 }
@@ -127,7 +122,7 @@ static void append_inserts_locked(const msg_mongo_tend *t, const msg_mongo_queue
                                   bson_t *inserts) {
   bson_t any;
   int n = 0;
-  struct topics heard = {.n = 0}, claimed = {.n = 0};
+  struct topics heard = {0}, claimed = {0};
   BSON_APPEND_UTF8(inserts, "operationType", "insert");
   if (t->own_count + t->heard_count == 0)
     return; /* who did not even announce itself may want anything */
@@ -141,6 +136,8 @@ static void append_inserts_locked(const msg_mongo_tend *t, const msg_mongo_queue
   append_of_topics(&any, &n, &heard, false);
   append_of_topics(&any, &n, &claimed, true);
   bson_append_array_end(inserts, &any);
+  msg_texts_clear(&heard.cover);
+  msg_texts_clear(&claimed.cover);
 }
 
 bson_t *msg_mongo_interest_match(const msg_mongo_session *s, uint64_t *version) {
@@ -289,13 +286,17 @@ void msg_mongo_interest_claim(msg_mongo_session *s, const msg_pattern *pattern, 
 
 bool msg_mongo_interest_claimed(const msg_mongo_session *s, bson_t *filter) {
   msg_mongo_tend *t = s->store->tend;
-  struct topics claimed = {.n = 0};
+  struct topics claimed = {0};
   msg_mutex_lock(t->mtx);
   add_claimed_locked(t, s->queue, &claimed);
-  if (!claimed.all && claimed.n > 0)
-    msg_mongo_append_texts(filter, "topic", "$in", claimed.at, claimed.n, false);
   msg_mutex_unlock(t->mtx);
-  return claimed.all || claimed.n > 0;
+  bool any = claimed.all || claimed.cover.n > 0;
+  for (size_t i = 0; s->store->plain && i < claimed.cover.n; i++) /* PoppyDB gets only names. */
+    claimed.all = claimed.all || strchr(claimed.cover.at[i], '*');
+  if (any && !claimed.all)
+    msg_mongo_append_cover(filter, "topic", &claimed.cover, true);
+  msg_texts_clear(&claimed.cover);
+  return any;
 }
 
 bool msg_mongo_interest_claims(const msg_mongo_session *s) {

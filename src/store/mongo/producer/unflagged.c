@@ -23,8 +23,13 @@ typedef struct reading {
 
 /* --- where to look --------------------------------------------------------------------------- */
 
-static int add_stored_topics(msg_mongo_session *at, msg_mongo_use *u, void *topics, msg_err *err) {
-  return msg_mongo_topics_of(at, u, NULL, NULL, 0, topics, err);
+struct topic_search {
+  msg_texts cover, *topics;
+};
+
+static int add_stored_topics(msg_mongo_session *at, msg_mongo_use *u, void *arg, msg_err *err) {
+  struct topic_search *search = arg;
+  return msg_mongo_topics_within(at, u, &search->cover, search->topics, err);
 }
 
 /* The server does not know our patterns, so they are matched here against the stored topics. */
@@ -32,18 +37,18 @@ static int find_topics(msg_mongo_session *s, msg_mongo_use *u, const msg_subscri
                        const char *only, msg_texts *out, msg_err *err) {
   msg_texts candidates = {0};
   msg_mongo_places places = {0};
-  bool has_pattern = false;
+  struct topic_search search = {.topics = &candidates};
   int rc = MSG_OK;
   for (size_t i = 0; rc == MSG_OK && i < set->n; i++) {
     const msg_pattern *pattern = set->rows[i].pattern;
     if (msg_pattern_kind_of(pattern) != MSG_PATTERN_EXACT)
-      has_pattern = true;
+      rc = msg_pattern_cover(pattern, &search.cover);
     else
       rc = msg_texts_add(&candidates, msg_pattern_text(pattern));
   }
-  if (rc == MSG_OK && has_pattern &&
+  if (rc == MSG_OK && search.cover.n > 0 &&
       (rc = msg_mongo_places_of(s, u, NULL, NULL, &places, err)) == MSG_OK)
-    rc = msg_mongo_places_each(s, u, &places, add_stored_topics, &candidates, err);
+    rc = msg_mongo_places_each(s, u, &places, add_stored_topics, &search, err);
   msg_texts_sort_unique(&candidates);
   for (size_t i = 0; rc == MSG_OK && i < candidates.n; i++) {
     const char *topic = candidates.at[i];
@@ -52,6 +57,7 @@ static int find_topics(msg_mongo_session *s, msg_mongo_use *u, const msg_subscri
       rc = msg_texts_add(out, topic);
   }
   msg_mongo_places_clear(&places);
+  msg_texts_clear(&search.cover);
   msg_texts_clear(&candidates);
   return rc == MSG_NOMEM ? msg_err_nomem(err) : rc;
 }
