@@ -6,6 +6,8 @@
 #define BACKOFF_CAP_MS   5000
 /* A watch is only a doorbell: after this silence waiters look all the same. */
 #define SILENCE_MS 5000
+/* A whole round must begin and end within a wait, so two rounds and their round trips must fit. */
+enum { ROUNDS_PER_WAIT = 4, ROUND_MIN_MS = 10, ROUND_MAX_MS = 500, PACED_MS = 3000 };
 
 static atomic_bool exiting;
 struct msg_cursor_tuning msg_cursor_tuned = {BACKOFF_FIRST_MS, BACKOFF_CAP_MS, SILENCE_MS};
@@ -263,6 +265,19 @@ int64_t msg_cursor_told(msg_cursor *c) {
   watch->ops->watch_info(watch, &info);
   unpin(c);
   return info.told_ms;
+}
+
+void msg_cursor_pace(msg_cursor *c, int64_t timeout_ms) {
+  const int64_t round_ms = timeout_ms / ROUNDS_PER_WAIT, now_ms = msg_clock_mono_ms();
+  /* A watch that polls vouches for nothing, and would only poll more often. */
+  if (!c->tends || round_ms < ROUND_MIN_MS || round_ms >= ROUND_MAX_MS || msg_cursor_told(c) == 0)
+    return;
+  msg_mutex_lock(c->mtx);
+  if (round_ms <= c->round_ms || now_ms >= c->paced_until_ms) {
+    c->round_ms = round_ms;
+    c->paced_until_ms = now_ms + PACED_MS;
+  }
+  msg_mutex_unlock(c->mtx);
 }
 
 void msg_cursor_handed(msg_cursor *c) {

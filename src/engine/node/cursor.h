@@ -79,6 +79,9 @@ enum msg_wake msg_cursor_sleep(msg_cursor *c, msg_gate *gate, uint32_t mark, int
 int msg_cursor_gone(msg_cursor *c, msg_err *err);
 /** All that came until then has been pushed; monotonic, 0: that is not known. */
 int64_t msg_cursor_told(msg_cursor *c);
+/** A wait of this length has timed out. For a while, a change stream then ends its rounds so early
+ *  that it vouches for the next such wait (msg_cursor_told), which therefore needs no query. */
+void msg_cursor_pace(msg_cursor *c, int64_t timeout_ms);
 /** Something was handed out: the lag of the last event ends here. */
 void msg_cursor_handed(msg_cursor *c);
 

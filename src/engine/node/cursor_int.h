@@ -48,6 +48,7 @@ struct msg_cursor {
   int64_t last_event_ms; /* wall; 0 never */
   int64_t event_mono_ms; /* monotonic, of an event nothing was handed out for yet; 0 none */
   int64_t lag_ms, restarts;
+  int64_t round_ms, paced_until_ms; /* Until that monotonic time, no round lasts longer. */
 };
 
 /** What comes is pushed from now on, or is not any more: who waits looks at the store.

@@ -92,13 +92,20 @@ static void take_event(msg_cursor *c, msg_event *event) {
     msg_deliver_ring(c->store);
 }
 
+static int64_t round_end_ms(msg_cursor *c) {
+  const int64_t now_ms = msg_clock_mono_ms();
+  msg_mutex_lock(c->mtx);
+  int64_t round_ms = now_ms < c->paced_until_ms ? c->round_ms : msg_cursor_tuned.silence_ms;
+  msg_mutex_unlock(c->mtx);
+  return now_ms + round_ms;
+}
+
 /* Follows an open watch to its end, and says why it ended. */
 static void follow(msg_watch *watch, msg_cursor *c, msg_err *why) {
   for (;;) {
     msg_event event = {.kind = MSG_EVENT_CHANGED};
     msg_message_init(&event.message);
-    int64_t until_ms = msg_clock_mono_ms() + msg_cursor_tuned.silence_ms;
-    int rc = watch->ops->watch_next(watch, until_ms, &event, why);
+    int rc = watch->ops->watch_next(watch, round_end_ms(c), &event, why);
     if (rc != MSG_OK && rc != MSG_TIMEOUT) {
       why->rc = rc;
       return;

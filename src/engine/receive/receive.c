@@ -237,6 +237,8 @@ int msg_node_await(msg_node *node, msg_call *call, const char *pattern, int64_t 
     do
       rc = await(&look, &w, compiled, max, out, err);
     while (rc == MSG_BUSY && (rc = msg_wait_for_lock(&w, err)) == MSG_OK);
+    if (rc == MSG_TIMEOUT && w.last)
+      msg_cursor_pace(node->cursor, timeout_ms);
     msg_look_end(&look);
     msg_wait_end(&w);
   }

@@ -12,7 +12,7 @@ import weakref
 from collections import defaultdict, deque
 from collections.abc import Callable
 
-from .background import CLOSE_S, WAIT_MS, AsyncClosing
+from .background import CLOSE_S, AsyncClosing
 from .connection import query, query_messages
 from .shared_node import BusHost, Queue, SharedNode, wake_waiters
 from .subscription import Message, message_of
@@ -21,6 +21,7 @@ _log = logging.getLogger("sqlite_msg")
 
 _PLAIN_NAME = re.compile(r"[\w.:-]+")  # Such a pattern matches only itself. The engine tests all others.
 _MATCHES = "SELECT p.key, t.key FROM json_each(?) AS p, json_each(?) AS t WHERE msg_topic_matches(p.value, t.value)"
+_WAIT_MS = 2000  # On MongoDB, a shorter wait would cost more round trips.
 _READS_PER_TURN = 100  # A reader with a backlog lets other asyncio tasks run after this many messages.
 
 
@@ -180,7 +181,7 @@ class _Receiver(SharedNode):
             changed = list(self._changed)
         for pattern in changed:
             self._update(db, pattern)
-        rows = self._receive(db, "recipients", WAIT_MS)
+        rows = self._receive(db, "recipients", _WAIT_MS)
         if messages := [message_of(row) for row in rows if row[-1] is None]:
             self._deliver(self._route(db, messages))
 

@@ -444,10 +444,11 @@ static int wait_for_events(mongo_watch *w, int64_t deadline_mono_ms, msg_err *er
       return stopped(w, err);
     if (tends && msg_mongo_upkeep_tend(&w->upkeep, w->streams))
       return tell_change(w) == MSG_OK ? MSG_OK : msg_err_nomem(err);
-    if (msg_clock_mono_ms() >= deadline_mono_ms)
+    const int64_t left_ms = deadline_mono_ms - msg_clock_mono_ms();
+    if (left_ms <= 0)
       return msg_err_set(err, MSG_TIMEOUT, "watch '%s': nothing came", w->session->queue->name);
-    int64_t wait_ms =
-        tends ? msg_mongo_upkeep_pause_ms(&w->upkeep, deadline_mono_ms) : MSG_MONGO_ROUND_MS;
+    int64_t wait_ms = tends ? msg_mongo_upkeep_pause_ms(&w->upkeep, deadline_mono_ms)
+                            : BSON_MIN(left_ms, MSG_MONGO_ROUND_MS);
     rc = w->streams ? follow(w, wait_ms, err) : look_at_count(w, wait_ms, err);
     if (rc != MSG_OK && atomic_load(&w->woken)) /* which ended it */
       return stopped(w, err);
