@@ -205,7 +205,7 @@ int msg_mongo_topics_within(msg_mongo_session *s, msg_mongo_use *u, const msg_te
     return msg_mongo_place_topics(s, u, s->place, out, err);
   bson_t query = BSON_INITIALIZER;
   struct found found = {.topics = out};
-  /* PoppyDB lacks $unionWith, and a shard may read every document for a $group. */
+  /* For PoppyDB the client evaluates pipelines, and a shard may read every document to $group. */
   bool reads_all = s->store->plain || s->store->sharded || msg_texts_have(cover, "*");
   int rc = reads_all ? gather_from(s, u, "topic", &query, &found, err)
                      : gather_within(s, u, cover, &found, err);
