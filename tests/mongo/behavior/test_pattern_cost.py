@@ -69,10 +69,11 @@ class Unrelated(Case):
         self.assertLess(link.downloaded_bytes - before, 50 * MANY)
 
     def test_a_pattern_finds_the_messages_that_have_only_a_name(self):
-        old = java_message("task.old", exclusive=True)
-        del old["topic"]
-        self.insert(old)
-        self.assertEqual(self.db("me").claim("task.*")["topic"], "task.old")
+        for pattern in PATTERNS:
+            old = java_message("task.old", exclusive=True)
+            del old["topic"]
+            self.insert(old)
+            self.assertEqual(self.db().claim(pattern, HOUR_MS)["topic"], "task.old")
 
 
 class Idle(Case):

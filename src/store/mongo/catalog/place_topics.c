@@ -49,6 +49,8 @@ static int distinct(const msg_mongo_session *s, msg_mongo_use *u, const char *fi
   BSON_APPEND_UTF8(&cmd, "distinct", s->names.messages);
   BSON_APPEND_UTF8(&cmd, "key", field);
   BSON_APPEND_DOCUMENT(&cmd, "query", query);
+  if (bson_has_field(query, "$and")) /* A range needs byte order, whatever the collection has. */
+    BCON_APPEND(&cmd, "collation", "{", "locale", "simple", "}");
   bool ok = mongoc_client_read_command_with_opts(u->client, s->store->db, &cmd, NULL, NULL, reply,
                                                  &error);
   bson_destroy(&cmd);
@@ -83,6 +85,21 @@ static int gather_from(const msg_mongo_session *s, msg_mongo_use *u, const char 
     rc = note_values(found, &reply, err);
   bson_destroy(&reply);
   return rc;
+}
+
+/* If the cover is one prefix, appends its range. The negations also admit a missing topic. */
+static bool append_range(bson_t *query, const msg_texts *cover) {
+  const char *text = cover->at[0];
+  const size_t n = strlen(text);
+  if (cover->n > 1 || n < 2 || text[n - 1] != '*' || (unsigned char)text[n - 2] >= 0x7F)
+    return false;
+  char *from = bson_strndup(text, n - 1), *to = bson_strdup(from);
+  to[n - 2]++;
+  BCON_APPEND(query, "$and", "[", "{", "topic", "{", "$not", "{", "$lt", BCON_UTF8(from), "}", "}",
+              "}", "{", "topic", "{", "$not", "{", "$gte", BCON_UTF8(to), "}", "}", "}", "]");
+  bson_free(from);
+  bson_free(to);
+  return true;
 }
 
 /* Reads one index key for each topic within the cover. Documents without a topic have their own
@@ -207,10 +224,13 @@ int msg_mongo_topics_within(msg_mongo_session *s, msg_mongo_use *u, const msg_te
   struct found found = {.topics = out};
   /* For PoppyDB the client evaluates pipelines, and a shard may read every document to $group. */
   bool reads_all = s->store->plain || s->store->sharded || msg_texts_have(cover, "*");
-  int rc = reads_all ? gather_from(s, u, "topic", &query, &found, err)
-                     : gather_within(s, u, cover, &found, err);
+  /* A distinct costs the server much less than a pipeline, but it can skip to only one range. */
+  int rc = reads_all || append_range(&query, cover)
+               ? gather_from(s, u, "topic", &query, &found, err)
+               : gather_within(s, u, cover, &found, err);
   if (rc == MSG_OK && found.unnamed) { /* documents of old nodes */
     note_unnamed(s);
+    bson_reinit(&query);
     BSON_APPEND_NULL(&query, "topic");
     rc = gather_from(s, u, "name", &query, &found, err);
   }

@@ -13,7 +13,8 @@
 int msg_mongo_topics_of(msg_mongo_session *s, msg_mongo_use *u, const msg_pattern *pattern,
                         const msg_pattern *const *paused, size_t paused_count, msg_texts *out,
                         msg_err *err);
-/** Add the stored topics within a cover (msg_pattern_cover). The result may have others too. */
+/** Add the stored topics within a cover (msg_pattern_cover), which is not empty. The result may
+ *  have others too. */
 int msg_mongo_topics_within(msg_mongo_session *s, msg_mongo_use *u, const msg_texts *cover,
                             msg_texts *out, msg_err *err);
 /** Topics a query takes at most. */
