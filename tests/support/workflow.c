@@ -292,9 +292,9 @@ void workflow_run(const char *target, const char *layout) {
   find_a_cycle(db);
   list_each_state(db);
   list_what_workers_serve(db);
+  diagnose_two_backlogs(db);
   lose_a_job_of_a_batch(db);
   complete_on_a_new_connection(db, path, target, layout);
-  diagnose_two_backlogs(db);
   sqlite3 *other = open_node(path, target, layout);
   call_a_responder(db, other);
   publish_beside_a_writer(db, other);
