@@ -47,9 +47,13 @@ static int read_state(const msg_invocation *in, const msg_claim_key *key, enum m
   msg_opened *o;
   msg_call call;
   msg_message job;
+  msg_filter filter;
+  msg_filter_init(&filter);
+  filter.bare = filter.ignores_locks = filter.own_claims = true;
+  filter.unused = MSG_FIELDS_PAYLOAD;
   int rc = msg_in_call(in, NULL, MSG_CALL_READ, &o, &call, err);
   *out = MSG_CLAIM_LOST;
-  if (rc != MSG_OK || (rc = call.session->ops->get(call.session, &key->id, &job, err)) != MSG_OK)
+  if (rc != MSG_OK || (rc = msg_find_by_id(call.session, filter, &key->id, &job, err)) != MSG_OK)
     return rc == MSG_NOTFOUND ? MSG_OK : rc;
   if (job.state == MSG_STATE_CLAIMED && strcmp(job.token, key->token) == 0)
     *out = MSG_CLAIM_HELD;

@@ -136,6 +136,7 @@ static int look_at_runs(msg_use *u, msg_session *session, const msg_message *job
   msg_run run;
   filter.id = s->id;
   filter.durable = s->durable;
+  filter.omits_value = true;
   int rc = MSG_STORE(u, session, history.find, &filter, &runs, s->err);
   if (rc != MSG_OK)
     return rc;
@@ -163,8 +164,7 @@ static int look_at_store(msg_use *u, msg_session *session, bool durable, search 
   msg_message job = MSG_MESSAGE_INIT;
   msg_job_status_clear(s->out);
   s->durable = durable;
-  int rc = durable ? msg_use_get_durable(u, session, s->id, &job, s->err)
-                   : MSG_STORE(u, session, get, s->id, &job, s->err);
+  int rc = msg_use_get_state(u, session, s->id, durable, &job, s->err);
   if (rc != MSG_OK && rc != MSG_NOTFOUND)
     return rc;
   bool live = false;

@@ -19,7 +19,7 @@ typedef struct edit {
 /* Returns MSG_OK if a majority has the job as unfinished, and MSG_NOTFOUND if it does not. */
 static int find_durably_unfinished(msg_use *u, msg_session *s, const msg_oid *id, msg_err *err) {
   msg_message job = MSG_MESSAGE_INIT;
-  int rc = msg_use_get_durable(u, s, id, &job, err);
+  int rc = msg_use_get_state(u, s, id, true, &job, err);
   if (rc == MSG_OK && !msg_message_is_unfinished_job(&job))
     rc = MSG_NOTFOUND;
   msg_message_clear(&job);

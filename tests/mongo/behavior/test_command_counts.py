@@ -107,6 +107,31 @@ class Downloads(Case):
         self.assertEqual(db.one("SELECT msg_work('t', 'SELECT work()', json_object('max', 1))"), 1)
         self.assertEqual(link.downloaded_bytes // size, 1)
 
+    def test_no_question_about_a_job_downloads_its_value(self):
+        size = 1_000_000
+        worker = self.db(path=self.path + ".elsewhere")
+        link, db = self.link(), self.db()
+        worker.rows("INSERT INTO msg_policies(topic, keep_ms) VALUES ('*', '1d')")
+        job = worker.enqueue("t", "x" * size)
+
+        def check(expected, sql, *parameters):
+            self.assertEqual((db.one(sql, job, *parameters), link.downloaded_bytes // size), (expected, 0))
+
+        check("ready", "SELECT msg_status(?) ->> 'state'")
+        token = worker.claim("t", HOUR_MS)["token"]
+        link.commands.clear()
+        check("claimed", "SELECT msg_status(?) ->> 'state'")
+        self.assertEqual(sum(bytes.fromhex(job) in each.body for each in link.commands), 1)
+        check("held", "SELECT msg_claim_state(?, ?)", token)
+        worker.rows("SELECT msg_reject(?, 'bad', ?, 'trace')", job, token)
+        check("lost", "SELECT msg_claim_state(?, ?)", token)
+        check("dead", "SELECT msg_attempt_state(?, 1)")
+        check("trace", "SELECT msg_status(?) ->> 'detail'")
+        job = worker.enqueue("t", "x" * size)
+        worker.rows(ACK, job, worker.claim("t", HOUR_MS)["token"], 7)
+        worker.rows("SELECT msg_flush(60000)")
+        check(7, "SELECT msg_status(?) ->> 'result'")
+
 
 class Settlements(Counting):
     @for_10_and_100

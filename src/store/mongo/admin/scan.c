@@ -58,6 +58,22 @@ static bool may_be_locked(const msg_filter *f) {
                                         1U << MSG_STATE_PROCESSED | 1U << MSG_STATE_EXPIRED);
 }
 
+/* A query for nothing but one id does not depend on the locks, so it reads the lock only if the
+ * document needs it. */
+static bool reads_lock_last(const msg_filter *f) {
+  return f->id_count == 1 && !f->states && !f->term_count && !f->ignores_locks;
+}
+
+static int apply_lock(msg_mongo_scan *scan, const msg_filter *f, msg_message *m, msg_err *err) {
+  int rc = MSG_OK;
+  if (reads_lock_last(f) && m->exclusive && m->state != MSG_STATE_CLAIMED)
+    rc = msg_mongo_locks_read(&scan->u, &scan->places, f->ids, scan->now_ms, &scan->locks, err);
+  if (rc == MSG_OK)
+    return msg_mongo_locks_apply(&scan->locks, m, err);
+  msg_message_clear(m);
+  return rc;
+}
+
 static int note_found(void *found, const bson_t *doc, msg_err *err) {
   (void)doc;
   (void)err;
@@ -91,7 +107,8 @@ int msg_mongo_scan_begin(msg_mongo_scan *scan, msg_mongo_session *s, const msg_f
     rc = places_of(s, &scan->u, f, &scan->places, err);
   if (rc == MSG_OK && uses_deliver_at)
     rc = msg_mongo_sets_detect(s, &scan->u, err);
-  if (rc == MSG_OK && scan->places.n && !f->ignores_locks && may_be_locked(f))
+  if (rc == MSG_OK && scan->places.n && !f->ignores_locks && may_be_locked(f) &&
+      !reads_lock_last(f))
     rc = msg_mongo_locks_read(&scan->u, &scan->places, f->id_count == 1 ? f->ids : NULL,
                               scan->now_ms, &scan->locks, err);
   return rc;
@@ -228,7 +245,7 @@ int msg_mongo_scan_next(msg_mongo_scan *scan, const msg_filter *f, msg_message *
       continue;
     }
     if (rc == MSG_OK)
-      rc = msg_mongo_locks_apply(&scan->locks, out, err);
+      rc = apply_lock(scan, f, out, err);
     if (rc != MSG_OK)
       return rc;
     if (msg_message_uses_sets(out))
