@@ -87,8 +87,9 @@ def _declare(tasks: Tasks) -> None:
 
 def _work(reference: str, options: dict[str, Any], child: Child) -> None:
     tasks = _import_tasks(reference)
-    with closing(tasks._connect_worker()) as db:
-        child.run(TaskWorker(tasks, db, **options))
+    if db := child.connect(tasks._connect_worker):
+        with closing(db):
+            child.run(TaskWorker(tasks, db, **options))
 
 
 def _import_tasks(reference: str) -> Tasks:

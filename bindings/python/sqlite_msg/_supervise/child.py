@@ -2,15 +2,19 @@
 
 import io
 import itertools
+import logging
 import os
+import sqlite3
 import sys
 import threading
+import time
 from collections.abc import Callable, Sequence
 from contextlib import AbstractContextManager, suppress
 from dataclasses import dataclass, field
 from functools import partial
 from typing import Literal, NamedTuple
 
+from .._client.connection import is_temporary
 from .._work.attempt import Attempt
 from .._work.base import MAX_JOBS
 from .._work.checkouts import follow_sqlalchemy
@@ -26,8 +30,10 @@ from .burst import is_held_back
 from .logs import configure_logging
 from .process_group import Connection, halt, join_group, kill_group, open_memory
 
+_log = logging.getLogger("sqlite_msg")
 _pid = os.getpid()
 
+_CONNECT_AGAIN_S = 0.25
 _HELD_BACK_MS = 250  # A burst waits this long for a limit to lift before it looks at the queue again.
 
 # A process reports its first job, and how its worker has ended. A "spent" one is to be replaced.
@@ -147,6 +153,23 @@ class Child:
         self._is_working = self._stopped = self._is_spent = False
         self._ended_jobs = itertools.count(1)  # Several threads may advance this.
         self._on_stop: Callable[[], object] = bool
+
+    def connect(self, open_queue: Callable[[], sqlite3.Connection]) -> sqlite3.Connection | None:
+        """Call `open_queue` until the file is free and the server answers. Return None if the process has to stop."""
+        has_warned = False
+        with on_shutdown_signal(self._stop):
+            while not self._stopped:
+                try:
+                    return open_queue()
+                except Exception as error:
+                    if not is_temporary(error):
+                        raise
+                    if not has_warned:
+                        configure_logging()
+                        _log.warning("The worker process cannot start yet: %s", error)
+                    has_warned = True
+                time.sleep(_CONNECT_AGAIN_S)
+        return None
 
     def run(self, worker: SupervisedWorker) -> None:
         """Run `worker` until it is stopped or spent, or in a burst until no job is left for it."""

@@ -8,6 +8,7 @@ from collections.abc import Awaitable, Iterator, Sequence
 from concurrent.futures import Future
 from contextlib import ExitStack, contextmanager, suppress
 from contextvars import ContextVar
+from functools import partial
 from typing import Any, cast
 
 import django
@@ -18,7 +19,7 @@ from django.db import close_old_connections, connections, reset_queries, transac
 from django.utils import timezone
 from django.utils.module_loading import autodiscover_modules
 
-from .._client.connection import query
+from .._client.connection import query, store_and_queue
 from .._client.coordination import schedule, unschedule
 from .._client.options import duration_ms
 from .._client.results import status
@@ -275,7 +276,15 @@ def work(alias: str, queues: Sequence[str], options: dict[str, Any], child: Chil
     django.setup()
     autodiscover_modules("tasks")
     configure_worker_logging()
-    child.run(TaskWorker(our_backend(alias), queues, **options))
+    backend = our_backend(alias)
+    if child.connect(partial(_open_queue, backend)):
+        child.run(TaskWorker(backend, queues, **options))
+
+
+def _open_queue(backend: Backend) -> sqlite3.Connection:
+    with queue_connection(backend.database) as db:
+        store_and_queue(db)  # The queue opens at its first use.
+        return db
 
 
 def drain(backend: str = "default", queues: Sequence[str] = ()) -> int:
