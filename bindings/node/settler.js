@@ -2,6 +2,7 @@
 "use strict";
 const { setImmediate: nextTurn, setTimeout: sleep } = require("node:timers/promises");
 const { inTurns } = require("./access.js");
+const { nowMs } = require("./attempt.js");
 const { isOpen, isOutage, isTemporary, query, withoutWaiting } = require("./connection.js");
 const { bind } = require("./convert.js");
 const { FILE_CODES, fileCodeOf } = require("./drivers/index.js");
@@ -11,7 +12,8 @@ const { Snooze } = require("./handler.js");
 
 const MAX_RESULTS = 100; // SQLite may limit a call to 127 arguments.
 const FULL_DISK_MS = 500;
-const GROUPS_TO_GROW = 16; // The limit of a group doubles when this many full groups have succeeded.
+const SLOW_MS = 30_000; // The server can end a transaction before a long timeout does.
+const REMEMBER_MS = 300_000; // A timeout limits the groups for this long.
 
 /** @param {Attempt[]} attempts */
 function claimsOf(attempts) {
@@ -49,7 +51,7 @@ class Settler {
   /** @type {{group: Finished[], sent: Promise<void>} | undefined} More jobs can join this group. */
   #next;
   #groupLimit = Infinity;
-  #fullGroups = 0;
+  #timeout = { tookMs: 0, at: 0 }; // The last group that timed out took so long, and ended then.
 
   /**
    * @param {import("./access.js").Access} access
@@ -166,24 +168,38 @@ class Settler {
 
   /**
    * A group that times out may be too large for the link to the server, so the next ones are half its size.
+   * The limit shrinks and grows like that of the outbox's deliveries (src/engine/outbox/retry.c).
    * @param {import("./background.js").Background} background
    * @param {Finished[]} group
    */
   async #sendGroup(background, group) {
     const { claim, busyMs, add } = this.#claimer.prefetch(group.length);
     const message = { acks: acknowledgements(group), claim, busyMs, isLocal: this.#access.isLocal };
+    const began = nowMs();
     try {
       await background.call(message, (rows, ageMs) => {
         for (const { attempt } of group) attempt.succeed();
         add(rows, ageMs);
       });
     } catch (error) {
-      if (isOutage(error) && group.length > 1) [this.#groupLimit, this.#fullGroups] = [Math.ceil(group.length / 2), 0];
+      const tookMs = nowMs() - began;
+      if (isOutage(error) && group.length > 1 && (await this.#isTimeout(tookMs))) {
+        [this.#groupLimit, this.#timeout] = [Math.ceil(group.length / 2), { tookMs, at: began + tookMs }];
+      }
       throw error;
     }
-    if (group.length === this.#groupLimit) this.#fullGroups += 1;
-    if (this.#fullGroups === GROUPS_TO_GROW) [this.#groupLimit, this.#fullGroups] = [2 * this.#groupLimit, 0];
+    if (nowMs() - this.#timeout.at >= REMEMBER_MS) this.#groupLimit = Infinity;
+    else if (group.length === this.#groupLimit && nowMs() - began < this.#timeout.tookMs / 2) this.#groupLimit *= 2;
     return true;
+  }
+
+  /**
+   * A call that fails sooner has met an outage, which says nothing about the size of its group.
+   * @param {number} tookMs
+   */
+  async #isTimeout(tookMs) {
+    const [{ ms }] = await this.#access.query("SELECT msg_config('write_timeout_ms') AS ms");
+    return tookMs >= Math.min(ms / 2, SLOW_MS);
   }
 }
 

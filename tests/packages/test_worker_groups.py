@@ -1,5 +1,6 @@
 """Workers whose group acknowledgements time out although the server answers."""
 
+import os
 import re
 import sys
 import uuid
@@ -10,13 +11,22 @@ from installed import MONGODB, SOURCE, Case, column, needs
 sys.path.append(str(SOURCE / "tests/mongo"))
 from between import Between
 
-SLOTS, LARGE_JOBS, JOBS = 8, 32, 160
+SLOTS, LARGE_JOBS, JOBS = 8, 16, 64
+HALF = SLOTS // 2
+# The link moves the workers' clock by these times. A slow group takes more than half as long as the lost one.
+LOSS_S, SLOW_S, REMEMBER_S = 30, 60, 300
 MOST_LOSSES = 8  # The link then passes everything, so that a worker that repeats its group does not hang the test.
 
 # The handlers of both workers end together whenever all slots are taken, and return their job's value.
 PYTHON = f"""
-import asyncio, os, sqlite3, sys
+import asyncio, os, sqlite3, sys, time
 import sqlite_msg
+
+def moved_clock(real=time.monotonic):
+    is_ours = sys._getframe(1).f_globals["__name__"].startswith("sqlite_msg")
+    return real() + is_ours * os.path.getsize("seconds")
+
+time.monotonic = moved_clock
 
 async def handle(job):
     await all_running.wait()
@@ -28,6 +38,8 @@ asyncio.run(sqlite_msg.Worker(db, sys.argv[1], handle, concurrency={SLOTS}, idle
 """
 NODE = f"""
 const {{ load, Worker }} = require("sqlite-msg");
+const real = process.hrtime.bigint;
+process.hrtime.bigint = () => real() + BigInt(require("fs").statSync("seconds").size * 1e9);
 const [running, db] = [[], require("better-sqlite3")("worker.db")];
 async function handle(job) {{
   await new Promise((end) => running.push(end) === {SLOTS} && running.splice(0).forEach((each) => each()));
@@ -39,28 +51,38 @@ new Worker(db, process.argv[1], handle, {{ concurrency: {SLOTS}, idleMs: 0, leas
 
 
 class NarrowLink(Between):
-    """Loses a request that has the results of more than half a group of large jobs."""
+    """Loses a request that has the results of more than half a group of large jobs.
 
-    def __init__(self):
+    Half a group is slow if its results contain `slow`. The size of the file `seconds` is the time that this has taken.
+    """
+
+    def __init__(self, seconds, slow):
         super().__init__(urlsplit(MONGODB).netloc)
-        self.lost, self.passed = [], []
+        self.seconds, self.slow, self.lost, self.passed = seconds, slow, [], []
+        seconds.touch()
+
+    def take(self, seconds):
+        os.truncate(self.seconds, self.seconds.stat().st_size + seconds)
 
     def observe(self, source, piece):
         results = frozenset(re.findall(rb"result-\w+", piece))
-        if sum(b"large" in each for each in results) > SLOTS // 2 and len(self.lost) < MOST_LOSSES:
+        if sum(b"large" in each for each in results) > HALF and len(self.lost) < MOST_LOSSES:
+            self.take(0 if self.lost else LOSS_S)
             self.lost.append(results)
             while source.recv(65536):
                 pass
             raise ConnectionAbortedError
-        if results:
-            self.passed.append(len(results))
+        if results and results not in self.passed:
+            self.passed.append(results)
+            self.take(SLOW_S if len(results) == HALF and self.slow in piece else 0)
 
 
 class MongoDB(Case):
     target = MONGODB
 
-    def check(self, *worker):
-        db, link, topic = self.connect(), NarrowLink(), uuid.uuid4().hex
+    def halves(self, *worker, slow):
+        """Return how many groups of half the size pass before the first whole one."""
+        db, link, topic = self.connect(), NarrowLink(self.folder / "seconds", slow), uuid.uuid4().hex
         values = [f"large{n}" if n < LARGE_JOBS else f"small{n}" for n in range(JOBS)]
         with db:
             db.execute("INSERT INTO msg_policies(topic, keep_ms) VALUES (?, '1h')", [topic])
@@ -72,12 +94,19 @@ class MongoDB(Case):
         # The extension itself may repeat a request before its call times out.
         self.assertLess(len(link.lost), MOST_LOSSES, "The worker repeated its group.")
         self.assertEqual(len(set(link.lost)), 1, "Exactly one group must time out.")
-        self.assertIn(SLOTS // 2, link.passed)
-        self.assertEqual(max(link.passed), SLOTS, "The groups did not grow again.")
+        sizes = [len(each) for each in link.passed]
+        self.assertIn(SLOTS, sizes, "The groups did not grow again.")
+        return sum(size == HALF for size in sizes[: sizes.index(SLOTS)])
+
+    def check(self, *worker, large_halves):
+        # The first quick half doubles the limit. The other half of the same jobs follows it.
+        self.assertEqual(self.halves(*worker, slow=b"result-large"), large_halves + 2)
+        # Without a quick one, the limit ends after five minutes.
+        self.assertEqual(self.halves(*worker, slow=b"result-"), REMEMBER_S // SLOW_S + 1)
 
     def test_python_halves_its_groups_and_lets_them_grow_again(self):
-        self.check(sys.executable, "-c", PYTHON)
+        self.check(sys.executable, "-c", PYTHON, large_halves=2)  # It settles the lost group job by job.
 
     @needs("node")
     def test_node_halves_its_groups_and_lets_them_grow_again(self):
-        self.check("node", "-e", NODE)
+        self.check("node", "-e", NODE, large_halves=4)

@@ -21,7 +21,8 @@ _BEGIN_TRIES = 4
 _LATE_COMMIT_S = 1
 _FULL_DISK_S = 0.5
 _MOST_RESULTS = 100  # SQLite limits a function to 127 arguments.
-_GROUPS_TO_GROW = 16  # The limit of a group doubles when this many full groups have succeeded.
+_SLOW_S = 30  # The server can end a transaction before a long timeout does.
+_REMEMBER_S = 300  # A timeout limits the groups for this long.
 
 
 class Settler:
@@ -33,7 +34,8 @@ class Settler:
         # These jobs were waiting when a stopping worker gave up on the store. Each would only wait as long again.
         self._given_up: dict[Attempt, sqlite3.Error] = {}
         self._met_full_disk: set[Attempt] = set()  # The worker held these when it last waited for space.
-        self._group_limit, self._full_groups = sys.maxsize, 0
+        self._group_limit = sys.maxsize
+        self._timeout_s = self._timed_out_at = 0.0  # The last group that timed out took so long, and ended then.
         self.idle_since = time.monotonic()
 
     async def settle(self, conclude: Callable[[Attempt], None]) -> None:
@@ -72,19 +74,30 @@ class Settler:
                     conclude(attempt)
 
     async def _acknowledge_in_groups(self, attempts: list[Attempt]) -> None:
-        """A group that times out may be too large for the link to the server, so the next ones are half its size."""
+        """A group that times out may be too large for the link to the server, so the next ones are half its size.
+
+        The limit shrinks and grows like that of the outbox's deliveries (src/engine/outbox/retry.c).
+        """
         while attempts:
             group, attempts = attempts[: self._group_limit], attempts[self._group_limit :]
+            began = time.monotonic()
             try:
                 await self._acknowledge_together(group)
             except sqlite3.Error as error:
-                if is_outage(error) and len(group) > 1:
-                    self._group_limit, self._full_groups = (len(group) + 1) // 2, 0
+                now = time.monotonic()
+                if is_outage(error) and len(group) > 1 and self._is_timeout(now - began):
+                    self._group_limit, self._timeout_s, self._timed_out_at = (len(group) + 1) // 2, now - began, now
                 raise
-            if len(group) == self._group_limit and group[0].ending is DONE:
-                self._full_groups += 1
-            if self._full_groups == _GROUPS_TO_GROW:
-                self._group_limit, self._full_groups = 2 * self._group_limit, 0
+            now = time.monotonic()
+            if now - self._timed_out_at >= _REMEMBER_S:
+                self._group_limit = sys.maxsize
+            elif len(group) == self._group_limit and group[0].ending is DONE and now - began < self._timeout_s / 2:
+                self._group_limit *= 2
+
+    def _is_timeout(self, seconds: float) -> bool:
+        """A call that fails sooner has met an outage, which says nothing about the size of its group."""
+        [(timeout_ms,)] = query(self._scope.db, "SELECT msg_config('write_timeout_ms')")
+        return seconds >= min(int(timeout_ms) / 2000, _SLOW_S)
 
     async def _acknowledge_together(self, attempts: list[Attempt]) -> None:
         """Acknowledge all these jobs in one commit, or none of them."""
