@@ -29,7 +29,9 @@ class Worker(OwnServer):
         with contextlib.ExitStack() as stack:
             running = db.running("""SELECT msg_work('t', 'SELECT step(); INSERT INTO done VALUES (:value)',
                 '{"max":2, "lease_ms":600000}')""")
-            support.until(lambda: calls and running.rolled_back.is_set())  # The acknowledgement has failed.
+            support.until(lambda: calls)
+            # The write lock is free once the COMMIT has failed.
+            self.plain(timeout=support.PATIENCE_S).executescript("BEGIN IMMEDIATE; ROLLBACK")
             # With this error a claim fails at once, instead of after its timeout.
             self.fail_point("alwaysOn", failCommands=reads, errorCode=50)
             before = store_calls()
