@@ -25,6 +25,11 @@ def parse_command(message):
     return Command(name.decode(), collection, b"\x08autocommit\0" in body, len(message), body)
 
 
+def is_sweep(command):
+    """Tells whether the command looks for due messages. Such commands follow the wall clock, which no test stops."""
+    return command.name == "find" and b"sq.until" in command.body and b"delete_after_processing" in command.body
+
+
 class Between:
     """Passes on what a client and a server say to each other, and replaces the keys of `swaps` by their values.
 

@@ -7,6 +7,7 @@ import sqlite3
 import threading
 import time
 
+from between import is_sweep
 from harness import HOUR_MS, Between, Case, OwnServer, clock, main, support, until
 
 TIMES = 30
@@ -14,10 +15,6 @@ TIMES = 30
 BACKGROUND = TIMES // 2
 COMPLETE = "INSERT INTO msg_acks(id, token, action) VALUES (?, ?, 'complete')"
 INSERT = "INSERT INTO done VALUES (:value)"
-
-
-def is_sweep(command):
-    return command.name == "find" and b"sq.until" in command.body and b"delete_after_processing" in command.body
 
 
 class Link(Between):
@@ -100,7 +97,7 @@ class Counting(Case):
 
     @contextlib.contextmanager
     def counted(self, commands, locked):
-        """Asserts upper bounds. Sweeps follow the wall clock, so they have a test of their own."""
+        """Asserts upper bounds, without the sweeps, which have a test of their own."""
         self.proxy.commands.clear()
         self.proxy.locked.clear()
         self.proxy.watch(self.plain(timeout=0))
@@ -220,7 +217,8 @@ class LostClaims(Counting):
                 with self.subTest(handler, **settings), contextlib.closing(self.node(**settings)) as me:
                     self.enqueue([1])
                     runs = self.lose(me, {1})
-                    self.assertEqual((self.work(me, handler, max=1), me.one("SELECT msg_flush()"), runs), (0, 0, {1: 1}))
+                    self.assertEqual((self.work(me, handler, max=1), runs), (0, {1: 1}))
+                    self.assertEqual(me.one("SELECT msg_flush()"), 0)
                     self.assertEqual((self.done(), self.other.claim("next")), ([], None))
 
 
