@@ -57,11 +57,15 @@ static int refresh(msg_node *node, const msg_call *call, msg_err *err) {
   msg_mutex_unlock(node->mtx);
 
   msg_mutex_lock(cache->mtx);
-  if (rc == MSG_OK)
+  /* Another thread may have read the policies meanwhile, after a change that this read lacks. */
+  const unsigned newer_by = cache->generation - seen;
+  const bool is_overtaken = newer_by > 0 && newer_by <= msg_records_generation - seen;
+  if (rc == MSG_OK && !is_overtaken)
     set = atomic_exchange(&cache->set, set);
   /* The call goes on with the last known policies if it can do without the server or still has
    * time to reach it, and if its user is only allowed to read the messages. */
-  if (rc == MSG_UNAVAILABLE && (call->buffered || (has_time && cache->due_ms))) {
+  if ((rc == MSG_OK && is_overtaken) ||
+      (rc == MSG_UNAVAILABLE && (call->buffered || (has_time && cache->due_ms)))) {
     rc = MSG_OK;
   } else if (rc == MSG_OK || rc == MSG_AUTH) {
     rc = MSG_OK;

@@ -67,7 +67,7 @@ static bool is_own(const msg_relay *r, const msg_oid *writer) {
 }
 
 /* Tells whether the waiting batches of different writers may share a transaction. Only settlements
- * and plain sends may. The other writes rely on what their own process knows about collections, groups and sets. */
+ * and plain sends may, because other writes rely on what their process knows about the queue. */
 static bool can_combine_locked(const msg_relay *r) {
   return msg_store_has(r->store, MSG_CAP_WHOLE) &&
          r->backlog.waiting.first->serial > r->backlog.complex_serial;

@@ -23,7 +23,7 @@ static int read_calls(msg_use *u, msg_session *session, const msg_filter *filter
   return rc == MSG_NOTFOUND ? MSG_OK : rc;
 }
 
-/* An ordinary job that this node has claimed lately costs no read, nor does an item with a claim. */
+/* An item with a claim costs no read, nor does an ordinary job that the node has claimed lately. */
 int msg_failed_calls_find(msg_use *u, msg_call *call, msg_settle_item *items, size_t n,
                           msg_list *out, msg_err *err) {
   msg_filter filter;

@@ -15,8 +15,8 @@ int msg_mongo_set_places_add(msg_mongo_txn *t, const msg_put *items, size_t n, m
 int msg_mongo_set_places(msg_mongo_txn *t, msg_mongo_places *out, msg_err *err);
 /** Asks the server whether the queue uses sets, unless queue->uses_sets says so already. */
 int msg_mongo_sets_detect(msg_mongo_session *s, msg_mongo_use *u, msg_err *err);
-/** Tells whether the queue is known to use sets. A node that only acknowledges a member has no other
- *  sign of its set, so this asks the server if a node was announced since the last question. */
+/** Tells whether the queue is known to use sets. A node that only acknowledges a member has no
+ *  other sign of its set, so this asks the server if a node was announced since it last asked. */
 bool msg_mongo_sets_in_use(msg_mongo_session *s, msg_mongo_use *u);
 
 #endif

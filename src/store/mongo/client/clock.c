@@ -45,7 +45,7 @@ bool msg_mongo_clock_is_stale(const msg_mongo_store *store) {
          msg_mongo_clock_offset_ms(store) != clock->offset_ms;
 }
 
-/* The thread sent its last command at this monotonic time. Connecting and logging in came before. */
+/* The thread sent its last command at this monotonic time, after it had connected and logged in. */
 static _Thread_local int64_t sent_ms;
 
 void msg_mongo_clock_note_command(void) {
