@@ -133,6 +133,27 @@ class Local(WithEngine):
         self.assertDone(self.run_task(complete))
         self.assertCountEqual(*nodes)
 
+    def test_opening_the_queue_leaves_a_deferred_transaction_able_to_write(self):
+        class Contended(sqlite3.Connection):
+            """Another connection commits just after the package has opened the queue."""
+
+            def cursor(self):
+                if "FROM msg_cursors" in "".join(statements) and not other.total_changes:
+                    other.execute("INSERT INTO done VALUES (0)")
+                return super().cursor()
+
+        def complete(job):
+            with closing(sqlite3.connect(self.tasks.path, factory=Contended)) as db, db:
+                db.set_trace_callback(statements.append)
+                db.execute("BEGIN")
+                job.complete(db, result=1)
+                db.execute("INSERT INTO done VALUES (1)")
+
+        statements = []
+        other = self.enterContext(closing(sqlite3.connect(self.tasks.path, timeout=PATIENCE_S, isolation_level=None)))
+        other.execute("PRAGMA journal_mode = wal")
+        self.assertDone(self.run_task(complete), rows=(0, 1))
+
     def test_many_threads_commit_each_row_once(self):
         task = self.task(lambda number: self.complete(self.tasks.current_job, number))
         jobs = [self.enqueue(task, number) for number in range(60)]

@@ -181,8 +181,9 @@ def _with_current_node(db: sqlite3.Connection, at_once: bool = False) -> _Opened
     if serial is None or serial != opened.serial:
         sql = "SELECT store, store_id, msg_config('queue'), msg_node_serial() FROM msg_cursors WHERE is_current"
         with without_waiting(db) if at_once else nullcontext():
-            if at_once:
-                query(db, "SELECT msg_config('queue')")  # This creates msg_cursors in temp, where it needs no lock.
+            # This creates msg_cursors in temp. In main, reading it would take a lock, and would leave an open
+            # transaction with a snapshot, from which its first write could not wait for another writer.
+            query(db, "SELECT msg_config('queue')")
             [(store, store_id, queue, serial)] = query(db, sql)
         opened.place, opened.store_id, opened.serial = (store, queue), store_id, serial
     return opened
