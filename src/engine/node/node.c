@@ -60,7 +60,7 @@ static void free_node(msg_node *node) {
     msg_free(node->audience.reached[i].name);
   for (size_t i = 0; i < MSG_MISSED_MAX; i++)
     msg_free(node->audience.missed[i].name);
-  msg_policy_cache_close(node->policies);
+  msg_policy_cache_release(node->policies);
   msg_free(node->estimates.at);
   msg_inbox_clear(&node->inbox);
   msg_free(node->listens);
@@ -75,6 +75,14 @@ static void free_node(msg_node *node) {
   if (node->cursor)
     msg_registry_unref(node->store);
   msg_free(node);
+}
+
+static void share_policies(msg_node *other, void *arg) {
+  msg_node *node = arg;
+  if (node->policies || strcmp(other->queue, node->queue) != 0)
+    return;
+  node->policies = other->policies;
+  node->policies->refs++;
 }
 
 static int build(msg_node *node, msg_store *store, const msg_settings *settings, msg_err *err) {
@@ -92,8 +100,12 @@ static int build(msg_node *node, msg_store *store, const msg_settings *settings,
   if (!node->id || !node->queue || !node->mtx || !node->idle || !node->looked_on || !node->changes)
     return msg_err_nomem(err);
   int rc = msg_policy_new(settings, &node->policy, err);
-  if (rc != MSG_OK || (rc = msg_policy_cache_open(node, err)) != MSG_OK)
+  if (rc != MSG_OK)
     return rc;
+  if (msg_store_has(store, MSG_CAP_SERVER))
+    msg_nodes_each(store, share_policies, node);
+  if (!node->policies && !(node->policies = msg_policy_cache_new()))
+    return msg_err_nomem(err);
   node->cursor = msg_registry_cursor(store);
   if (!node->cursor)
     return msg_err_set(err, MSG_MISUSE, "open node '%s': its store is not registered",

@@ -61,6 +61,8 @@ struct msg_node {
 
   /* shared: atomic */
   atomic_bool shut;
+  /* The node has seen `policies` while they were fresh. Until then it never falls back on them. */
+  atomic_bool has_policies;
   atomic_uint empty_wakes; /* Local claims were woken this often since one last got a job. */
   _Atomic int64_t stats[MSG_STAT_COUNT];
   msg_scheduler scheduler;

@@ -6,27 +6,17 @@
 #include "engine/node/node_int.h"
 #include "store/health.h"
 
-static void share(msg_node *other, void *arg) {
-  msg_node *node = arg;
-  if (node->policies || strcmp(other->queue, node->queue) != 0)
-    return;
-  node->policies = other->policies;
-  node->policies->refs++;
+msg_policy_cache *msg_policy_cache_new(void) {
+  msg_policy_cache *cache = msg_zalloc(sizeof *cache);
+  if (!cache || !(cache->mtx = msg_mutex_new())) {
+    msg_free(cache);
+    return NULL;
+  }
+  cache->refs = 1;
+  return cache;
 }
 
-int msg_policy_cache_open(msg_node *node, msg_err *err) {
-  if (msg_store_has(node->store, MSG_CAP_SERVER))
-    msg_nodes_each(node->store, share, node);
-  if (node->policies)
-    return MSG_OK;
-  if (!(node->policies = msg_zalloc(sizeof *node->policies)))
-    return msg_err_nomem(err);
-  node->policies->refs = 1;
-  node->policies->mtx = msg_mutex_new();
-  return node->policies->mtx ? MSG_OK : msg_err_nomem(err);
-}
-
-void msg_policy_cache_close(msg_policy_cache *cache) {
+void msg_policy_cache_release(msg_policy_cache *cache) {
   if (!cache || --cache->refs > 0)
     return;
   msg_policies_release(cache->set);
@@ -49,7 +39,8 @@ static int refresh(msg_node *node, const msg_call *call, msg_err *err) {
   int64_t now_ms = msg_clock_mono_ms();
   if (set && set->has_fair_groups)
     node->store->has_seen_fair_groups = true;
-  if (rc == MSG_OK || rc == MSG_AUTH)
+  const bool has_read = rc == MSG_OK || rc == MSG_AUTH;
+  if (has_read)
     node->store->has_read_policies = true;
 
   msg_mutex_lock(node->mtx);
@@ -65,15 +56,17 @@ static int refresh(msg_node *node, const msg_call *call, msg_err *err) {
   /* The call goes on with the last known policies if it can do without the server or still has
    * time to reach it, and if its user is only allowed to read the messages. */
   if ((rc == MSG_OK && is_overtaken) ||
-      (rc == MSG_UNAVAILABLE && (call->buffered || (has_time && cache->due_ms)))) {
+      (rc == MSG_UNAVAILABLE && (call->buffered || (has_time && node->has_policies)))) {
     rc = MSG_OK;
-  } else if (rc == MSG_OK || rc == MSG_AUTH) {
+  } else if (has_read) {
     rc = MSG_OK;
     cache->due_ms = now_ms + MSG_POLICIES_REFRESH_MS;
     cache->read_ms = msg_clock_now_ms();
     cache->generation = seen;
   }
   msg_mutex_unlock(cache->mtx);
+  if (has_read)
+    node->has_policies = true;
   msg_policies_release(set);
   return rc;
 }
@@ -86,8 +79,10 @@ int msg_policies_acquire(msg_node *node, const msg_call *call, msg_policies **ou
   msg_policy_cache *cache = node->policies;
   bool stale = cache->generation != msg_records_generation || msg_clock_mono_ms() >= cache->due_ms;
   int rc = stale && !msg_policies_offline(node, call) ? refresh(node, call, err) : MSG_OK;
+  if (!stale && !node->has_policies)
+    node->has_policies = true;
   *out = NULL;
-  if (rc != MSG_OK || !cache->set)
+  if (rc != MSG_OK || !node->has_policies || !cache->set)
     return rc;
   msg_mutex_lock(cache->mtx);
   *out = cache->set;
@@ -134,7 +129,7 @@ int msg_policies_for_settling(msg_node *node, const msg_call *call, const msg_un
     const struct msg_unit_settle *s = &unit->settles[i];
     if (s->how.verb == MSG_SETTLE_EXTEND)
       continue;
-    bool is_unknown = !cache->due_ms || cache->generation != msg_records_generation;
+    bool is_unknown = !node->has_policies || cache->generation != msg_records_generation;
     bool needed = is_unknown || msg_policies_known_to_keep(node) ||
                   (msg_session_is_local(call->session) && known_to_limit(node));
     const char *checked = NULL;

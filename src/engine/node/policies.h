@@ -23,10 +23,10 @@ typedef struct msg_policy_cache {
   atomic_uint generation;
 } msg_policy_cache;
 
-/** Gives a new node its copy, which is shared or empty. Errors: MSG_NOMEM. */
-int msg_policy_cache_open(msg_node *node, msg_err *err);
+/** Returns an empty copy with one reference, or NULL if memory is out. */
+msg_policy_cache *msg_policy_cache_new(void);
 /** Gives up a node's reference. NULL is allowed. */
-void msg_policy_cache_close(msg_policy_cache *cache);
+void msg_policy_cache_release(msg_policy_cache *cache);
 
 /** Get the node's policies for a call that is about to write. Release *out afterwards. A buffered
  *  call gets the last known set if the server is unreachable or the node is offline. */

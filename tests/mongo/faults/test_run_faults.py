@@ -34,6 +34,7 @@ class Faults(OwnServer):
 
     def test_a_connection_that_cannot_read_the_policies_does_not_drop_the_run(self):
         _, job, token = self.claim_in_worker()
+        clock.skip(1000)  # The policies that the process's other nodes have read are then too old.
         db = self.db("fresh", {"write_timeout_ms": 1000})
         self.stall("find", namespace=f"{self.database}.sq.records.msg")
         db.rows("BEGIN IMMEDIATE")
