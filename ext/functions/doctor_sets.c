@@ -10,6 +10,7 @@
 
 #include "base/mem.h"
 #include "base/str.h"
+#include "engine/monitor/subjects.h"
 
 enum { CYCLES_MAX = 10, NAMES_MAX = 20 };
 enum edge { TO_SET, TO_GROUP, TO_JOB = TO_SET, TO_NEXT_MEMBER = TO_GROUP, EDGES };
@@ -31,7 +32,7 @@ static int note_waiting(void *any, const msg_set *set) {
 }
 
 /* Keeps only the fields that the search needs, because values can be large. */
-static int keep_job(msg_list *jobs, const msg_message *m) {
+static int keep_job(void *jobs, const msg_message *m) {
   const msg_message slim = {.id = m->id,
                             .topic = m->topic,
                             .group = m->group,
@@ -51,20 +52,10 @@ static int read_blocked(msg_session *session, msg_list *jobs, msg_err *err) {
   if (rc != MSG_OK || !any_waiting)
     return rc;
   msg_filter filter;
-  msg_find *find = NULL;
   msg_filter_init(&filter);
   filter.states = 1u << MSG_STATE_BLOCKED;
   filter.bare = true;
-  rc = session->ops->admin.find(session, &filter, &find, err);
-  if (rc != MSG_OK)
-    return rc;
-  msg_message m;
-  while (rc == MSG_OK && (rc = find->ops->find_next(find, &m, err)) == MSG_OK) {
-    rc = keep_job(jobs, &m);
-    msg_message_clear(&m);
-  }
-  find->ops->find_close(find);
-  return rc == MSG_NOTFOUND ? MSG_OK : rc;
+  return msg_each_job(session, &filter, keep_job, jobs, err);
 }
 
 static int compare_groups(const msg_message *a, const msg_message *b) {

@@ -84,8 +84,6 @@ int msg_channel_drain(msg_channel *channel, const msg_call *call, msg_err *err);
 
 /** Buffers the unit, which takes effect when the transaction commits. */
 int msg_channel_write(msg_channel *channel, const msg_actor *actor, msg_unit *unit, msg_err *err);
-/** Tells whether COMMIT can make the only check of a settlement's claim: see msg_settle_item. */
-bool msg_channel_commit_checks_claims(const msg_channel *channel);
 /** Does what the store's find_duplicate does, and counts the sends of the open transaction and of
  *  the outbox too. In a transaction, it finds only the former while the store is out of reach. */
 int msg_channel_find_duplicate(msg_channel *channel, const msg_call *call, msg_put *put,

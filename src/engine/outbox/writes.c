@@ -317,9 +317,10 @@ static int buffer_settle(msg_channel *channel, const msg_actor *actor, const msg
   return msg_err_nomem(err);
 }
 
-/* A server without transactions would keep the other writes of a commit that it refuses, and
+/* Tells whether COMMIT can make the only check of a settlement's claim: see msg_settle_item.
+ * A server without transactions would keep the other writes of a commit that it refuses, and
  * another queue's direct sends would be visible by then. */
-bool msg_channel_commit_checks_claims(const msg_channel *channel) {
+static bool commit_checks_claims(const msg_channel *channel) {
   return !channel->settings.offline && msg_store_has(channel->store, MSG_CAP_WHOLE) &&
          !channel->txn->channels->next;
 }
@@ -335,7 +336,7 @@ static int buffer_settles(msg_channel *channel, const msg_actor *actor, const ms
   /* The COMMIT of an offline node checks nothing, so other processes' settles are loaded here. */
   if (channel->settings.offline)
     msg_channel_refresh(channel, MSG_REFRESH_ADDED, NULL);
-  bool reads = !msg_channel_commit_checks_claims(channel);
+  bool reads = !commit_checks_claims(channel);
   for (size_t i = 0; i < n; i++)
     reads = reads || !items[i].claim;
   int rc = msg_channel_await_settles(channel, items, n, err);
