@@ -150,14 +150,16 @@ static int take_back(batch *b, msg_err *err) {
                     err);
 }
 
+/* Between two updates, a sweep can return a job, and another thread of its worker can take it back.
+ * The updates follow the job through these states in that order, so that one of them finds it. */
 static int extend(batch *b, msg_err *err) {
+  int (*const steps[])(batch *, msg_err *) = {extend_unswept, skip_java_locks, take_back,
+                                              extend_unswept};
+  int rc = MSG_OK;
   narrow(b, NULL);
-  /* This comes first, because a sweep between the two updates must not make both miss. */
-  int rc = b->n > 0 ? extend_unswept(b, err) : MSG_OK;
-  if (rc != MSG_OK || b->n == 0)
-    return rc;
-  rc = skip_java_locks(b, err);
-  return rc != MSG_OK || b->n == 0 ? rc : take_back(b, err);
+  for (size_t i = 0; rc == MSG_OK && b->n > 0 && i < sizeof steps / sizeof *steps; i++)
+    rc = steps[i](b, err);
+  return rc;
 }
 
 int msg_mongo_lapsed_extend(msg_mongo_session *s, msg_mongo_use *u, const msg_actor *actor,
