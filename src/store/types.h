@@ -37,6 +37,7 @@ typedef struct msg_put {
   bool repeated; /* out, also of transaction.check: this process's failed send has stored it. */
   bool resumes;  /* The store notes here that the key belongs to an unfinished send. */
   bool has_jobs; /* The store notes here that it makes jobs for subscriptions from the message. */
+  int64_t stamp_ms; /* Unless this is 0, the store has chosen to send the message at this time. */
 } msg_put;
 
 /* What one node may be handed now. */

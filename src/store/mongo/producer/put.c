@@ -60,16 +60,15 @@ static void join_group(msg_mongo_session *s, const msg_message *m, struct msg_mo
     standing->turn = atomic_fetch_add(&s->store->turns, 1) + 1;
 }
 
-/* `now_ms`: server's time by which it was routed. `group` is NULL unless the job stands in one.
- * Unless `stamp_ms` is 0, the message is sent at that time. */
-static int build(msg_mongo_session *s, const msg_put *item, int64_t now_ms, int64_t stamp_ms,
+/* `now_ms`: server's time by which it was routed. `group` is NULL unless the job stands in one. */
+static int build(msg_mongo_session *s, const msg_put *item, int64_t now_ms,
                  struct msg_mongo_group *group, bson_t *doc, msg_err *err) {
   const msg_message *m = item->message;
   bool later = msg_mongo_is_later(s, m, now_ms);
   msg_mongo_standing standing = {.has_jobs = item->has_jobs,
                                  .now_ms = later ? now_ms : INT64_MAX,
                                  .shift_ms = msg_mongo_clock_offset_ms(s->store)};
-  msg_message sent = stamp_ms ? msg_mongo_stamped(m, stamp_ms) : *m;
+  msg_message sent = item->stamp_ms ? msg_mongo_stamped(m, item->stamp_ms) : *m;
   sent.id = item->id;
   if (group)
     join_group(s, &sent, group, &standing);
@@ -82,7 +81,7 @@ static int put_one(msg_mongo_session *s, const msg_mongo_routes *r, msg_err *err
   bson_t doc = BSON_INITIALIZER;
   msg_mongo_session at = msg_mongo_session_at(s, r->at[0].place);
   const msg_message *m = r->at[0].items[0]->message;
-  int rc = build(&at, r->at[0].items[0], r->now_ms, 0, NULL, &doc, err);
+  int rc = build(&at, r->at[0].items[0], r->now_ms, NULL, &doc, err);
   if (rc == MSG_OK)
     rc = msg_mongo_combine(&at, m, &doc, err);
   bson_destroy(&doc);
@@ -101,10 +100,29 @@ struct putting {
   size_t next;             /* This item of the route begins the next batch. */
 };
 
-static int64_t stamp_of(const msg_mongo_putting *p) {
-  if (!p->stamp)
-    return 0;
-  return p->stamp_ms ? p->stamp_ms : msg_clock_now_ms();
+/* Within a millisecond, the server orders messages by their ids, and a node by their seq. Neither
+ * follows the order of sending if different processes have made the ids. */
+static bool would_overtake(const msg_put *item, const msg_put *earlier) {
+  const msg_message *m = item->message, *before = earlier->message;
+  return item->stamp_ms == earlier->stamp_ms && !m->id_given && !before->id_given &&
+         (msg_oid_cmp(&m->id, &before->id) < 0 ||
+          msg_mongo_seq(&m->id) < msg_mongo_seq(&before->id));
+}
+
+/* Gives the items up to `last` their times, in order. A broadcast that would overtake the one before
+ * it waits for the next millisecond, because a time in the future would be a delay. */
+static void stamp_up_to(msg_mongo_putting *p, const msg_put *last) {
+  while (p->stamp && last->stamp_ms == 0) {
+    msg_put *item = &p->items[p->stamped++];
+    item->stamp_ms = msg_clock_now_ms();
+    if (!msg_message_is_broadcast(item->message))
+      continue;
+    if (p->last_broadcast && would_overtake(item, p->last_broadcast)) {
+      msg_clock_sleep_ms(1);
+      item->stamp_ms = msg_clock_now_ms();
+    }
+    p->last_broadcast = item;
+  }
 }
 
 /* Finds where the batch's groups end, and which have a head or are about to get one. */
@@ -117,7 +135,8 @@ static int read_groups(struct putting *w, msg_err *err) {
       continue;
     if (!msg_mongo_groups_add(&w->groups, m->topic, m->group))
       return msg_err_nomem(err);
-    int64_t sent_ms = w->p->stamp ? stamp_of(w->p) : m->timestamp_ms;
+    stamp_up_to(w->p, w->route->items[i]);
+    int64_t sent_ms = w->p->stamp ? w->route->items[i]->stamp_ms : m->timestamp_ms;
     if (!m->copied && sent_ms + offset_ms < from_ms)
       from_ms = sent_ms + offset_ms;
   }
@@ -200,7 +219,8 @@ static int next_batch(struct putting *w, size_t *i, bson_t **docs, size_t *n, ms
       break;
     w->lone_head = alone;
     docs[*n] = bson_new();
-    rc = build(w->t->s, item, w->p->routes->now_ms, stamp_of(w->p), g, docs[*n], err);
+    stamp_up_to(w->p, item);
+    rc = build(w->t->s, item, w->p->routes->now_ms, g, docs[*n], err);
     bytes += docs[(*n)++]->len;
   }
   return rc;
@@ -247,15 +267,18 @@ int msg_mongo_put_work(msg_mongo_txn *t, void *arg, msg_err *err) {
   for (size_t i = 0; i < p->n; i++) {
     p->items[i].existed = p->items[i].resumes = false;
     p->items[i].id = p->items[i].message->id;
+    p->items[i].stamp_ms = 0;
   }
   msg_mongo_replaced replaced = {0};
   int rc = msg_mongo_set_places_add(t, p->items, p->n, err);
   if (rc == MSG_OK)
     rc = msg_mongo_keys_enter(t, p->items, p->n, &replaced, err);
-  if (p->jobs && p->jobs->n > 0)
-    p->stamp_ms = msg_clock_now_ms();
-  for (size_t i = 0; p->jobs && i < p->jobs->n; i++)
-    p->jobs->jobs[i].put.existed = p->jobs->jobs[i].event->existed;
+  for (size_t i = 0; p->jobs && i < p->jobs->n; i++) {
+    struct msg_fanout_job *job = &p->jobs->jobs[i];
+    stamp_up_to(p, job->event);
+    job->put.stamp_ms = job->event->stamp_ms;
+    job->put.existed = job->event->existed;
+  }
   for (size_t i = 0; rc == MSG_OK && i < p->routes->n; i++)
     rc = put_at(t, p, &p->routes->at[i], err);
   if (rc != MSG_OK || (rc = msg_mongo_keys_confirm(t, p->items, p->n, err)) != MSG_OK)

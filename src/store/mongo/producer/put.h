@@ -13,7 +13,8 @@ typedef struct msg_mongo_putting {
   const msg_mongo_routes *routes; /* of the items */
   bool stamp;                     /* what was due at once is sent now */
   msg_fanout *jobs; /* Unless this is NULL, the routes also have these jobs of the items. */
-  int64_t stamp_ms; /* The work sets this if there are jobs, so that they get their event's time. */
+  size_t stamped;   /* The work has given this many items their time. */
+  const msg_put *last_broadcast; /* This is the last broadcast among those, or NULL. */
 } msg_mongo_putting;
 
 /** Writes the sends of the unit, and the jobs that subscriptions get for them. */
