@@ -49,7 +49,7 @@ static int read_state(const msg_invocation *in, const msg_claim_key *key, enum m
   msg_message job;
   msg_filter filter;
   msg_filter_init(&filter);
-  filter.bare = filter.ignores_locks = filter.own_claims = true;
+  filter.bare = filter.ignores_locks = true;
   filter.unused = MSG_FIELDS_PAYLOAD;
   int rc = msg_in_call(in, NULL, MSG_CALL_READ, &o, &call, err);
   *out = MSG_CLAIM_LOST;

@@ -19,14 +19,12 @@ MOST_LOSSES = 8  # The link then passes everything, so that a worker that repeat
 
 # The handlers of both workers end together whenever all slots are taken, and return their job's value.
 PYTHON = f"""
-import asyncio, os, sqlite3, sys, time
+import asyncio, os, sqlite3, sys, time, types
 import sqlite_msg
+from sqlite_msg._work import run, settler
 
-def moved_clock(real=time.monotonic):
-    is_ours = sys._getframe(1).f_globals["__name__"].startswith("sqlite_msg")
-    return real() + is_ours * os.path.getsize("seconds")
-
-time.monotonic = moved_clock
+run.time = settler.time = types.SimpleNamespace(**vars(time))
+settler.time.monotonic = lambda: time.monotonic() + os.path.getsize("seconds")
 
 async def handle(job):
     await all_running.wait()

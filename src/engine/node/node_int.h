@@ -140,7 +140,7 @@ static inline int msg_use_get_header(msg_use *u, msg_session *session, const msg
     return MSG_STORE(u, session, get, id, out, err);
   msg_filter filter;
   msg_filter_init(&filter);
-  filter.bare = filter.ignores_locks = filter.own_claims = true;
+  filter.bare = filter.ignores_locks = true;
   filter.unused = MSG_FIELDS_PAYLOAD;
   msg_node_count(u->node, MSG_STAT_STORE_CALLS, 1);
   int rc = msg_find_by_id(session, filter, id, out, err);

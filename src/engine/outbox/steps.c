@@ -64,7 +64,7 @@ int msg_channel_confirm_step(msg_channel *channel, const msg_step *step, int64_t
   msg_filter filter;
   msg_message job;
   msg_filter_init(&filter);
-  filter.bare = filter.ignores_locks = filter.own_claims = true;
+  filter.bare = filter.ignores_locks = true;
   filter.unused = MSG_FIELDS_PAYLOAD;
   filter.without_step = step->name;
   msg_node_count(channel->node, MSG_STAT_STORE_CALLS, 1);

@@ -152,7 +152,7 @@ static int read_messages(msg_channel *channel, const msg_settle_item *items, siz
   msg_filter_init(&filter);
   filter.states = states;
   filter.bare = true;
-  filter.ignores_locks = filter.own_claims = !locks;
+  filter.ignores_locks = !locks;
   filter.unused = MSG_FIELDS_PAYLOAD;
   int rc = MSG_OK;
   for (size_t i = 0; rc == MSG_OK && i < n; i++)

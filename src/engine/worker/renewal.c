@@ -183,7 +183,7 @@ static void read_tasks(round_state *r, task *tasks, size_t n) {
   msg_message m;
   msg_err err = MSG_ERR_INIT;
   msg_filter_init(&filter);
-  filter.bare = filter.ignores_locks = filter.own_claims = true;
+  filter.bare = filter.ignores_locks = true;
   filter.unused = MSG_FIELDS_PAYLOAD;
   int rc = MSG_OK;
   for (task *t = tasks; rc == MSG_OK && t < tasks + n; t++)

@@ -28,7 +28,7 @@ int msg_failed_calls_find(msg_use *u, msg_call *call, msg_settle_item *items, si
                           msg_list *out, msg_err *err) {
   msg_filter filter;
   msg_filter_init(&filter);
-  filter.bare = filter.ignores_locks = filter.own_claims = true;
+  filter.bare = filter.ignores_locks = true;
   filter.unused = MSG_FIELD_BIT(VALUE) | MSG_FIELD_BIT(ADDITIONAL);
   /* Buffered jobs are stored first, because the read takes the lock that their writer needs. */
   int rc = msg_handoff_settle(u, call, items, n, NULL, err);

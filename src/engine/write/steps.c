@@ -13,7 +13,7 @@ static int find_job(const msg_use *u, msg_session *session, const msg_oid *id, u
   msg_filter filter;
   msg_filter_init(&filter);
   filter.states = states;
-  filter.bare = filter.ignores_locks = filter.own_claims = true;
+  filter.bare = filter.ignores_locks = true;
   filter.unused = MSG_FIELDS_PAYLOAD;
   msg_message_init(out);
   msg_node_count(u->node, MSG_STAT_STORE_CALLS, 1);

@@ -133,7 +133,7 @@ done:
 static int start(struct msg_mongo_find *f, msg_err *err) {
   const msg_filter *w = &f->filter;
   msg_mongo_part whole;
-  const bool has_shortcut = w->own_claims && w->id_count > 0 && f->s->queue->layout->lanes;
+  const bool has_shortcut = w->ignores_locks && w->id_count > 0 && f->s->queue->layout->lanes;
   int rc = has_shortcut ? read_own_claims(f, err) : MSG_NOTFOUND;
   if (rc != MSG_NOTFOUND)
     return rc;
