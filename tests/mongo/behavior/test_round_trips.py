@@ -173,6 +173,10 @@ class Jobs(Counting):
         token = self.other.claim("elsewhere", HOUR_MS)["token"]
         me.rows("BEGIN")
         self.assertEqual(me.one("SELECT msg_ack(?, ?)", job, token), 1)
+        me.rows("INSERT INTO done VALUES (1)")
+        me.rows("COMMIT")
+        self.assertEqual(me.one("SELECT msg_flush(60000)"), 0)
+        self.assertEqual(self.other.rows("SELECT state FROM msg_jobs WHERE id = ?", job), [])
 
 
 class Dual(Jobs):

@@ -123,6 +123,8 @@ static int read_own_claims(struct msg_mongo_find *f, msg_err *err) {
   }
   if (rc == MSG_NOTFOUND && claimed == w->id_count)
     rc = MSG_OK;
+  if (rc == MSG_NOTFOUND) /* An id may have been reused for a job in another collection. */
+    msg_mongo_forget_met(f->s, w->ids, w->id_count);
 done:
   msg_mongo_scan_end(scan);
   if (rc != MSG_OK)

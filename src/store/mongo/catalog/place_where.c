@@ -145,6 +145,14 @@ void msg_mongo_met(const msg_mongo_session *at, const msg_oid *id) {
   msg_mutex_unlock(store->mtx);
 }
 
+void msg_mongo_forget_met(const msg_mongo_session *s, const msg_oid *ids, size_t n) {
+  msg_mutex_lock(s->store->mtx);
+  for (size_t i = 0; s->store->met && i < n; i++)
+    if (msg_oid_cmp(&s->store->met[slot(&ids[i])].id, &ids[i]) == 0)
+      s->store->met[slot(&ids[i])].place = NULL;
+  msg_mutex_unlock(s->store->mtx);
+}
+
 msg_mongo_place *msg_mongo_last_met(const msg_mongo_session *s, const msg_oid *id) {
   msg_mongo_place *p = NULL;
   if (!s->queue->layout->lanes)

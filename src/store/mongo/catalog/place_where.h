@@ -34,5 +34,7 @@ int msg_mongo_where_each(msg_mongo_session *s, const char *what, const msg_oid *
 msg_mongo_place *msg_mongo_last_met(const msg_mongo_session *s, const msg_oid *id);
 /** This process has met it there. */
 void msg_mongo_met(const msg_mongo_session *at, const msg_oid *id);
+/** Forgets where this process has met the messages, so that the next write looks for them. */
+void msg_mongo_forget_met(const msg_mongo_session *s, const msg_oid *ids, size_t n);
 
 #endif
