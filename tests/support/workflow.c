@@ -268,6 +268,8 @@ static void publish_while_subscriptions_change(sqlite3 *db, sqlite3 *other, sqli
   expect(db, "SELECT sum(value) || max(topic) FROM invoices", "15order.placed");
   expect(db, "SELECT count(*) FROM msg_jobs WHERE event_id NOT NULL", "0");
   expect(db, "SELECT value FROM msg_doctor WHERE item = 'unserved subscription'", "audit");
+  host_run(db, "INSERT INTO msg_subscriptions(name, topic) VALUES ('audit', '%%.[a#].>')");
+  expect(db, "SELECT value FROM msg_doctor WHERE instr(advice, '*.[a#].*')", "audit: %.[a#].>");
 }
 
 static void diagnose_two_backlogs(sqlite3 *db) {
