@@ -8,7 +8,7 @@ import sys
 import sqlite_msg
 from installed import PATIENCE_S, Case, column
 
-PAGES = ["", "jobs", "runs", "dead", "sets", "schedules", "workers", "locks", "lanes", "outbox", "doctor"]
+PAGES = ["", *"jobs runs dead sets schedules subscriptions workers locks lanes outbox doctor".split()]
 
 
 def markup(field):

@@ -24,7 +24,8 @@ _URL = re.compile(
 )
 _TABLES = {
     f"msg_{name}"
-    for name in "jobs runs steps signals sets schedules policies history rates named_locks pending backlogs".split()
+    for name in """jobs runs steps signals sets schedules subscriptions policies history rates named_locks pending
+        backlogs""".split()
 }
 # msg_doctor cannot give this advice, because newer versions of SQLite run no SELECT under such a lock.
 _LOCKED = (

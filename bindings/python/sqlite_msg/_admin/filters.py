@@ -4,7 +4,7 @@ import json
 import re
 from collections.abc import Sequence
 from contextlib import suppress
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 
 from .calls import SEARCHED_VALUE, TASK
 from .database import AdminError, Database
@@ -31,7 +31,7 @@ class Filter:
     until: int | None = None  # The same, before this time.
     error: str | None = None  # The whole text of the last error. '' selects those without one.
     error_groups: Sequence[str] | None = None  # These are keys from error_group().
-    search: str | None = None  # A part of the value, error, topic or id.
+    search: str | None = None  # A part of the value, error, topic or id, or the whole id of an event.
     # The remaining fields apply only to jobs.
     part_of: str | None = None
     wait_for: str | None = None
@@ -72,6 +72,18 @@ def id_part(text: str) -> str | None:
     return match[1] if match else None
 
 
+def narrow_to_event(db: Database, which: Filter) -> Filter:
+    """If the search is the id of an event that has unfinished or dead jobs, replace it with the ids of those jobs."""
+    id = id_part(which.search or "")
+    if id is None or len(id) != 24:
+        return which
+    # The store cannot compare event_id, but it can compare the key, which is the event's id, a space and its topic.
+    # It gets the upper bound only if that is a literal.
+    condition, parameters = where({**_id_terms(which), f"key > '{id} ' AND key < '{id}!' AND event_id = ?": id})
+    ids = [row["id"] for row in db.rows(f"SELECT id FROM msg_jobs WHERE {condition}", *parameters)]
+    return replace(which, ids=ids, search=None) if ids else which
+
+
 def job_states(which: Filter) -> Sequence[str]:
     """Return the states that the filter allows, or none if it allows all."""
     if which.state not in (None, "dead"):
@@ -83,7 +95,7 @@ def job_states(which: Filter) -> Sequence[str]:
 
 def job_terms(db: Database, which: Filter) -> tuple[Terms, Terms]:
     """Return the conditions on msg_jobs that the store can answer, and those that need a look at each row."""
-    stored, scanned = _common_terms(db, which, "reason")
+    stored, scanned = _common_terms(db, narrow_to_event(db, which), "reason")
     states = job_states(which)
     stored |= {
         "state IN (SELECT value FROM json_each(?))": json.dumps(states) if states else None,
@@ -135,9 +147,13 @@ def _require_history(db: Database, topic: str | None) -> None:
         raise AdminError(f"The topic {topic!r} keeps no history, {problem}. Give its policy a keep_ms.")
 
 
-def _common_terms(db: Database, which: Filter, error_column: str) -> tuple[Terms, Terms]:
+def _id_terms(which: Filter) -> Terms:
     ids = None if which.ids is None else json.dumps([job_id(id) for id in which.ids])
-    stored: Terms = {"id IN (SELECT value FROM json_each(?))": ids}
+    return {"id IN (SELECT value FROM json_each(?))": ids}
+
+
+def _common_terms(db: Database, which: Filter, error_column: str) -> tuple[Terms, Terms]:
+    stored = _id_terms(which)
     scanned: Terms = {f"coalesce({error_column}, '') = ?": which.error}
     if which.topic is not None and is_pattern(which.topic):
         matching(db, which.topic, ["topic"])  # An invalid pattern is an error even in an empty queue.

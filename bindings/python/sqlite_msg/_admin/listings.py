@@ -13,7 +13,7 @@ from .._client.results import status
 from .calls import TASK, format_call
 from .database import Database, Row, redact
 from .error_groups import error_group, error_kind
-from .filters import EVERYTHING, Filter, id_part, job_id, job_states
+from .filters import EVERYTHING, Filter, id_part, job_id, job_states, narrow_to_event
 from .formatting import now_ms
 from .scanning import JOB_COLUMNS, RUN_COLUMNS, Page, Scan, parse_position, read_page, scan_jobs, scan_runs, shortened
 
@@ -67,6 +67,7 @@ def search(db: Database, which: Filter, *, after: str | None = None, limit: int 
     deadline = time.monotonic() + SEARCH_S
     if which.ids is None and (ids := _ids_named(db, which)):
         which = replace(which, ids=ids)
+    which = narrow_to_event(db, which)
     return read_page(_scan_both(db, which, after), limit, cut, max(deadline - time.monotonic(), SEARCH_S / 2))
 
 
@@ -113,9 +114,21 @@ def job(db: Database, id: str) -> Row | None:
     last = attempts[-1] if attempts else {}
     keys = "id topic state progress value attempts sent_at result result_type truncated error detail node started_at"
     keys += " finished_at priority deliver_at owner since until key group part_of wait_for seq sender max_attempts task"
+    keys += " event_id event_topic"
     known = {"id": id, "state": "gone", "attempts": last.get("attempt"), **last, **(found or {}), **(live or [{}])[0]}
     row = {key: known.get(key) for key in keys.split()}
     return {**row, "call": format_call(row), "runs": attempts, "wait": known.get("wait")}
+
+
+def event(db: Database, id: str, *, cut: int | None = None) -> Row | None:
+    """Return the `event_id`, `event_topic` and unfinished and dead `jobs` of an event, or None if it has no such job.
+
+    The event itself need not exist any more. The jobs are rows of jobs(), by the names of their subscriptions.
+    """
+    which = narrow_to_event(db, Filter(search=job_id(id)))
+    rows = jobs(db, which, limit=len(which.ids), cut=cut).rows if which.ids else []
+    rows.sort(key=lambda row: row["topic"])
+    return {"event_id": rows[0]["event_id"], "event_topic": rows[0]["event_topic"], "jobs": rows} if rows else None
 
 
 def step_names(db: Database, id: str) -> list[str]:

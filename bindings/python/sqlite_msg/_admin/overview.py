@@ -99,6 +99,21 @@ def schedules(db: Database) -> list[Row]:
     return db.rows("SELECT * FROM msg_schedules ORDER BY name")
 
 
+def subscriptions(db: Database) -> list[Row]:
+    """Return the subscriptions by `name`, each with its `patterns` and the counts of its topic.
+
+    The counts are `waiting` (ready, delayed or blocked), `claimed`, `dead` and `oldest_age_ms`.
+    """
+    patterns: defaultdict[str, list[str]] = defaultdict(list)
+    for row in db.rows("SELECT name, topic FROM msg_subscriptions ORDER BY name, topic"):
+        patterns[row["name"]].append(row["topic"])
+    sql = """SELECT topic, depth - claimed - broadcasts AS waiting, claimed, dead,
+        iif(ready + claimed + blocked > broadcasts, oldest_age_ms, NULL) AS oldest_age_ms FROM msg_topics"""
+    counts = {row.pop("topic"): row for row in db.rows(sql)} if patterns else {}
+    idle = {"waiting": 0, "claimed": 0, "dead": 0, "oldest_age_ms": None}
+    return [{"name": name, "patterns": patterns[name], **counts.get(name, idle)} for name in patterns]
+
+
 def workers(db: Database, *, limit: int = 1000) -> list[Row]:
     """Return the participants, the live workers first.
 

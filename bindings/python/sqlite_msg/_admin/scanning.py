@@ -14,7 +14,9 @@ from .filters import OUTCOMES, Filter, Terms, job_terms, run_terms, where
 SCAN_LIMIT = 10_000  # A page ends after this many rows that do not match, unless it has a time limit instead.
 SORT_LIMIT = 2000
 
-JOB_COLUMNS = 'value, attempts, priority, deliver_at, owner, since, until, key, "group", part_of, wait_for'
+JOB_COLUMNS = (
+    'value, attempts, priority, deliver_at, owner, since, until, key, "group", part_of, wait_for, event_id, event_topic'
+)
 RUN_COLUMNS = (
     f"topic, outcome, value, result, error, {TASK} AS task, attempt, node, sent_at, started_at, finished_at,"
     " finished_at - started_at AS duration_ms"

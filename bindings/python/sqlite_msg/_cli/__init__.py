@@ -46,7 +46,7 @@ def add_filter_arguments(parser: argparse.ArgumentParser, states: tuple[str, ...
     add("--e", "--er", "--err", "--erro", dest="error", help=argparse.SUPPRESS)
     add("--ta", dest="target", help=argparse.SUPPRESS)
     add("--error-group", dest="error_groups", action="append", metavar="KEY", help="a group that `dead` lists")
-    add("--search", metavar="TEXT", help="a part of the value, error, topic or id")
+    add("--search", metavar="TEXT", help="a part of the value, error, topic or id, or the id of an event")
     if states is not admin.OUTCOMES:
         add("--failed-since", type=admin.parse_time, metavar="TIME", help="dead letters that failed since that time")
         add("--include-backoff", action="store_true", help="dead letters, and jobs that wait for another attempt")

@@ -28,18 +28,19 @@ def _add_list_arguments(parser: argparse.ArgumentParser) -> None:
 
 
 def jobs(arguments: argparse.Namespace) -> int:
-    def cells(job: admin.Row) -> output.Cells:
-        due = output.time_cell(admin.due_time(job["deliver_at"], job["signal"]) if job["state"] == "delayed" else None)
-        return {
-            **{name: job[name] for name in ("id", "topic", "state", "attempts")},
-            "sent": output.time_cell(job["sent_at"]),
-            "due": " or ".join(filter(None, [job["signal"] and f"signal {job['signal']!r}", due])),
-            **_value_and_error(job),
-        }
-
     with open_queue(arguments) as db:
-        _print_list(db, admin.jobs, arguments, cells, "No job matches.")
+        _print_list(db, admin.jobs, arguments, _job_cells, "No job matches.")
     return 0
+
+
+def _job_cells(job: admin.Row) -> output.Cells:
+    due = output.time_cell(admin.due_time(job["deliver_at"], job["signal"]) if job["state"] == "delayed" else None)
+    return {
+        **{name: job[name] for name in ("id", "topic", "state", "attempts")},
+        "sent": output.time_cell(job["sent_at"]),
+        "due": " or ".join(filter(None, [job["signal"] and f"signal {job['signal']!r}", due])),
+        **_value_and_error(job),
+    }
 
 
 def runs(arguments: argparse.Namespace) -> int:
@@ -140,7 +141,7 @@ def dead(arguments: argparse.Namespace) -> int:
 
 
 def add_show_arguments(parser: argparse.ArgumentParser) -> None:
-    parser.add_argument("id", metavar="ID")
+    parser.add_argument("id", metavar="ID", help="the id of a job or an event")
     output.add_json_argument(parser)
 
 
@@ -148,8 +149,7 @@ def show(arguments: argparse.Namespace) -> int:
     with open_queue(arguments) as db:
         job = admin.job(db, arguments.id)
         if job is None:
-            hint = "" if admin.history_is_on(db) else f" {admin.HISTORY_HINT}"
-            raise admin.AdminError(f"{db.name} has no job {arguments.id}.{hint}")
+            return _show_event(db, arguments)
         steps = admin.steps(db, job["id"], cut=None if arguments.json else _CUT)
         signals = admin.signals(db, job["id"], cut=None if arguments.json else _CUT)
     if arguments.json:
@@ -161,6 +161,7 @@ def show(arguments: argparse.Namespace) -> int:
         job["wait"] = f"{kind} {wait[kind]!r}, " + (f"until {admin.format_time(until)}" if until else "no timeout")
     _print_fields(job, "id topic task state wait progress call value result error attempts max_attempts priority key")
     _print_fields(job, "group part_of wait_for sender sent_at deliver_at node started_at until finished_at")
+    _print_fields(job, "event_id event_topic")
     if steps:
         print("\nSteps:")
         output.print_table([_step_cells(step) for step in steps], "")
@@ -171,6 +172,20 @@ def show(arguments: argparse.Namespace) -> int:
         took = "" if run["duration_ms"] is None else f" after {admin.format_duration(run['duration_ms'])}"
         print(f"\nAttempt {run['attempt']}: {admin.format_value(run['outcome'])}{took}")
         _print_fields(run, "node started_at finished_at result error detail")
+    return 0
+
+
+def _show_event(db: admin.Database, arguments: argparse.Namespace) -> int:
+    event = admin.event(db, arguments.id, cut=None if arguments.json else _CUT)
+    if event is None:
+        hint = "" if admin.history_is_on(db) else f" {admin.HISTORY_HINT}"
+        raise admin.AdminError(f"{db.name} has no job {arguments.id}.{hint}")
+    if arguments.json:
+        print(output.as_json(event))
+        return 0
+    _print_fields(event, "event_id event_topic")
+    print("\nUnfinished and dead jobs:")
+    output.print_table([_job_cells(job) for job in event["jobs"]], "")
     return 0
 
 

@@ -15,7 +15,7 @@ if TYPE_CHECKING:
 
 Cells = Mapping[str, object]
 # These columns may wrap on a terminal. No other column is ever wrapped or cut.
-_WRAPPING = ("topic", "task", "name", "value", "call", "result", "error", "advice", "serves", "running")
+_WRAPPING = ("topic", "task", "name", "value", "call", "result", "error", "advice", "serves", "running", "patterns")
 
 
 def add_json_argument(parser: argparse.ArgumentParser) -> None:

@@ -1,4 +1,4 @@
-"""The subcommands about a queue as a whole: `status`, `top`, `workers` and `doctor`."""
+"""The subcommands about a queue as a whole: `status`, `top`, `subscriptions`, `workers` and `doctor`."""
 
 import argparse
 import json
@@ -17,6 +17,7 @@ from . import UsageError, open_queue, output, whole_number
 
 _BARS = 15
 _NO_TOPICS = "No topic has messages."
+_NO_SUBSCRIPTIONS = "There are no subscriptions. Start a subscriber's worker, or use INSERT INTO msg_subscriptions."
 _NO_SAMPLES = "Rates and sparklines need samples. Run SELECT msg_monitor('5s') in a process that stays."
 
 
@@ -34,7 +35,7 @@ def status(arguments: argparse.Namespace) -> int:
         unknown = None if topics or arguments.topic is None else admin.unknown_topic(db, arguments.topic)
         output.print_table([_cells(db, topic) for topic in topics], unknown or _NO_TOPICS)
         if sys.stdout.isatty():
-            for line in _backlogs(topics):
+            for line in _long_notes(topics):
                 print(line)
         if topics and sys.stdout.isatty() and not any(topic["samples"] for topic in topics):
             print(_NO_SAMPLES)
@@ -80,7 +81,8 @@ def _show_live(db: admin.Database, refreshes: Iterable[list[admin.Row]]) -> None
             title = f"{db.name}, queue {db.queue}, {admin.format_time(admin.now_ms())}. Ctrl-C exits."
             table = output.rich_table(rows) if rows else _NO_TOPICS
             hint = [] if any(topic["samples"] for topic in topics) else [Text(_NO_SAMPLES, "dim")]
-            live.update(Group(Text(admin.printable(title)), table, *map(Text, _backlogs(topics)), *hint), refresh=True)
+            notes = map(Text, _long_notes(topics))
+            live.update(Group(Text(admin.printable(title)), table, *notes, *hint), refresh=True)
             if not live.console.is_interactive:
                 live.console.print(live.renderable)
 
@@ -111,20 +113,28 @@ def _topics(db: admin.Database, pattern: str | None) -> list[admin.Row]:
 def _cells(db: admin.Database, topic: admin.Row, seen: Iterable[int] = ()) -> output.Cells:
     depths = [sample["depth"] for sample in topic["samples"]] or list(seen)
     rates = {"sent/s": topic["sent_per_s"], "done/s": topic["acked_per_s"]}
-    cause = topic["backlog"]["text"] if topic["backlog"] and not sys.stdout.isatty() else ""
+    cause, events = ("", "") if sys.stdout.isatty() else _sentences(topic)
+    note = "paused" if topic["paused"] else cause
     return {
         **{name: topic[name] for name in ("topic", "depth", "ready", "delayed", "claimed", "dead")},
         "blocked": topic["blocked"] or None,
         "oldest": admin.format_duration(topic["oldest_age_ms"]),
         **{name: rate and round(rate, 2 if rate < 10 else None) for name, rate in rates.items()},
         "trend": db.value("SELECT msg_sparkline(value, ?) FROM json_each(?)", _BARS, json.dumps(depths)),
-        "note": "paused" if topic["paused"] else cause,
+        "note": f"{note} ({events})" if note and events else note or events,
     }
 
 
-def _backlogs(topics: list[admin.Row]) -> list[str]:
+def _sentences(topic: admin.Row) -> tuple[str, str]:
+    """Return why the topic's jobs wait, and how many of its ready messages are events. Either may be empty."""
+    count = topic["broadcasts"]
+    events = "1 ready message is an event" if count == 1 else f"{count} ready messages are events"
+    return topic["backlog"]["text"] if topic["backlog"] else "", events if count else ""
+
+
+def _long_notes(topics: list[admin.Row]) -> list[str]:
     """A terminal has no room for a sentence in a row, so these lines follow its table."""
-    return [admin.printable(f"{topic['topic']}: {topic['backlog']['text']}") for topic in topics if topic["backlog"]]
+    return [admin.printable(f"{topic['topic']}: {text}") for topic in topics for text in _sentences(topic) if text]
 
 
 def _seconds(text: str) -> float:
@@ -132,6 +142,25 @@ def _seconds(text: str) -> float:
     if not 0.01 <= seconds <= 86_400:
         raise argparse.ArgumentTypeError(f"{text!r} is not between 10ms and 1d")
     return seconds
+
+
+def subscriptions(arguments: argparse.Namespace) -> int:
+    with open_queue(arguments) as db:
+        rows = admin.subscriptions(db)
+    if arguments.json:
+        output.print_json_rows(rows)
+    else:
+        output.print_table([_subscription_cells(row) for row in rows], _NO_SUBSCRIPTIONS)
+    return 0
+
+
+def _subscription_cells(row: admin.Row) -> output.Cells:
+    return {
+        "name": row["name"],
+        "patterns": ", ".join(row["patterns"]),
+        **{name: row[name] for name in ("waiting", "claimed", "dead")},
+        "oldest": admin.format_duration(row["oldest_age_ms"]),
+    }
 
 
 def workers(arguments: argparse.Namespace) -> int:

@@ -104,6 +104,11 @@ def schedules() -> str:
     return render_template("schedules.html", schedules=_numbered(lambda _: admin.schedules(database())))
 
 
+@pages.get("/subscriptions")
+def subscriptions() -> str:
+    return render_template("subscriptions.html", subscriptions=_numbered(lambda _: admin.subscriptions(database())))
+
+
 @pages.get("/workers")
 def workers() -> str:
     return render_template("workers.html", workers=_table(admin.workers), listeners=_table(admin.listeners, "page2"))
