@@ -103,7 +103,7 @@ class Local(Inspecting):
             self.assertEqual(shown, {"event_id": event, "event_topic": "order.placed"})
             self.assertRegex(self.command("show", event), r"(?s)order.placed.* billing +dead .*declined.* mail +ready")
             found = [(row["id"], row["kind"]) for row in self.listed("jobs", "--search", event)]
-            self.assertCountEqual(found, [(dead, "job"), (dead, "run"), (ready, "job")])
+            self.assertEqual(found, [(dead, "job"), (ready, "job")])
             self.assertEqual([job["id"] for job in self.listed("jobs", "--search", event, "--state=dead")], [dead])
             self.assertEqual(set(re.findall(r"…(\w{8})", self.page(f"/jobs?search={event}"))), {dead[-8:], ready[-8:]})
             clock.advance(2 * HOUR_MS)
@@ -111,14 +111,25 @@ class Local(Inspecting):
         self.assertIn(f'href="/jobs?search={event}"', self.client.get(f"/jobs/{dead}").text)
 
     def test_an_action_takes_the_jobs_that_the_search_shows(self):
+        self.keep_history()
         self.subscribe(("billing", "order.*"), ("shipping", "order.*"))
         event = self.publish()
         self.reject("billing")
         mention = sqlite_msg.enqueue(self.db, "mail", f"about {event}")
-        self.assertEqual(self.command("retry", "--yes", "--search", event), "Retried 1 job.\n")
-        self.assertEqual(self.command("cancel", "--yes", "--search", event), "Cancelled 2 jobs.\n")
+        found = self.listed("jobs", "--search", event)
+        self.assertEqual(([job["topic"] for job in found], found[2]["id"]), (["billing", "shipping", "mail"], mention))
+        self.assertEqual(self.command("retry", "--yes", "--state=dead", "--search", event), "Retried 1 job.\n")
+        self.assertEqual(self.command("cancel", "--yes", "--search", event), "Cancelled 3 jobs.\n")
         self.assertIn("has no job", self.command("show", event))
-        self.assertIn(mention, self.command("jobs", "--search", event))
+
+    def test_the_jobs_of_an_event_come_before_newer_matches_and_only_once(self):
+        self.keep_history()
+        self.subscribe(("billing", "order.*"))
+        event = self.publish()
+        for _ in range(3):
+            sqlite_msg.enqueue(self.db, "mail", f"about {event}")
+        self.assertEqual(self.listed("jobs", "--search", event, "--limit=0")[0]["topic"], "billing")
+        self.assertEqual(len(self.listed("jobs", "--search", event, "--limit=0")), 4)
 
     def test_status_notes_the_ready_events(self):
         self.enterContext(patch("sqlite_msg._admin.overview.backlogs", return_value={}))  # The machine may be slow.
@@ -182,7 +193,6 @@ class Costs(Inspecting):
         self.db.execute(*others)
         column(self.db, "SELECT msg_flush('2m')")
         self.assertEqual(column(self.db, "SELECT depth FROM msg_topics WHERE topic = 'billing'"), [2001])
-        for arguments in ["show"], ["jobs", "--search"], ["jobs", "--state=ready", "--search"]:
-            found, _, downloaded = self.cost(*arguments, event)
-            self.assertEqual(json.dumps(found).count('"billing"'), 1)
-            self.assertLess(downloaded, 50_000)  # The keys of 1,000 other jobs alone have more bytes.
+        found, _, downloaded = self.cost("show", event)
+        self.assertEqual([job["topic"] for job in found["jobs"]], ["billing"])
+        self.assertLess(downloaded, 50_000)  # The keys of 1,000 other jobs alone have more bytes.

@@ -4,7 +4,7 @@ import json
 import re
 from collections.abc import Sequence
 from contextlib import suppress
-from dataclasses import dataclass, replace
+from dataclasses import dataclass
 
 from .calls import SEARCHED_VALUE, TASK
 from .database import AdminError, Database
@@ -72,16 +72,10 @@ def id_part(text: str) -> str | None:
     return match[1] if match else None
 
 
-def narrow_to_event(db: Database, which: Filter) -> Filter:
-    """If the search is the id of an event that has unfinished or dead jobs, replace it with the ids of those jobs."""
-    id = id_part(which.search or "")
-    if id is None or len(id) != 24:
-        return which
-    # The store cannot compare event_id, but it can compare the key, which is the event's id, a space and its topic.
-    # It gets the upper bound only if that is a literal.
-    condition, parameters = where({**_id_terms(which), f"key > '{id} ' AND key < '{id}!' AND event_id = ?": id})
-    ids = [row["id"] for row in db.rows(f"SELECT id FROM msg_jobs WHERE {condition}", *parameters)]
-    return replace(which, ids=ids, search=None) if ids else which
+def whole_id(text: str | None) -> str | None:
+    """Return the id that the text consists of, or None."""
+    part = id_part(text or "")
+    return part if part and len(part) == 24 else None
 
 
 def job_states(which: Filter) -> Sequence[str]:
@@ -95,7 +89,7 @@ def job_states(which: Filter) -> Sequence[str]:
 
 def job_terms(db: Database, which: Filter) -> tuple[Terms, Terms]:
     """Return the conditions on msg_jobs that the store can answer, and those that need a look at each row."""
-    stored, scanned = _common_terms(db, narrow_to_event(db, which), "reason")
+    stored, scanned = _common_terms(db, which, "reason")
     states = job_states(which)
     stored |= {
         "state IN (SELECT value FROM json_each(?))": json.dumps(states) if states else None,
@@ -147,13 +141,9 @@ def _require_history(db: Database, topic: str | None) -> None:
         raise AdminError(f"The topic {topic!r} keeps no history, {problem}. Give its policy a keep_ms.")
 
 
-def _id_terms(which: Filter) -> Terms:
-    ids = None if which.ids is None else json.dumps([job_id(id) for id in which.ids])
-    return {"id IN (SELECT value FROM json_each(?))": ids}
-
-
 def _common_terms(db: Database, which: Filter, error_column: str) -> tuple[Terms, Terms]:
-    stored = _id_terms(which)
+    ids = None if which.ids is None else json.dumps([job_id(id) for id in which.ids])
+    stored: Terms = {"id IN (SELECT value FROM json_each(?))": ids}
     scanned: Terms = {f"coalesce({error_column}, '') = ?": which.error}
     if which.topic is not None and is_pattern(which.topic):
         matching(db, which.topic, ["topic"])  # An invalid pattern is an error even in an empty queue.
@@ -182,6 +172,8 @@ def _search_terms(db: Database, text: str, error_column: str) -> Terms:
         return " OR ".join([f"{expression} LIKE ? ESCAPE '!'"] * len(patterns))
 
     terms: Terms = {"instr(id, ?)": id_part(text), found_in(error_column): patterns, found_in("topic"): patterns}
+    if error_column == "reason":  # Only jobs have that column, and only they know their event.
+        terms["event_id = ?"] = whole_id(text)
     # Only a value that contains the text is parsed. json_remove() drops the spaces between its parts.
     in_arguments = found_in(f"replace({SEARCHED_VALUE}, ' ', '')")
     without_spaces = tuple(pattern.replace(" ", "") for pattern in patterns)

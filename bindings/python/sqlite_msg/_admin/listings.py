@@ -13,7 +13,7 @@ from .._client.results import status
 from .calls import TASK, format_call
 from .database import Database, Row, redact
 from .error_groups import error_group, error_kind
-from .filters import EVERYTHING, Filter, id_part, job_id, job_states, narrow_to_event
+from .filters import EVERYTHING, Filter, id_part, job_id, job_states, whole_id
 from .formatting import now_ms
 from .scanning import JOB_COLUMNS, RUN_COLUMNS, Page, Scan, parse_position, read_page, scan_jobs, scan_runs, shortened
 
@@ -63,12 +63,29 @@ def searches_both(which: Filter) -> bool:
 
 
 def search(db: Database, which: Filter, *, after: str | None = None, limit: int = 50, cut: int | None = None) -> Page:
-    """Return the rows of jobs() and runs() together, newest first, each with its `kind` and `time`."""
+    """Return the rows of jobs() and runs() together, newest first, each with its `kind` and `time`.
+
+    The jobs of an event that the search names come first, because an old one would come after all newer runs.
+    """
     deadline = time.monotonic() + SEARCH_S
     if which.ids is None and (ids := _ids_named(db, which)):
         which = replace(which, ids=ids)
-    which = narrow_to_event(db, which)
-    return read_page(_scan_both(db, which, after), limit, cut, max(deadline - time.monotonic(), SEARCH_S / 2))
+    page = read_page(_scan_both(db, which, after), limit, cut, max(deadline - time.monotonic(), SEARCH_S / 2))
+    if event_id := whole_id(which.search):
+        first = _jobs_of_event(db, which, event_id, cut) if after is None else []
+        others = [row for row in page.rows if row.get("event_id") != event_id]
+        page.rows[:] = [{"kind": "job", "time": row["sent_at"], **row} for row in first] + others
+    return page
+
+
+def _jobs_of_event(db: Database, which: Filter, id: str, cut: int | None) -> list[Row]:
+    """Return the rows of jobs() for an event, ordered by topic. `id` has only hexadecimal digits."""
+    # The store cannot compare event_id, but it can compare the key, which is the event's id, a space and its topic.
+    # It gets the upper bound only if that is a literal.
+    sql = f"SELECT id FROM msg_jobs WHERE key > '{id} ' AND key < '{id}!' AND event_id = ?"
+    ids = [row["id"] for row in db.rows(sql, id) if which.ids is None or row["id"] in which.ids]
+    rows = jobs(db, replace(which, ids=ids, search=None), limit=len(ids), cut=cut).rows if ids else []
+    return sorted(rows, key=lambda row: row["topic"])
 
 
 def _ids_named(db: Database, which: Filter) -> list[str]:
@@ -125,9 +142,7 @@ def event(db: Database, id: str, *, cut: int | None = None) -> Row | None:
 
     The event itself need not exist any more. The jobs are rows of jobs(), by the names of their subscriptions.
     """
-    which = narrow_to_event(db, Filter(search=job_id(id)))
-    rows = jobs(db, which, limit=len(which.ids), cut=cut).rows if which.ids else []
-    rows.sort(key=lambda row: row["topic"])
+    rows = _jobs_of_event(db, EVERYTHING, job_id(id), cut)
     return {"event_id": rows[0]["event_id"], "event_topic": rows[0]["event_topic"], "jobs": rows} if rows else None
 
 
