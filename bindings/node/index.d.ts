@@ -31,6 +31,7 @@ export interface SendOptions {
   ttlMs?: Duration;
   key?: string | number | bigint;
   onDuplicate?: "ignore" | "replace" | "keep";
+  /** The jobs of a group run one at a time and in order. An event passes its group to its subscribers' jobs. */
   group?: string | number | bigint;
   recipient?: string;
   exclusive?: boolean;
@@ -494,7 +495,11 @@ export function defineResponder<Data = never>(
  */
 export function defineSubscriber<Data = never>(
   pattern: string | readonly string[],
-  options: ServiceOptions<Data> & { name: string },
+  options: ServiceOptions<Data> & {
+    name: string;
+    /** A starting worker deletes these, and acknowledges the jobs that match only them without calling the handler. */
+    formerPatterns?: string | readonly string[] | undefined;
+  },
   handler: (event: MessageWith<Data>, job: Job) => unknown,
 ): Service<MessageWith<Data>>;
 

@@ -19,6 +19,7 @@ const { Transaction } = require("./transaction.js");
  * @property {string[]} [onlyTopics] The pattern matches other topics besides these.
  * @property {string[]} taskNames The topics that keep their history.
  * @property {Array<{name: string, topic: string}>} [subscriptions]
+ * @property {Array<{name: string, topic: string}>} [formerSubscriptions]
  * @property {(topic: string) => import("./attempt.js").Work} handlerOf
  * @property {boolean} isAsync No handler starts in a transaction.
  * @property {boolean} hasTimeouts

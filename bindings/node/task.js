@@ -21,6 +21,9 @@ const WITHOUT_HISTORY = "SELECT value FROM json_each(?) WHERE msg_policy(value, 
 const KEEP_HISTORY = "INSERT OR IGNORE INTO msg_policies(topic, keep_ms) SELECT value, '7d' FROM json_each(?)";
 const SUBSCRIBE = `INSERT OR IGNORE INTO msg_subscriptions(name, topic)
   SELECT value ->> 'name', value ->> 'topic' FROM json_each(?) EXCEPT SELECT name, topic FROM msg_subscriptions`;
+const MATCHES = "SELECT msg_topic_matches(?, ?) AS matches";
+const UNSUBSCRIBE = `DELETE FROM msg_subscriptions
+  WHERE (name, topic) IN (SELECT value ->> 'name', value ->> 'topic' FROM json_each(?))`;
 
 /**
  * @typedef {object} Definition
@@ -28,6 +31,7 @@ const SUBSCRIBE = `INSERT OR IGNORE INTO msg_subscriptions(name, topic)
  * @property {import("./index.js").Duration} [timeoutMs]
  * @property {boolean} [answers] It is a responder.
  * @property {readonly string[]} [patterns] It is a subscriber to these.
+ * @property {readonly string[]} [formerPatterns] Its earlier code subscribed to these.
  */
 /** @type {WeakMap<object, Definition>} */
 const definitions = new WeakMap();
@@ -142,7 +146,7 @@ function defineTask(name, options, handler) {
  * @param {string} name
  * @param {any} options
  * @param {any} handler
- * @param {Pick<Definition, "answers" | "patterns">} role
+ * @param {Pick<Definition, "answers" | "patterns" | "formerPatterns">} role
  */
 function defineService(name, options, handler, role) {
   const subject = `${role.answers ? "responder" : "subscriber"} '${name}'`;
@@ -150,7 +154,8 @@ function defineService(name, options, handler, role) {
   checkSchema(subject, options);
   const { schema, timeoutMs, ...others } = options ?? {};
   const [unknown] = Object.keys(others);
-  if (unknown) throw new TypeError(`'${unknown}' is not an option of ${subject}. Use schema or timeoutMs.`);
+  const known = role.answers ? "schema or timeoutMs" : "formerPatterns, schema or timeoutMs";
+  if (unknown) throw new TypeError(`'${unknown}' is not an option of ${subject}. Use ${known}.`);
   /** @type {(job: Job, more?: object) => unknown} */
   const run = (job, more) => {
     const { id, topic, value, sender, msg, map, additional, timestamp, json } = job;
@@ -179,9 +184,46 @@ function defineSubscriber(pattern, options, handler) {
   if (patterns.length === 0 || patterns.some((each) => typeof each !== "string")) {
     throw new TypeError("The first argument of defineSubscriber() must be a topic or pattern, or an array of them.");
   }
-  const { name, ...others } = { ...options };
+  const { name, formerPatterns: former = [], ...others } = { ...options };
   checkName(name, "defineSubscriber() needs the option name, which is the topic of the subscriber's jobs.");
-  return defineService(name, others, handler, { patterns });
+  const formerPatterns = [former].flat();
+  for (const each of formerPatterns) {
+    if (typeof each !== "string") {
+      throw new TypeError(`formerPatterns of subscriber '${name}' must be a topic or pattern, or an array of them.`);
+    }
+    if (patterns.includes(each)) {
+      throw new TypeError(`Subscriber '${name}' has '${each}' as a current and as a former pattern. Remove one.`);
+    }
+  }
+  return defineService(name, others, handler, { patterns, formerPatterns });
+}
+
+/**
+ * Checks a task's former patterns, and returns its handler such that it skips the events that match only those.
+ * Such an event does not reach the schema either, which describes other events by now.
+ * @param {import("./index.js").Connection} db
+ * @param {string} name
+ * @param {Definition} definition
+ * @returns {import("./index.js").Handler}
+ */
+function skippingFormerEvents(db, name, { handler, patterns = [], formerPatterns = [] }) {
+  if (formerPatterns.length === 0) return handler;
+  /** @type {(some: readonly string[], topic: string) => boolean} */
+  const matches = (some, topic) => some.some((each) => query(db, MATCHES, each, topic)[0].matches);
+  for (const each of formerPatterns) {
+    try {
+      matches([each], name);
+    } catch (cause) {
+      throw new TypeError(`Subscriber '${name}' cannot have the former pattern '${each}'. ${cause}`, { cause });
+    }
+  }
+  /** @param {Job} job */
+  const run = (job) => {
+    const topic = events.get(job)?.topic;
+    if (!topic || !matches(formerPatterns, topic) || matches(patterns, topic)) return handler(job);
+    return `Skipped, because only a former pattern matches '${topic}'.`;
+  };
+  return isAsyncFunction(handler) ? async (job) => run(job) : run;
 }
 
 /**
@@ -243,21 +285,27 @@ async function keepResults(access, { taskNames, onError }) {
 }
 
 /**
- * Stores the patterns of the worker's subscribers. It deletes none, because an older replica may still need them.
+ * Stores the patterns of the worker's subscribers, and only then deletes their former ones, so that no event falls
+ * between. Any other stored pattern stays, because another deployment may need it.
  * @param {import("./access.js").Access} access
  * @param {import("./run.js").Plan} plan
  */
-async function declareSubscriptions(access, { subscriptions = [], onError }) {
+async function declareSubscriptions(access, { subscriptions = [], formerSubscriptions = [], onError }) {
   if (subscriptions.length === 0) return;
+  /** @type {(rows: typeof subscriptions, row: (typeof subscriptions)[0]) => boolean} */
+  const includes = (rows, { name, topic }) => rows.some((each) => each.name === name && each.topic === topic);
   const declare = async () => {
     await access.query(SUBSCRIBE, JSON.stringify(subscriptions));
-    return access.query("SELECT name, topic FROM msg_subscriptions");
+    const stored = await access.query("SELECT name, topic FROM msg_subscriptions");
+    const former = formerSubscriptions.filter((row) => includes(stored, row));
+    if (former.length > 0) await access.query(UNSUBSCRIBE, JSON.stringify(former));
+    return stored.filter((row) => !includes(former, row));
   };
   for (const { name, topic } of (await access.persist(declare, true)) ?? []) {
     const own = subscriptions.filter((each) => each.name === name);
     if (own.length === 0 || own.some((each) => each.topic === topic)) continue;
     const problem = `Subscriber '${name}' still gets the events of '${topic}', which its code does not name.`;
-    onError(new Error(`${problem} If it no longer needs them, delete that row of msg_subscriptions.`));
+    onError(new Error(`${problem} If it no longer needs them, list that pattern in formerPatterns.`));
   }
 }
 
@@ -269,4 +317,5 @@ module.exports = {
   definitionsOf,
   keepResults,
   patternOf,
+  skippingFormerEvents,
 };

@@ -6,7 +6,7 @@ const { encodeOptions } = require("./convert.js");
 const { checkHandler } = require("./handler.js");
 const { Run } = require("./run.js");
 const { withSignals } = require("./signals.js");
-const { definitionsOf, patternOf } = require("./task.js");
+const { definitionsOf, patternOf, skippingFormerEvents } = require("./task.js");
 /** @typedef {import("./index.js").Connection} Connection */
 /** @typedef {import("./index.js").Job} Job */
 
@@ -110,18 +110,20 @@ function planForTasks(db, tasks, given = {}) {
   if (options.batch > 1) throw new TypeError("batch cannot be combined with tasks. Use concurrency.");
   const entries = Array.from(definitionsOf(tasks), ([name, task]) => {
     const ownMs = readDuration(db, `timeoutMs of task '${name}'`, task.timeoutMs, MAX_TIMER_MS);
-    return { ...task, name, timeoutMs: ownMs ?? timeoutMs };
+    return { ...task, name, handler: skippingFormerEvents(db, name, task), timeoutMs: ownMs ?? timeoutMs };
   });
   const hasTimeouts = entries.some((entry) => entry.timeoutMs !== undefined);
   // When one job hangs, the extension tells the running ones from the others by their clocks.
   if (hasTimeouts) for (const entry of entries) entry.timeoutMs ??= MAX_TIMER_MS;
   const byName = new Map(entries.map((entry) => [entry.name, entry]));
   const taskNames = entries.filter(({ answers }) => !answers).map(({ name }) => name);
-  const subscriptions = entries.flatMap(({ name, patterns = [] }) => patterns.map((topic) => ({ name, topic })));
+  /** @param {"patterns" | "formerPatterns"} list */
+  const rowsOf = (list) => entries.flatMap(({ name, [list]: some = [] }) => some.map((topic) => ({ name, topic })));
+  const rows = { subscriptions: rowsOf("patterns"), formerSubscriptions: rowsOf("formerPatterns") };
   /** @param {string} topic */
   const handlerOf = (topic) => /** @type {import("./attempt.js").Work} */ (byName.get(topic));
   const isAsync = entries.every(({ handler }) => isAsyncFunction(handler));
-  return { ...options, ...patternOf([...byName.keys()]), taskNames, subscriptions, handlerOf, isAsync, hasTimeouts };
+  return { ...options, ...patternOf([...byName.keys()]), taskNames, ...rows, handlerOf, isAsync, hasTimeouts };
 }
 
 class Worker {

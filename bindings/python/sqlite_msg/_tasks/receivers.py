@@ -4,9 +4,10 @@ import logging
 import re
 import sqlite3
 from collections.abc import Callable, Sequence
+from contextlib import suppress
 from typing import Any
 
-from .._client.connection import query
+from .._client.connection import ask_engine, query
 from .._client.subscription import Message, message_of
 from .._work.attempt import Attempt, Job, is_write_cursor
 from .calls import PREFIX, keep_history
@@ -63,6 +64,13 @@ class Responder(Receiver):
 
 class Subscriber(Receiver):
     patterns: Sequence[str] = ()
+    former_patterns: Sequence[str] = ()
+
+    def _receive(self, job: Job) -> object:
+        _, topic = job._attempt.event
+        if topic and _matches(self.former_patterns, topic) and not _matches(self.patterns, topic):
+            return f"Skipped, because only a former pattern matches '{topic}'."
+        return super()._receive(job)
 
     def _message_of(self, job: Job) -> Message:
         event_id, event_topic = job._attempt.event
@@ -72,20 +80,51 @@ class Subscriber(Receiver):
         keep_history(db, self.topic)
         stored = {pattern for name, pattern in subscribed if name == self.topic}
         subscribe(db, [(self.topic, pattern) for pattern in sorted(set(self.patterns) - stored)])
-        for pattern in sorted(stored.difference(self.patterns)):
+        for pattern in sorted(stored.difference(self.patterns, self.former_patterns)):
             # It may belong to a newer deployment, so only a person can decide to delete it.
             _log.warning(
                 "The subscriber %r also gets the events of %r, which its code does not name. "
-                "To end that, delete the row from msg_subscriptions.",
+                "To end that, list the pattern in former_patterns.",
                 self.name,
                 pattern,
             )
+
+
+def checked_patterns(name: str, current: object, former: object) -> tuple[list[str], list[str]]:
+    """Return a subscriber's patterns and its former ones as lists."""
+    patterns: list[Any] = list(current) if isinstance(current, list | tuple) else [current]
+    if not patterns or not all(isinstance(each, str) for each in patterns):
+        raise TypeError(f"The subscriber {name!r} needs a topic, a pattern or a list of them, not {current!r}.")
+    former_patterns: list[Any] = list(former) if isinstance(former, list | tuple) else [former]
+    for each in former_patterns:
+        problem = f"The subscriber {name!r} cannot have the former pattern {each!r}"
+        if not isinstance(each, str):
+            raise TypeError(f"{problem}. Give former_patterns a topic, a pattern or a list of them.")
+        if each in patterns:
+            raise ValueError(f"{problem}, which is also a current one. Remove it from one of the lists.")
+        try:
+            with suppress(sqlite3.NotSupportedError):  # A Python that cannot load the extension may still import this.
+                _matches([each], "topic")
+        except sqlite3.OperationalError as error:
+            raise ValueError(f"{problem}: {error}") from None
+    return patterns, former_patterns
+
+
+def _matches(patterns: Sequence[str], topic: str) -> bool:
+    return any(ask_engine("SELECT msg_topic_matches(?, ?)", pattern, topic) for pattern in patterns)
 
 
 def subscribe(db: sqlite3.Connection, rows: Sequence[tuple[str, str]]) -> None:
     """Store pairs of a name and a pattern in one statement, so that MongoDB is asked once for all of them."""
     if rows:
         sql = "INSERT OR IGNORE INTO msg_subscriptions(name, topic) VALUES " + ", ".join(["(?, ?)"] * len(rows))
+        query(db, sql, *(text for row in rows for text in row))
+
+
+def unsubscribe(db: sqlite3.Connection, rows: Sequence[tuple[str, str]]) -> None:
+    """Delete pairs of a name and a pattern in one statement."""
+    if rows:
+        sql = "DELETE FROM msg_subscriptions WHERE (name, topic) IN (VALUES " + ", ".join(["(?, ?)"] * len(rows)) + ")"
         query(db, sql, *(text for row in rows for text in row))
 
 

@@ -10,7 +10,7 @@ from .._client.connection import is_temporary, query
 from .._client.coordination import schedule, unschedule
 from .calls import PATTERN, PREFIX, keep_histories, keep_history
 from .database import Database
-from .receivers import Receiver, Responder, Subscriber, subscribe
+from .receivers import Receiver, Responder, Subscriber, subscribe, unsubscribe
 from .task import Task
 
 _log = logging.getLogger("sqlite_msg")
@@ -81,6 +81,11 @@ class Registry(Database):
             except sqlite3.Error as error:
                 error.args = (f"{error} (while declaring the task {task.name!r})",)
                 raise
+        # All new patterns have committed by now, so no event falls between them and the former ones.
+        subscribers = [task for task in self._tasks.values() if isinstance(task, Subscriber)]
+        former = {(task.topic, pattern) for task in subscribers for pattern in task.former_patterns}
+        with db:
+            unsubscribe(db, sorted(former & subscribed))
         for name in sorted(stored - self._tasks.keys()):
             if name.startswith(PREFIX):
                 # It may belong to a newer deployment, so only a person can decide to delete it.

@@ -10,7 +10,7 @@ from .._client.subscription import Message
 from .._work.attempt import Job
 from .._work.base import Isolation
 from .embedded import EmbeddedWorker
-from .receivers import Receiver, Responder, Subscriber
+from .receivers import Receiver, Responder, Subscriber, checked_patterns
 from .registry import Registry
 from .running import Running, running
 from .task import Task
@@ -96,6 +96,7 @@ class Tasks(Registry):
         /,
         *,
         name: str,
+        former_patterns: str | Sequence[str] = (),
         timeout_ms: Duration | None = None,
         pydantic: bool | None = None,
     ) -> Callable[[Handler], Handler]:
@@ -103,14 +104,14 @@ class Tasks(Registry):
 
         It takes the event as a Message. A worker creates the durable subscription when it starts.
         name: the topic of the jobs. All workers with this name share them, so do not change it later.
+        former_patterns: what earlier code subscribed to. A starting worker deletes these, and acknowledges the jobs
+            that match only them without calling the function.
         """
-        patterns: list[Any] = list(pattern) if isinstance(pattern, list | tuple) else [pattern]
-        if not patterns or not all(isinstance(each, str) for each in patterns):
-            raise TypeError(f"The subscriber {name!r} needs a topic, a pattern or a list of them, not {pattern!r}.")
+        patterns, former = checked_patterns(name, pattern, former_patterns)
 
         def register(function: Handler) -> Handler:
             subscriber = Subscriber(self, function, name, self._pydantic if pydantic is None else pydantic, timeout_ms)
-            subscriber.patterns = patterns
+            subscriber.patterns, subscriber.former_patterns = patterns, former
             self._add(subscriber)
             return function
 
