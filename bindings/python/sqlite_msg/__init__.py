@@ -4,7 +4,7 @@ import sys as _sys
 
 from ._client.connection import load, load_async, loadable_path
 from ._client.coordination import lock, schedule, unlock, unschedule
-from ._client.hooks import around_enqueue, around_run, remove_hook
+from ._client.hooks import around_enqueue, around_run, around_send, remove_hook
 from ._client.job_signals import signal, signal_async
 from ._client.listeners import Listener, listen
 from ._client.messages import (
@@ -51,6 +51,7 @@ __all__ = [
     "answers",
     "around_enqueue",
     "around_run",
+    "around_send",
     "call",
     "call_async",
     "cancel",

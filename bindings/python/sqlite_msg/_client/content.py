@@ -24,7 +24,7 @@ class Content:
 
     @property
     def map(self) -> dict[str, Any]:
-        """The message's map, which has the headers of the enqueue hooks. It is empty if none was sent."""
+        """The message's map, which has the headers of the sender's hooks. It is empty if none was sent."""
         with suppress(AttributeError, TypeError, ValueError, RecursionError):
             return dict(json.loads(self._map or "{}"))
         return {}

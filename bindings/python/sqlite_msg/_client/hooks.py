@@ -1,4 +1,4 @@
-"""The hooks of this process, which wrap each enqueue and each attempt at a job."""
+"""The hooks of this process, which wrap each enqueue, each send and each attempt at a job."""
 
 import inspect
 import logging
@@ -14,6 +14,7 @@ Hooks = dict[object, Callable[..., Any]]
 _log = logging.getLogger("sqlite_msg")
 
 enqueue_hooks: Hooks = {}
+send_hooks: Hooks = {}
 run_hooks: Hooks = {}
 
 
@@ -23,6 +24,12 @@ def around_enqueue(hook: EnqueueHook) -> EnqueueHook:
     A hook is a generator that yields once, or a function that returns a context manager.
     """
     enqueue_hooks[hook] = _as_manager(hook)
+    return hook
+
+
+def around_send(hook: EnqueueHook) -> EnqueueHook:
+    """Do for each send() what around_enqueue() does for each enqueue. The headers reach listeners and subscribers."""
+    send_hooks[hook] = _as_manager(hook)
     return hook
 
 
@@ -36,8 +43,9 @@ def around_run(hook: RunHook) -> RunHook:
 
 
 def remove_hook(hook: object) -> None:
-    """Undo around_enqueue() or around_run(), for example after a test."""
+    """Undo around_enqueue(), around_send() or around_run(), for example after a test."""
     enqueue_hooks.pop(hook, None)
+    send_hooks.pop(hook, None)
     run_hooks.pop(hook, None)
 
 
@@ -49,7 +57,7 @@ def _as_manager(hook: Callable[..., Any]) -> Callable[..., Any]:
 
 
 class EnteredHooks:
-    """The hooks that are waiting for the end of one enqueue or attempt."""
+    """The hooks that are waiting for the end of one enqueue, send or attempt."""
 
     def __init__(self) -> None:
         self._managers: list[AbstractContextManager[object]] = []

@@ -10,7 +10,7 @@ from typing import Any, cast
 
 from .background import in_background
 from .connection import begin_implicitly, query
-from .hooks import EnteredHooks, enqueue_hooks
+from .hooks import EnteredHooks, Hooks, enqueue_hooks, send_hooks
 from .hosts import AsyncHost, Host, write_on, write_on_async
 from .options import Duration, encode_options, milliseconds
 
@@ -24,7 +24,7 @@ def enqueue(db: Host, topic: str, value: Payload, **options: object) -> str:
     """Add a job for one worker and return its id. Like an INSERT, it needs a commit."""
     if not enqueue_hooks:
         return _write(db, "msg_enqueue", topic, value, options)
-    with in_enqueue_hooks(topic, options):
+    with in_hooks(enqueue_hooks, topic, options):
         return _write(db, "msg_enqueue", topic, value, options)
 
 
@@ -49,13 +49,19 @@ def enqueue_many(db: Host, topic: str, values: Iterable[Payload], **options: obj
                 ((topic, parameter, encoded) for _, parameter in run),
             )
 
-    with in_enqueue_hooks(topic, options):
+    with in_hooks(enqueue_hooks, topic, options):
         write_on(db, insert)
 
 
 def send(db: Host, topic: str, value: Payload, **options: object) -> str:
-    """Broadcast a message and return its id. Like an INSERT, it needs a commit."""
-    return _write(db, "msg_send", topic, value, options)
+    """Broadcast a message and return its id. Like an INSERT, it needs a commit.
+
+    With the option `group`, each subscriber handles that group's events one at a time and in order.
+    """
+    if not send_hooks:
+        return _write(db, "msg_send", topic, value, options)
+    with in_hooks(send_hooks, topic, options):
+        return _write(db, "msg_send", topic, value, options)
 
 
 async def send_async(db: AsyncHost, topic: str, value: Payload, **options: object) -> str:
@@ -99,13 +105,13 @@ def answers(
 
 
 @contextmanager
-def in_enqueue_hooks(topic: str, options: dict[str, object]) -> Iterator[None]:
-    """Run the body inside the enqueue hooks, and add their headers to the `map` of `options`."""
+def in_hooks(registered: Hooks, topic: str, options: dict[str, object]) -> Iterator[None]:
+    """Run the body inside the hooks, and add their headers to the `map` of `options`."""
     given = options.get("map")
     headers = dict(given) if isinstance(given, dict) else {}
     hooks = EnteredHooks()
     try:
-        hooks.enter(enqueue_hooks, topic, headers)
+        hooks.enter(registered, topic, headers)
         if isinstance(given, dict) or (given is None and headers):  # The extension refuses any other map.
             options["map"] = headers
         yield

@@ -14,7 +14,8 @@ from itertools import islice
 from .background import WAIT_MS
 from .connection import ask_engine, query, serial_of
 from .errors import engine_code
-from .messages import Payload, _bind, in_enqueue_hooks
+from .hooks import enqueue_hooks
+from .messages import Payload, _bind, in_hooks
 from .options import Duration, duration_ms, encode_options
 from .shared_node import BATCH, BusHost, Queue, SharedNode, Waiter, resolve, wake_waiters
 from .subscription import Message, message_of
@@ -70,7 +71,7 @@ def _opened(
 ) -> Iterator["_Call"]:
     if not isinstance(topic, str):
         raise TypeError(f"A call needs its topic as text, not {topic!r}.")
-    with in_enqueue_hooks(topic, options):
+    with in_hooks(enqueue_hooks, topic, options):
         opened = _Call(waiter, topic, value, duration_ms("timeout_ms", timeout_ms, 1), options)
         with _Caller.joining(queue) as caller:
             caller.add(opened)
