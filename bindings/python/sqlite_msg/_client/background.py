@@ -14,6 +14,7 @@ from typing import Any, TypeVar
 from weakref import WeakSet
 
 from .connection import wake_connection
+from .hosts import PlainHost, call_in_own_thread
 from .second_connection import SecondConnection
 
 T = TypeVar("T")
@@ -153,9 +154,9 @@ class Background(ConnectionThread):
         self.is_local, self.refusal = second.is_local, second.refusal
 
 
-async def in_background(db: sqlite3.Connection, call: Call[T]) -> T:
+async def in_background(db: PlainHost, call: Call[T]) -> T:
     """Run `call` on a new second connection. Cancelling the task interrupts it."""
-    background = Background(db)
+    background = await call_in_own_thread(db, Background)
     answer = background.submit(call)
     try:
         return await asyncio.wrap_future(answer)

@@ -17,7 +17,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any, cast
 from weakref import WeakValueDictionary
 
-from .hosts import AnyEngine, call_in_aiosqlite, is_aiosqlite, is_engine, prepare_connections
+from .hosts import AnyEngine, call_in_aiosqlite, is_aiosqlite, is_django, is_engine, prepare_connections
 from .options import encode_options
 from .zones import offer_tzdata
 
@@ -67,6 +67,8 @@ def load(db: "sqlite3.Connection | AnyEngine", target: str | None = None, **sett
 
     A target and settings are passed to msg_open.
     """
+    if is_django(db):
+        raise TypeError("Django's connection needs no load(). Add 'sqlite_msg.django' to INSTALLED_APPS instead.")
     if is_engine(db):
         prepare_connections(db, lambda each: _load_into_pooled(each, target, settings))
     else:

@@ -1,37 +1,41 @@
 """Schedules and named locks."""
 
-import sqlite3
 from typing import cast
 
 from .connection import query
+from .hosts import PlainHost, lent
 from .messages import Payload, _bind
 from .options import Duration, encode_options, milliseconds
 
 
 def schedule(
-    db: sqlite3.Connection, name: str, when: str, topic: str, value: Payload, **options: object
+    db: PlainHost, name: str, when: str, topic: str, value: Payload, **options: object
 ) -> None:
     """Create or replace a recurring job. Like an INSERT, it needs a commit."""
     placeholder, parameter = _bind(value)
-    db.execute(
-        "INSERT OR REPLACE INTO msg_schedules(name, schedule, topic, value, options) "
-        f"VALUES (?, ?, ?, {placeholder}, ?)",
-        (name, when, topic, parameter, encode_options(options)),
-    )
+    with lent(db) as db:
+        db.execute(
+            "INSERT OR REPLACE INTO msg_schedules(name, schedule, topic, value, options) "
+            f"VALUES (?, ?, ?, {placeholder}, ?)",
+            (name, when, topic, parameter, encode_options(options)),
+        )
 
 
-def unschedule(db: sqlite3.Connection, name: str) -> bool:
+def unschedule(db: PlainHost, name: str) -> bool:
     """Remove a schedule and return whether it existed. Like a DELETE, it needs a commit."""
-    return db.execute("DELETE FROM msg_schedules WHERE name = ?", (name,)).rowcount > 0
+    with lent(db) as db:
+        return db.execute("DELETE FROM msg_schedules WHERE name = ?", (name,)).rowcount > 0
 
 
-def lock(db: sqlite3.Connection, name: str, lease_ms: Duration, wait_ms: Duration = 0) -> int | None:
+def lock(db: PlainHost, name: str, lease_ms: Duration, wait_ms: Duration = 0) -> int | None:
     """Take or renew a lock. Return its fencing number, or None if another node holds it."""
     durations = milliseconds("lease_ms", lease_ms), milliseconds("wait_ms", wait_ms)
-    rows = query(db, "SELECT msg_lock(?, ?, ?)", name, *durations)
+    with lent(db) as db:
+        rows = query(db, "SELECT msg_lock(?, ?, ?)", name, *durations)
     return cast(int | None, rows[0][0])
 
 
-def unlock(db: sqlite3.Connection, name: str) -> bool:
+def unlock(db: PlainHost, name: str) -> bool:
     """Free a lock and return whether this node still held it."""
-    return bool(query(db, "SELECT msg_unlock(?)", name)[0][0])
+    with lent(db) as db:
+        return bool(query(db, "SELECT msg_unlock(?)", name)[0][0])

@@ -1,11 +1,11 @@
-"""Reaching the sqlite3 connection behind SQLAlchemy and aiosqlite. This imports neither unless the application has."""
+"""Reaching the sqlite3 connection behind SQLAlchemy, aiosqlite and Django. This imports only those that are in use."""
 
 import sqlite3
 import sys
 from collections.abc import Callable
-from contextlib import suppress
+from contextlib import AbstractContextManager, nullcontext, suppress
 from contextvars import copy_context
-from typing import TYPE_CHECKING, Any, TypeAlias, TypeVar, cast
+from typing import TYPE_CHECKING, Any, Protocol, TypeAlias, TypeVar, cast
 
 from .private_names import require
 
@@ -15,19 +15,44 @@ if TYPE_CHECKING:
     from sqlalchemy.ext.asyncio import AsyncConnection, AsyncEngine, AsyncSession, async_scoped_session
     from sqlalchemy.orm import Session, scoped_session
 
+
+class DjangoConnection(Protocol):
+    """`django.db.connection`, or an element of `django.db.connections`."""
+
+    alias: str
+    in_atomic_block: bool
+
+
 T = TypeVar("T")
-Host: TypeAlias = "sqlite3.Connection | Session | scoped_session[Any] | Connection"
+PlainHost: TypeAlias = "sqlite3.Connection | DjangoConnection"
+Host: TypeAlias = "PlainHost | Session | scoped_session[Any] | Connection"
 AsyncHost: TypeAlias = "aiosqlite.Connection | AsyncSession | async_scoped_session[Any] | AsyncConnection"
+AwaitableHost: TypeAlias = "AsyncHost | DjangoConnection"
 AnyEngine: TypeAlias = "Engine | AsyncEngine"
 
 _ASYNCIO = "sqlalchemy.ext.asyncio"
 _NOT_LOADED = ("no such function: msg_", "no such table: msg_jobs")
+
+# The application sqlite_msg.django sets this, because it is a higher layer and knows the rules of Django's connections.
+lend_django: Callable[[Any], AbstractContextManager[sqlite3.Connection]] | None = None
+
+
+def lent(host: PlainHost) -> AbstractContextManager[sqlite3.Connection]:
+    """Lend the sqlite3 connection behind Django's, under the rules and with the errors of its ORM, or else `host`."""
+    if not is_django(host):
+        return nullcontext(cast(sqlite3.Connection, host))
+    if not lend_django:
+        raise TypeError("To use Django's connection, add 'sqlite_msg.django' to INSTALLED_APPS.")
+    return lend_django(host)
 
 
 def write_on(host: Host, write: Callable[[sqlite3.Connection], T]) -> T:
     """Call `write` with the host's sqlite3 connection, inside the host's transaction."""
     if isinstance(host, sqlite3.Connection):
         return _write(host, write)
+    if is_django(host):
+        with lent(cast(DjangoConnection, host)) as db:
+            return _write(db, write)
     if is_async_host(host):
         raise TypeError(
             f"This call cannot use the async {_name_of(host)}. Use `await enqueue_async(...)`, `send_async`, "
@@ -46,15 +71,17 @@ def write_on(host: Host, write: Callable[[sqlite3.Connection], T]) -> T:
     return _write(cast(sqlite3.Connection, host), write)  # A wrapper or another build of the driver works too.
 
 
-async def write_on_async(host: AsyncHost, write: Callable[[sqlite3.Connection], T]) -> T:
+async def write_on_async(host: AwaitableHost, write: Callable[[sqlite3.Connection], T]) -> T:
     """Do what write_on() does, in the thread of the host's connection."""
+    if is_django(host):
+        return await call_in_own_thread(host, write)
     if not is_async_host(host):
         raise _wrong_host(
             host,
             "an AsyncSession, an AsyncConnection or an aiosqlite connection",
             "Otherwise use enqueue(), send(), signal() or cancel().",
         )
-    return await call_async(host, lambda inner: write_on(inner, write))
+    return await call_async(cast(AsyncHost, host), lambda inner: write_on(inner, write))
 
 
 async def call_async(host: AsyncHost, function: Callable[[Host], T]) -> T:
@@ -81,6 +108,9 @@ def end_with(host: Host, write: Callable[[sqlite3.Connection], None]) -> None:
 def roll_back(host: Any) -> None:
     """Roll the host's transaction back. This follows another error, which a failure here must not hide."""
     with suppress(Exception):
+        if is_django(host):
+            host.close()  # Django refuses rollback() in an atomic block, and only this also undoes the outer blocks.
+            return
         host.rollback()
         if getattr(host, "autocommit", None) is True and host.in_transaction:  # Then rollback() does nothing.
             host.execute("ROLLBACK")
@@ -98,6 +128,19 @@ async def call_in_aiosqlite(db: Any, function: Callable[[sqlite3.Connection], T]
     # aiosqlite has no public way to run a function in its thread.
     execute, inner = require("aiosqlite", db, "_execute"), require("aiosqlite", db, "_conn")
     return cast(T, await execute(copy_context().run, function, inner))
+
+
+async def call_in_own_thread(host: object, function: Callable[[sqlite3.Connection], T]) -> T:
+    """Call `function` in the thread in which aiosqlite or Django uses the connection. Any other is used here."""
+    if is_aiosqlite(host):
+        return await call_in_aiosqlite(host, function)
+    if not is_django(host):
+        return function(cast(sqlite3.Connection, host))
+    from asgiref.sync import sync_to_async
+    from django.db import connections
+
+    alias = cast(DjangoConnection, host).alias  # The event loop has a connection object of its own, which cannot open.
+    return cast(T, await sync_to_async(lambda: write_on(connections[alias], function))())
 
 
 def prepare_connections(engine: Any, prepare: Callable[[sqlite3.Connection], None]) -> None:
@@ -120,6 +163,10 @@ def is_engine(host: object) -> bool:
 
 def is_aiosqlite(host: object) -> bool:
     return _is_a(host, "aiosqlite", "Connection")
+
+
+def is_django(host: object) -> bool:
+    return isinstance(getattr(host, "in_atomic_block", None), bool)  # The proxy `connection` has a generic class.
 
 
 def is_async_host(host: object) -> bool:

@@ -3,7 +3,7 @@
 import sqlite3
 
 from .connection import begin_implicitly, query
-from .hosts import AsyncHost, Host, write_on, write_on_async
+from .hosts import AwaitableHost, Host, write_on, write_on_async
 from .json_values import bind_exactly, check_json
 from .results import is_id
 
@@ -26,6 +26,6 @@ def signal(db: Host, id: str, name: str, value: object = True) -> bool:
     return is_id(id) and write_on(db, send)
 
 
-async def signal_async(db: AsyncHost, id: str, name: str, value: object = True) -> bool:
-    """Do what signal() does in the transaction of an AsyncSession, an AsyncConnection or aiosqlite."""
+async def signal_async(db: AwaitableHost, id: str, name: str, value: object = True) -> bool:
+    """Do what signal() does on an AsyncSession, an AsyncConnection, or a connection of aiosqlite or Django."""
     return await write_on_async(db, lambda inner: signal(inner, id, name, value))

@@ -11,7 +11,7 @@ from typing import Any, cast
 from .background import in_background
 from .connection import begin_implicitly, query
 from .hooks import EnteredHooks, Hooks, enqueue_hooks, send_hooks
-from .hosts import AsyncHost, Host, write_on, write_on_async
+from .hosts import AwaitableHost, Host, PlainHost, lent, write_on, write_on_async
 from .options import Duration, encode_options, milliseconds
 
 Value = str | int | float | bytes | None
@@ -28,8 +28,8 @@ def enqueue(db: Host, topic: str, value: Payload, **options: object) -> str:
         return _write(db, "msg_enqueue", topic, value, options)
 
 
-async def enqueue_async(db: AsyncHost, topic: str, value: Payload, **options: object) -> str:
-    """Do what enqueue() does in the transaction of an AsyncSession, an AsyncConnection or aiosqlite."""
+async def enqueue_async(db: AwaitableHost, topic: str, value: Payload, **options: object) -> str:
+    """Do what enqueue() does on an AsyncSession, an AsyncConnection, or a connection of aiosqlite or Django."""
     return await write_on_async(db, lambda inner: enqueue(inner, topic, value, **options))
 
 
@@ -64,8 +64,8 @@ def send(db: Host, topic: str, value: Payload, **options: object) -> str:
         return _write(db, "msg_send", topic, value, options)
 
 
-async def send_async(db: AsyncHost, topic: str, value: Payload, **options: object) -> str:
-    """Do what send() does in the transaction of an AsyncSession, an AsyncConnection or aiosqlite."""
+async def send_async(db: AwaitableHost, topic: str, value: Payload, **options: object) -> str:
+    """Do what send() does on an AsyncSession, an AsyncConnection, or a connection of aiosqlite or Django."""
     return await write_on_async(db, lambda inner: send(inner, topic, value, **options))
 
 
@@ -75,33 +75,35 @@ def reply(db: Host, message_id: str, value: Payload, **options: object) -> str:
 
 
 def request(
-    db: sqlite3.Connection, topic: str, value: Payload, timeout_ms: Duration, **options: object
+    db: PlainHost, topic: str, value: Payload, timeout_ms: Duration, **options: object
 ) -> Value:
     """Send a request at once and return the first answer. Raise TimeoutError if none comes."""
     placeholder, parameter = _bind(value)
     sql = f"SELECT value FROM msg_request(?, {placeholder}, ?, ?)"
     timeout = milliseconds("timeout_ms", timeout_ms)
-    answers = query(db, sql, topic, parameter, timeout, encode_options(options))
+    with lent(db) as db:
+        answers = query(db, sql, topic, parameter, timeout, encode_options(options))
     if not answers:
         raise TimeoutError(f"The request on {topic!r} got no answer (timeout_ms={timeout!r}).")
     return cast(Value, answers[0][0])
 
 
 async def request_async(
-    db: sqlite3.Connection, topic: str, value: Payload, timeout_ms: Duration, **options: object
+    db: PlainHost, topic: str, value: Payload, timeout_ms: Duration, **options: object
 ) -> Value:
     """Do what request() does on a second connection, so that the event loop and `db` stay free."""
     return await in_background(db, lambda other: request(other, topic, value, timeout_ms, **options))
 
 
 def answers(
-    db: sqlite3.Connection, message_id: str, timeout_ms: Duration = 0, count: int | None = None
+    db: PlainHost, message_id: str, timeout_ms: Duration = 0, count: int | None = None
 ) -> list[Value]:
     """Collect the answers to an earlier send. Wait for `count` of them, or else for the first."""
-    # A table in temp does not lock the main database while it waits.
-    query(db, "CREATE VIRTUAL TABLE IF NOT EXISTS temp._msg_answers USING msg_answers")
-    sql = "SELECT value FROM _msg_answers(?, ?, ?)"
-    return [row[0] for row in query(db, sql, message_id, milliseconds("timeout_ms", timeout_ms), count)]
+    with lent(db) as db:
+        # A table in temp does not lock the main database while it waits.
+        query(db, "CREATE VIRTUAL TABLE IF NOT EXISTS temp._msg_answers USING msg_answers")
+        sql = "SELECT value FROM _msg_answers(?, ?, ?)"
+        return [row[0] for row in query(db, sql, message_id, milliseconds("timeout_ms", timeout_ms), count)]
 
 
 @contextmanager

@@ -15,6 +15,7 @@ from .background import WAIT_MS
 from .connection import ask_engine, query, serial_of
 from .errors import engine_code
 from .hooks import enqueue_hooks
+from .hosts import PlainHost, lent
 from .messages import Payload, _bind, in_hooks
 from .options import Duration, duration_ms, encode_options
 from .shared_node import BATCH, BusHost, Queue, SharedNode, Waiter, resolve, wake_waiters
@@ -34,17 +35,18 @@ class RemoteError(Exception):
         return f"The handler of {self.topic!r} failed: {self.reason}"
 
 
-def call(db: sqlite3.Connection, topic: str, value: Payload, timeout_ms: Duration, **options: object) -> Message:
+def call(db: PlainHost, topic: str, value: Payload, timeout_ms: Duration, **options: object) -> Message:
     """Ask one responder of the topic, and return its answer. The call is sent at once, outside your transaction.
 
     Raise RemoteError if the handler fails, and TimeoutError if no answer comes in time.
     """
-    queue, ended = Queue(db, _Caller), threading.Event()
-    if queue.second.is_local and db.in_transaction and ask_engine("SELECT msg_write_transaction(?)", serial_of(db)):
-        raise sqlite3.ProgrammingError(
-            f"The call to {topic!r} cannot be sent, because this connection holds the file's write lock. "
-            "Call before you write, or commit first."
-        )
+    with lent(db) as db:
+        queue, ended = Queue(db, _Caller), threading.Event()
+        if queue.second.is_local and db.in_transaction and ask_engine("SELECT msg_write_transaction(?)", serial_of(db)):
+            raise sqlite3.ProgrammingError(
+                f"The call to {topic!r} cannot be sent, because this connection holds the file's write lock. "
+                "Call before you write, or commit first."
+            )
     with _opened(queue, ended, topic, value, timeout_ms, options) as opened:
         opened.caller.wake()
         ended.wait(min(opened.timeout_ms / 1000, threading.TIMEOUT_MAX))

@@ -12,6 +12,7 @@ from typing import Any
 
 from .background import POLL_S, WAIT_MS
 from .connection import begin_implicitly, is_temporary, query, query_messages
+from .hosts import PlainHost, call_in_own_thread, lent
 from .options import Duration, duration_ms
 from .second_connection import SecondConnection
 from .shared_reader import SharedReader
@@ -51,19 +52,21 @@ class ResultTruncated(Exception):
         return f"Job {self.id} is done, but its result was too long to keep. Store it elsewhere and return a reference."
 
 
-def status(db: sqlite3.Connection, id: str) -> dict[str, Any] | None:
+def status(db: PlainHost, id: str) -> dict[str, Any] | None:
     """Return the job's state, attempts, progress, result, error and times, or None if its id is unknown."""
-    return _status(db, id, 0)
+    with lent(db) as db:
+        return _status(db, id, 0)
 
 
-def result(db: sqlite3.Connection, id: str, timeout_ms: Duration | None = None) -> Any:
+def result(db: PlainHost, id: str, timeout_ms: Duration | None = None) -> Any:
     """Wait until the job is done and return its result. Its topic needs a policy with keep_ms.
 
     Raise JobFailed if it is dead, JobCancelled if it was cancelled, ResultTruncated if history has cut
     the result, and TimeoutError if it has not ended in time. Without a timeout, an unknown id raises
     TimeoutError at once.
     """
-    return wait_until_done(lambda: db, id, timeout_ms)["result"]
+    with lent(db) as inner:
+        return wait_until_done(lambda: inner, id, timeout_ms)["result"]
 
 
 def wait_until_done(
@@ -82,9 +85,9 @@ def wait_until_done(
             wait_ms = int(min(WAIT_MS, wait.left_ms()))
 
 
-async def result_async(db: sqlite3.Connection, id: str, timeout_ms: Duration | None = None) -> Any:
+async def result_async(db: PlainHost, id: str, timeout_ms: Duration | None = None) -> Any:
     """Do what result() does on a second connection, so that the event loop and `db` stay free."""
-    second = SecondConnection(db, only_reads=True)
+    second = await call_in_own_thread(db, lambda inner: SecondConnection(inner, only_reads=True))
     return (await poll_until_done(SharedReader(second.key, second.open), id, timeout_ms))["result"]
 
 
@@ -104,12 +107,13 @@ async def poll_until_done(reader: SharedReader, id: str, timeout_ms: Duration | 
             await asyncio.sleep(min(pause_ms, wait.left_ms()) / 1000)
 
 
-def cancel(db: sqlite3.Connection, id: str) -> bool:
+def cancel(db: PlainHost, id: str) -> bool:
     """Cancel an unfinished job and return whether this call did so. Like a DELETE, it needs a commit."""
     if not is_id(id):
         return False
-    begin_implicitly(db)
-    return query(db, "SELECT msg_cancel(?)", id) == [(1,)]
+    with lent(db) as db:
+        begin_implicitly(db)
+        return query(db, "SELECT msg_cancel(?)", id) == [(1,)]
 
 
 def is_id(id: object) -> bool:

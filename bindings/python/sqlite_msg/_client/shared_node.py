@@ -16,7 +16,7 @@ from typing import TYPE_CHECKING, Any, TypeAlias, TypeVar, cast
 from .background import CLOSE_S
 from .connection import query_messages, queue_key, wake_connection, without_waiting
 from .errors import BUSY, engine_code, result_code
-from .hosts import call_in_aiosqlite, is_aiosqlite, write_on
+from .hosts import PlainHost, call_in_own_thread, write_on
 from .second_connection import SharedConnection, will_open_mongodb
 from .subscription import MESSAGE_COLUMNS
 
@@ -24,7 +24,7 @@ if TYPE_CHECKING:
     import aiosqlite
 
 Node = TypeVar("Node", bound="SharedNode")
-BusHost: TypeAlias = "sqlite3.Connection | aiosqlite.Connection"
+BusHost: TypeAlias = "PlainHost | aiosqlite.Connection"
 Waiter: TypeAlias = "asyncio.Future[None] | threading.Event"
 
 _log = logging.getLogger("sqlite_msg")
@@ -95,8 +95,9 @@ class Queue:
     def __init__(self, db: sqlite3.Connection, kind: "type[SharedNode]") -> None:
         if not isinstance(db, sqlite3.Connection):
             raise TypeError(
-                f"This call needs a connection of sqlite3, or in async code of aiosqlite, not {type(db).__qualname__}. "
-                "With SQLAlchemy or Tasks, open one connection for this when the application starts."
+                "This call needs a connection of sqlite3 or Django, or in async code of aiosqlite, not "
+                f"{type(db).__qualname__}. With SQLAlchemy or Tasks, open one connection for this in each process. "
+                "Do so in the server's startup hook and not on import, because a server may fork after the import."
             )
         # write_on() explains the error of a connection without the extension.
         self.key: object = kind, write_on(db, lambda _: None if will_open_mongodb(db) else queue_key(db))
@@ -109,9 +110,7 @@ class Queue:
 
     @staticmethod
     async def of(db: BusHost, kind: "type[SharedNode]") -> "Queue":
-        if is_aiosqlite(db):
-            return await call_in_aiosqlite(db, lambda inner: Queue(inner, kind))
-        return Queue(cast(sqlite3.Connection, db), kind)
+        return await call_in_own_thread(db, lambda inner: Queue(inner, kind))
 
 
 class SharedNode:

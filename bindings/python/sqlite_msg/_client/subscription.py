@@ -14,6 +14,7 @@ from typing import Any
 from .background import CLOSE_S, POLL_S, WAIT_MS, AsyncClosing, Background, running_loop
 from .connection import is_temporary, query, query_messages
 from .content import CONTENT_COLUMNS, Content
+from .hosts import PlainHost, lent
 from .messages import Value
 from .options import Duration, duration_ms, encode_options
 
@@ -56,14 +57,15 @@ def _warn_of_many_subscriptions() -> None:
 
 
 def subscribe(
-    db: sqlite3.Connection, pattern: str, *, idle_ms: Duration | None = None, **options: object
+    db: PlainHost, pattern: str, *, idle_ms: Duration | None = None, **options: object
 ) -> "Subscription":
     """Listen to a topic or pattern from now on. Read the messages with `for` or `async for`.
 
     The loop ends after `idle_ms` without a message, or after close(). The other options are those
     of msg_listen.
     """
-    return Subscription(db, pattern, None if idle_ms is None else duration_ms("idle_ms", idle_ms), options)
+    with lent(db) as db:
+        return Subscription(db, pattern, None if idle_ms is None else duration_ms("idle_ms", idle_ms), options)
 
 
 class Subscription(AsyncClosing):

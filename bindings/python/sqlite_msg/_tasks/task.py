@@ -12,7 +12,7 @@ from functools import update_wrapper
 from typing import TYPE_CHECKING, Any, Generic, ParamSpec, TypeVar, cast
 
 from .._client.connection import query
-from .._client.hosts import AsyncHost, Host, write_on, write_on_async
+from .._client.hosts import AwaitableHost, Host, write_on, write_on_async
 from .._client.json_values import check_json, json_copy
 from .._client.messages import enqueue
 from .._client.options import checked_duration, encode_options
@@ -83,8 +83,8 @@ class Task(Generic[P, R]):
         """Add a job that calls the function. Like an INSERT, it needs a commit."""
         return write_on(db, lambda inner: self._check_and_enqueue(inner, args, kwargs))
 
-    async def enqueue_async(self, db: AsyncHost, /, *args: P.args, **kwargs: P.kwargs) -> TaskJob:
-        """Do what enqueue() does in the transaction of an AsyncSession, an AsyncConnection or aiosqlite."""
+    async def enqueue_async(self, db: AwaitableHost, /, *args: P.args, **kwargs: P.kwargs) -> TaskJob:
+        """Do what enqueue() does on an AsyncSession, an AsyncConnection, or a connection of aiosqlite or Django."""
         return await write_on_async(db, lambda inner: self._check_and_enqueue(inner, args, kwargs))
 
     def call(self, /, *args: P.args, **kwargs: P.kwargs) -> "Call":
@@ -199,8 +199,8 @@ class Call:
         """Add the job, and those that it waits for. Like an INSERT, it needs a commit."""
         return write_on(db, lambda inner: self._task._enqueue(inner, self._value))
 
-    async def enqueue_async(self, db: AsyncHost) -> TaskJob:
-        """Do what enqueue() does in the transaction of an AsyncSession, an AsyncConnection or aiosqlite."""
+    async def enqueue_async(self, db: AwaitableHost) -> TaskJob:
+        """Do what enqueue() does on an AsyncSession, an AsyncConnection, or a connection of aiosqlite or Django."""
         return await write_on_async(db, self.enqueue)
 
 

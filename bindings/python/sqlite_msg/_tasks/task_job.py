@@ -7,7 +7,7 @@ from functools import cache
 from typing import Any
 
 from .._client.connection import load, query, store_and_queue
-from .._client.hosts import AsyncHost, Host, write_on, write_on_async
+from .._client.hosts import AwaitableHost, Host, write_on, write_on_async
 from .._client.job_signals import signal
 from .._client.options import Duration
 from .._client.results import cancel, is_id, poll_until_done, status, wait_until_done
@@ -54,8 +54,8 @@ class TaskJob:
         write_on(db, lambda inner: open_queue(self._tasks, inner))
         return signal(db, self.id, name, self._tasks._stored_signal(name, value))
 
-    async def signal_async(self, db: AsyncHost, name: str, value: object = True) -> bool:
-        """Do what signal() does in the transaction of an AsyncSession, an AsyncConnection or aiosqlite."""
+    async def signal_async(self, db: AwaitableHost, name: str, value: object = True) -> bool:
+        """Do what signal() does on an AsyncSession, an AsyncConnection, or a connection of aiosqlite or Django."""
         return await write_on_async(db, lambda inner: self.signal(inner, name, value))
 
     def cancel(self, db: "Host | None" = None) -> bool:
@@ -72,8 +72,8 @@ class TaskJob:
             own.commit()
             return cancel(own, self.id)
 
-    async def cancel_async(self, db: AsyncHost) -> bool:
-        """Do what cancel() does in the transaction of an AsyncSession, an AsyncConnection or aiosqlite."""
+    async def cancel_async(self, db: AwaitableHost) -> bool:
+        """Do what cancel() does on an AsyncSession, an AsyncConnection, or a connection of aiosqlite or Django."""
         return await write_on_async(db, self.cancel)
 
     def _cancel_on(self, db: sqlite3.Connection) -> bool:

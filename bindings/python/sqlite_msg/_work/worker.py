@@ -8,6 +8,7 @@ from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 
 from .._client.connection import query
+from .._client.hosts import PlainHost, is_django, lent
 from .._client.options import duration_ms, encode_options
 from .attempt import Job
 from .base import MAX_JOBS, BaseWorker
@@ -24,16 +25,18 @@ __all__ = ["Job", "Snooze", "Worker", "serve", "work"]
 _log = logging.getLogger("sqlite_msg")
 
 
-def work(db: sqlite3.Connection, topic: str, sql: str, **options: object) -> int:
+def work(db: PlainHost, topic: str, sql: str, **options: object) -> int:
     """Run msg_work and return the number of jobs done. `idle_ms` is 0 unless given."""
     encoded = encode_options({"idle_ms": 0, **options})
-    return int(query(db, "SELECT msg_work(?, ?, ?)", topic, sql, encoded)[0][0])
+    with lent(db) as db:
+        return int(query(db, "SELECT msg_work(?, ?, ?)", topic, sql, encoded)[0][0])
 
 
-def serve(db: sqlite3.Connection, topic: str, sql: str, **options: object) -> int:
+def serve(db: PlainHost, topic: str, sql: str, **options: object) -> int:
     """Run msg_serve and return the number of answers. `idle_ms` is 0 unless given."""
     encoded = encode_options({"idle_ms": 0, **options})
-    return int(query(db, "SELECT msg_serve(?, ?, ?)", topic, sql, encoded)[0][0])
+    with lent(db) as db:
+        return int(query(db, "SELECT msg_serve(?, ?, ?)", topic, sql, encoded)[0][0])
 
 
 def is_async(function: Callable[..., object]) -> bool:
@@ -64,6 +67,11 @@ class Worker(BaseWorker):
     """
 
     def __post_init__(self) -> None:
+        if is_django(self.db):
+            raise TypeError(
+                "A Worker keeps its connection, which Django may close and replace. Use `manage.py msg_worker`, "
+                "or pass `connection.connection` after ensure_connection(), together with transaction=atomic."
+            )
         if not callable(self.handler):
             raise TypeError("The handler must be a function that takes a job.")
         if inspect.isgeneratorfunction(self.handler) or inspect.isasyncgenfunction(self.handler):

@@ -4,6 +4,7 @@ from typing import Any
 
 from django.db import connections, transaction
 
+from .._client.hosts import is_django
 from .._work.attempt import Attempt
 from .._work.completion import Completion
 from . import _api
@@ -22,7 +23,7 @@ class DjangoCompletion(Completion):
         self._alias, self._test_depth, self._task_result = alias, test_depths.get(alias, 0), task_result
 
     def complete(self, host: Any, result: object) -> None:
-        if host is not None and not hasattr(host, "in_atomic_block"):
+        if host is not None and not is_django(host):
             return super().complete(host, result)
         connection = connections[self._alias]
         try:

@@ -4,7 +4,7 @@ import os
 import re
 import sqlite3
 from collections.abc import Callable, Iterator
-from contextlib import contextmanager, suppress
+from contextlib import AbstractContextManager, contextmanager, suppress
 from typing import Any
 from weakref import WeakSet
 
@@ -35,12 +35,19 @@ def close_inherited(**_: object) -> None:
             connection.close()  # Django keeps a database in memory open, and the child may use its copy.
 
 
-@contextmanager
-def queue_connection(alias: str) -> Iterator[sqlite3.Connection]:
-    """Lend this thread's connection to a database, under the rules and with the errors of the ORM."""
-    connection = connections[alias]
-    if connection.vendor != "sqlite":
+def queue_connection(alias: str) -> AbstractContextManager[sqlite3.Connection]:
+    """Lend this thread's connection to the database of a task backend."""
+    if connections[alias].vendor != "sqlite":
         raise ImproperlyConfigured(not_sqlite(alias))
+    return lend(connections[alias])
+
+
+@contextmanager
+def lend(connection: Connection) -> Iterator[sqlite3.Connection]:
+    """Lend the sqlite3 connection behind Django's, under the rules and with the errors of the ORM."""
+    alias = connection.alias
+    if connection.vendor != "sqlite":
+        raise TypeError(f"The database {alias!r} does not use SQLite. Pass `connections[alias]` of one that does.")
     close_inherited()
     if connection.in_atomic_block or connection.connection:  # Otherwise the next connection starts afresh.
         connection.validate_no_broken_transaction()

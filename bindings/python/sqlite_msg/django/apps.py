@@ -7,8 +7,11 @@ from django.core.signals import request_started
 from django.db import connections
 from django.db.backends.signals import connection_created
 
+from .._client import hosts
 from .._supervise.signals import emulate_default_signals
-from ._database import close_inherited, prepare
+from ._database import close_inherited, lend, prepare
+
+hosts.lend_django = lend
 
 if sys.argv[1:2] == ["msg_worker"]:  # Django imports this module before the project's models.
     emulate_default_signals()
