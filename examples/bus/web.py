@@ -6,12 +6,12 @@ import os
 import sqlite3
 import sys
 from collections.abc import AsyncIterator
-from contextlib import closing
+from contextlib import asynccontextmanager, closing
 from typing import Any
 
 import sqlite_msg
 import uvicorn
-from fastapi import FastAPI, HTTPException
+from fastapi import FastAPI, HTTPException, Request
 from fastapi.responses import FileResponse, StreamingResponse
 from pydantic import BaseModel, Field
 
@@ -29,9 +29,16 @@ def connect() -> sqlite3.Connection:
     return db
 
 
-app = FastAPI()
+@asynccontextmanager
+async def lifespan(_: FastAPI) -> AsyncIterator[dict[str, Any]]:
+    # Listeners and calls only take their queue from this connection, so all requests share it. It opens here and not
+    # on import, because `gunicorn --preload` forks after the import, and no connection may cross a fork.
+    with closing(connect()) as bus:
+        yield {"bus": bus}
+
+
+app = FastAPI(lifespan=lifespan)
 server = uvicorn.Server(uvicorn.Config(app, host="127.0.0.1"))
-bus = connect()  # Listeners and calls only take their queue from this connection, so all requests share it.
 
 
 @app.get("/")
@@ -40,9 +47,9 @@ async def show_page() -> FileResponse:
 
 
 @app.post("/orders", status_code=201)
-async def place_order(order: Order) -> dict[str, Any]:
+async def place_order(order: Order, request: Request) -> dict[str, Any]:
     try:
-        answer = await sqlite_msg.call_async(bus, "price", {"item": order.item}, PRICE_TIMEOUT)
+        answer = await sqlite_msg.call_async(request.state.bus, "price", {"item": order.item}, PRICE_TIMEOUT)
     except sqlite_msg.RemoteError as error:
         if not error.reason.startswith("Reject: "):
             raise  # The pricing service has a fault, whose text is for the log and not for the customer.
@@ -62,11 +69,12 @@ def store(order: dict[str, Any]) -> dict[str, Any]:
 
 
 @app.get("/events")
-async def stream_events() -> StreamingResponse:
-    return StreamingResponse(order_events(), media_type="text/event-stream", headers={"Cache-Control": "no-store"})
+async def stream_events(request: Request) -> StreamingResponse:
+    events = order_events(request.state.bus)
+    return StreamingResponse(events, media_type="text/event-stream", headers={"Cache-Control": "no-store"})
 
 
-async def order_events() -> AsyncIterator[str]:
+async def order_events(bus: sqlite3.Connection) -> AsyncIterator[str]:
     # Each browser has a listener, and all of them share one thread and one connection.
     async with await sqlite_msg.listen(bus, "order.*") as events:
         yield "event: ready\ndata:\n\n"

@@ -513,6 +513,41 @@ test("a subscriber is declared by its worker, gets the event's id and topic, and
   assert.deepEqual(written(), [2, 4]);
 });
 
+for (const kind of ["sync", "async"]) {
+  test(`the ${kind} subscriber ends its former patterns, and skips the jobs that match only those`, async () => {
+    const seen = [];
+    const note = (event) => void seen.push(event.topic);
+    const handler = kind === "sync" ? note : async (event) => note(event);
+    const deploy = (patterns, options) => {
+      const subscriber = msg.defineSubscriber(patterns, { name: topic, ...options }, handler);
+      return new msg.Worker(db, [subscriber], { idleMs: 0, onError }).run();
+    };
+    db.exec("INSERT INTO msg_subscriptions(name, topic) VALUES ('another', 'order.*')");
+    await deploy(["order.*", "/^stock/", "newer"]);
+    for (const each of ["order.placed", "stock.low"]) msg.send(db, each, "This does not fit the schema.");
+    for (const each of ["order.paid", "newer"]) msg.send(db, each, { n: 1 });
+    msg.enqueue(db, topic, { n: 1 });
+    const formerPatterns = ["order.*", "/^stock/", "never.stored", topic];
+    assert.equal(await deploy("order.paid", { formerPatterns, schema: schemaOf(double) }), 5);
+    assert.deepEqual(seen.sort(), ["newer", "order.paid", topic].sort());
+    const stored = column("SELECT name || ' ' || topic FROM msg_subscriptions");
+    assert.deepEqual(stored.sort(), ["another order.*", `${topic} newer`, `${topic} order.paid`].sort());
+    assert.equal(errors.length, 1);
+    assert.match(errors[0].message, /'newer'.*formerPatterns/);
+  });
+}
+
+test("wrong former patterns are refused, and none is deleted unless the new ones are stored", async () => {
+  const define = (pattern, formerPatterns) => msg.defineSubscriber(pattern, { name: topic, formerPatterns }, () => {});
+  assert.throws(() => define(["a", "b"], "b"), /'b' as a current and as a former pattern/);
+  assert.throws(() => define("a", [7]), /formerPatterns of subscriber/);
+  assert.throws(() => new msg.Worker(db, [define("a", ["*", "/(/"])]), /former pattern '\/\(\/'.*INVALID/);
+  assert.throws(() => msg.defineResponder("a", { formerPatterns: "b" }, () => {}), /not an option/);
+  await new msg.Worker(db, [define("old")], { idleMs: 0 }).run();
+  await assert.rejects(new msg.Worker(db, [define("/(/", "old")], { idleMs: 0 }).run(), /msg: INVALID/);
+  assert.deepEqual(column("SELECT topic FROM msg_subscriptions"), ["old"]);
+});
+
 test("a subscription that cannot be stored ends the run, and wrong definitions are refused", async () => {
   const handler = () => {};
   const worker = new msg.Worker(db, [msg.defineSubscriber("/(/", { name: topic }, handler)], { idleMs: 0 });

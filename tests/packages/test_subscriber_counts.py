@@ -18,14 +18,18 @@ import sys, sqlite_msg
 
 tasks = sqlite_msg.Tasks("worker.db", queue=sys.argv[1])
 for n in range({SUBSCRIBERS}):
-    tasks.subscriber(f"event.{{n}}", name=f"service{{n}}")(lambda event: None)
+    pattern, *former = (f"{{each}}.{{n}}" for each in sys.argv[2:])
+    tasks.subscriber(pattern, name=f"service{{n}}", former_patterns=former)(lambda event: None)
 tasks.drain()
 """
 NODE = f"""
 const {{ defineSubscriber, load, Worker }} = require("sqlite-msg");
 const db = require("better-sqlite3")("worker.db");
 load(db, process.env.MSG_TARGET, {{ queue: process.argv[1] }});
-const define = (_, n) => defineSubscriber(`event.${{n}}`, {{ name: `service${{n}}` }}, async () => {{}});
+const define = (_, n) => {{
+  const [pattern, ...formerPatterns] = process.argv.slice(2).map((each) => `${{each}}.${{n}}`);
+  return defineSubscriber(pattern, {{ name: `service${{n}}`, formerPatterns }}, async () => {{}});
+}};
 new Worker(db, Array.from({{ length: {SUBSCRIBERS} }}, define), {{ idleMs: 0 }}).run();
 """
 
@@ -37,10 +41,11 @@ class MongoDB(Case):
     def check(self, *worker):
         link, queue = Between(urlsplit(MONGODB).netloc), "q" + uuid.uuid4().hex
         target = urlsplit(MONGODB)._replace(netloc=self.enterContext(link), query="directConnection=true")
-        for most in 60, 20:  # The second start has nothing to store.
+        # The third start changes each pattern. The second and the fourth have nothing to store.
+        for most, *patterns in (60, "old"), (20, "old"), (60, "event", "old"), (20, "event", "old"):
             link.commands.clear()
             with clock.paused():
-                output = self.run_program(*worker, queue, MSG_TARGET=target.geturl())
+                output = self.run_program(*worker, queue, *patterns, MSG_TARGET=target.geturl())
             collections = f"sq.records.{queue}", f"mmsg_{queue}_keys"
             self.assertIn(sum(each.collection in collections for each in link.commands), range(1, most + 1))
             self.assertEqual(output, "")
