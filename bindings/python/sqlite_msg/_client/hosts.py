@@ -24,7 +24,7 @@ class DjangoConnection(Protocol):
 
 
 T = TypeVar("T")
-PlainHost: TypeAlias = "sqlite3.Connection | DjangoConnection"
+PlainHost: TypeAlias = sqlite3.Connection | DjangoConnection
 Host: TypeAlias = "PlainHost | Session | scoped_session[Any] | Connection"
 AsyncHost: TypeAlias = "aiosqlite.Connection | AsyncSession | async_scoped_session[Any] | AsyncConnection"
 AwaitableHost: TypeAlias = "AsyncHost | DjangoConnection"
