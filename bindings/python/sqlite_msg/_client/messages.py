@@ -10,8 +10,8 @@ from typing import Any, cast
 
 from .background import in_background
 from .connection import begin_implicitly, query
-from .hooks import EnteredHooks, enqueue_hooks
-from .hosts import AsyncHost, Host, write_on, write_on_async
+from .hooks import EnteredHooks, Hooks, enqueue_hooks, send_hooks
+from .hosts import AwaitableHost, Host, PlainHost, lent, write_on, write_on_async
 from .options import Duration, encode_options, milliseconds
 
 Value = str | int | float | bytes | None
@@ -24,12 +24,12 @@ def enqueue(db: Host, topic: str, value: Payload, **options: object) -> str:
     """Add a job for one worker and return its id. Like an INSERT, it needs a commit."""
     if not enqueue_hooks:
         return _write(db, "msg_enqueue", topic, value, options)
-    with in_enqueue_hooks(topic, options):
+    with in_hooks(enqueue_hooks, topic, options):
         return _write(db, "msg_enqueue", topic, value, options)
 
 
-async def enqueue_async(db: AsyncHost, topic: str, value: Payload, **options: object) -> str:
-    """Do what enqueue() does in the transaction of an AsyncSession, an AsyncConnection or aiosqlite."""
+async def enqueue_async(db: AwaitableHost, topic: str, value: Payload, **options: object) -> str:
+    """Do what enqueue() does on an AsyncSession, an AsyncConnection, or a connection of aiosqlite or Django."""
     return await write_on_async(db, lambda inner: enqueue(inner, topic, value, **options))
 
 
@@ -49,17 +49,23 @@ def enqueue_many(db: Host, topic: str, values: Iterable[Payload], **options: obj
                 ((topic, parameter, encoded) for _, parameter in run),
             )
 
-    with in_enqueue_hooks(topic, options):
+    with in_hooks(enqueue_hooks, topic, options):
         write_on(db, insert)
 
 
 def send(db: Host, topic: str, value: Payload, **options: object) -> str:
-    """Broadcast a message and return its id. Like an INSERT, it needs a commit."""
-    return _write(db, "msg_send", topic, value, options)
+    """Broadcast a message and return its id. Like an INSERT, it needs a commit.
+
+    With the option `group`, each subscriber handles that group's events one at a time and in order.
+    """
+    if not send_hooks:
+        return _write(db, "msg_send", topic, value, options)
+    with in_hooks(send_hooks, topic, options):
+        return _write(db, "msg_send", topic, value, options)
 
 
-async def send_async(db: AsyncHost, topic: str, value: Payload, **options: object) -> str:
-    """Do what send() does in the transaction of an AsyncSession, an AsyncConnection or aiosqlite."""
+async def send_async(db: AwaitableHost, topic: str, value: Payload, **options: object) -> str:
+    """Do what send() does on an AsyncSession, an AsyncConnection, or a connection of aiosqlite or Django."""
     return await write_on_async(db, lambda inner: send(inner, topic, value, **options))
 
 
@@ -69,43 +75,45 @@ def reply(db: Host, message_id: str, value: Payload, **options: object) -> str:
 
 
 def request(
-    db: sqlite3.Connection, topic: str, value: Payload, timeout_ms: Duration, **options: object
+    db: PlainHost, topic: str, value: Payload, timeout_ms: Duration, **options: object
 ) -> Value:
     """Send a request at once and return the first answer. Raise TimeoutError if none comes."""
     placeholder, parameter = _bind(value)
     sql = f"SELECT value FROM msg_request(?, {placeholder}, ?, ?)"
     timeout = milliseconds("timeout_ms", timeout_ms)
-    answers = query(db, sql, topic, parameter, timeout, encode_options(options))
+    with lent(db) as db:
+        answers = query(db, sql, topic, parameter, timeout, encode_options(options))
     if not answers:
         raise TimeoutError(f"The request on {topic!r} got no answer (timeout_ms={timeout!r}).")
     return cast(Value, answers[0][0])
 
 
 async def request_async(
-    db: sqlite3.Connection, topic: str, value: Payload, timeout_ms: Duration, **options: object
+    db: PlainHost, topic: str, value: Payload, timeout_ms: Duration, **options: object
 ) -> Value:
     """Do what request() does on a second connection, so that the event loop and `db` stay free."""
     return await in_background(db, lambda other: request(other, topic, value, timeout_ms, **options))
 
 
 def answers(
-    db: sqlite3.Connection, message_id: str, timeout_ms: Duration = 0, count: int | None = None
+    db: PlainHost, message_id: str, timeout_ms: Duration = 0, count: int | None = None
 ) -> list[Value]:
     """Collect the answers to an earlier send. Wait for `count` of them, or else for the first."""
-    # A table in temp does not lock the main database while it waits.
-    query(db, "CREATE VIRTUAL TABLE IF NOT EXISTS temp._msg_answers USING msg_answers")
-    sql = "SELECT value FROM _msg_answers(?, ?, ?)"
-    return [row[0] for row in query(db, sql, message_id, milliseconds("timeout_ms", timeout_ms), count)]
+    with lent(db) as db:
+        # A table in temp does not lock the main database while it waits.
+        query(db, "CREATE VIRTUAL TABLE IF NOT EXISTS temp._msg_answers USING msg_answers")
+        sql = "SELECT value FROM _msg_answers(?, ?, ?)"
+        return [row[0] for row in query(db, sql, message_id, milliseconds("timeout_ms", timeout_ms), count)]
 
 
 @contextmanager
-def in_enqueue_hooks(topic: str, options: dict[str, object]) -> Iterator[None]:
-    """Run the body inside the enqueue hooks, and add their headers to the `map` of `options`."""
+def in_hooks(registered: Hooks, topic: str, options: dict[str, object]) -> Iterator[None]:
+    """Run the body inside the hooks, and add their headers to the `map` of `options`."""
     given = options.get("map")
     headers = dict(given) if isinstance(given, dict) else {}
     hooks = EnteredHooks()
     try:
-        hooks.enter(enqueue_hooks, topic, headers)
+        hooks.enter(registered, topic, headers)
         if isinstance(given, dict) or (given is None and headers):  # The extension refuses any other map.
             options["map"] = headers
         yield
