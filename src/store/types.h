@@ -185,6 +185,9 @@ typedef struct msg_unit {
   msg_signal *signals;
   size_t signal_count;
   const msg_receipt *receipt; /* NULL unless the unit comes from the outbox */
+  /* The caller can repeat the unit in parts. Apply then gives MSG_TOOBIG if the jobs of its events
+   * do not fit into one transaction, instead of making them afterwards. */
+  bool is_divisible;
   bool reached;   /* out of a failed apply: something of it may be in the store all the same.
                  * In an undo it says that the call has timed out. */
   bool contended; /* A failed apply sets this if another writer has been in its way. */

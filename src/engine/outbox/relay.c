@@ -178,6 +178,8 @@ static int apply(msg_relay *r, msg_session *session, const delivery *d, size_t n
     rc = msg_unit_builder_add(&builder, &d->records[i], err);
   if (rc == MSG_OK)
     rc = msg_retry_apply(&r->retry, session, &actor, &builder.unit, d->batches, err);
+  if (rc == MSG_TOOBIG && builder.unit.is_divisible)
+    rc = MSG_LOCKED; /* This counts as no failure, and the next round takes fewer batches. */
   if (rc == MSG_OK && d->holds.last_serial > r->held_serial)
     r->held_serial = d->holds.last_serial;
   msg_unit_builder_clear(&builder);

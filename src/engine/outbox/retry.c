@@ -96,7 +96,11 @@ int msg_retry_apply(msg_retry *retry, msg_session *session, const msg_actor *act
   const int64_t began_ms = msg_clock_mono_ms();
   /* Each repeat can make the same progress again, so that prolongs no wait. */
   unit->progress_ms = retry->failures == 0 ? &retry->progress_ms : NULL;
+  /* At the limit of one part, a second one holds signals, which must stay with their sends. */
+  unit->is_divisible = parts > 1 && retry->max_parts != 1;
   int rc = session->ops->transaction.apply(session, actor, unit, err);
+  if (rc == MSG_TOOBIG && unit->is_divisible)
+    retry->max_parts = parts / 2;
   const int64_t took_ms = msg_clock_mono_ms() - began_ms;
   if (rc == MSG_OK)
     note_success(retry, parts, took_ms);

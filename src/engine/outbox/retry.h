@@ -38,7 +38,8 @@ int msg_retry_open_probe(msg_retry *retry, msg_store *store, const msg_settings 
  *  outage, and with the timeouts of the last minutes. */
 int msg_retry_open(const msg_retry *retry, msg_store *store, const msg_settings *settings,
                    msg_session **out, msg_err *err);
-/** Applies a unit of `parts` batches or messages, and learns from how long it took. */
+/** Applies a unit of `parts` batches or messages, and learns from how long it took. After
+ *  MSG_TOOBIG for a divisible unit, the next delivery is half as large. */
 int msg_retry_apply(msg_retry *retry, msg_session *session, const msg_actor *actor, msg_unit *unit,
                     size_t parts, msg_err *err);
 /** Notes the result of the probe after a failure. If the server answers although a delivery has
