@@ -88,7 +88,7 @@ static const struct key KEYS[KEY_COUNT] = {
     [KEY_KEY] = {"key", KIND_TEXT, SEND | ENQUEUE, 0, 0, "\"order-7\"",
                  "Drops later sends to the topic with the same key within key_window_ms."},
     [KEY_GROUP] = {"group", KIND_TEXT, TO_ANY, 0, 0, "\"user-7\"",
-                   "Runs the jobs of this group one at a time, in the order of sending."},
+                   "Runs this group's jobs, or those of its events, one at a time and in order."},
     [KEY_MSG] = {"msg", KIND_TEXT, ALL, 0, 0, "\"note\"", "Sends a text beside the value."},
     [KEY_MAP] = {"map", KIND_OBJECT, ALL, 0, 0, "{\"user\": 7}",
                  "Sends a JSON object beside the value."},
@@ -511,7 +511,8 @@ int msg_options_finish(msg_options *o, enum msg_verb verb, msg_err *err) {
   if (given(o, KEY_RECIPIENTS) && o->m.recipient_count == 0)
     return msg_err_set(err, MSG_INVALID,
                        "option 'recipients' is empty: name a node, or leave it out for everybody");
-  if (o->m.group && verb != MSG_VERB_ENQUEUE && !o->m.exclusive)
+  const bool is_event = verb == MSG_VERB_SEND && msg_message_is_broadcast(&o->m);
+  if (o->m.group && verb != MSG_VERB_ENQUEUE && !o->m.exclusive && !is_event)
     return msg_err_set(err, MSG_INVALID,
                        "option 'group' needs one owner: add exclusive: true, or use msg_enqueue");
   if (o->m.max_attempts && verb != MSG_VERB_ENQUEUE && !o->m.exclusive)

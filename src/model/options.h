@@ -58,9 +58,9 @@ int msg_options_add(msg_options *o, enum msg_verb verb, const char *key, const m
                     msg_err *err);
 /** True when the key takes an array, element by element. */
 bool msg_options_is_array(const char *key);
-/** After the last key: checks what only the whole shows (empty recipients; a group needs exclusive;
- *  delete_after_processing_ms needs delete_after_processing), and makes an enqueue exclusive.
- *  It also gives a call its fields, and may run again after further keys. */
+/** After the last key: checks what only the whole shows (empty recipients; a group needs a job or
+ *  an event; delete_after_processing_ms needs delete_after_processing), and makes an enqueue
+ *  exclusive. It also gives a call its fields, and may run again after further keys. */
 int msg_options_finish(msg_options *o, enum msg_verb verb, msg_err *err);
 
 /** The known name nearest to `name`, the first of equals; NULL: none near enough. Counts edits of

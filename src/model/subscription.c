@@ -65,6 +65,7 @@ msg_message msg_subscription_job(const msg_message *event, char *key, char *name
   return (msg_message){.id = msg_oid_new(),
                        .topic = name,
                        .key = key,
+                       .group = event->group,
                        .exclusive = true,
                        .value = event->value,
                        .msg = event->msg,

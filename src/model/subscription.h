@@ -29,6 +29,10 @@ bool msg_topic_has_events(const char *topic);
 static inline bool msg_message_is_event(const msg_message *m) {
   return msg_message_is_broadcast(m) && !m->copied && msg_topic_has_events(m->topic);
 }
+/** Such an event passes its group to its jobs, and is never stored without them. */
+static inline bool msg_message_is_grouped_event(const msg_message *m) {
+  return m->group && msg_message_is_event(m);
+}
 
 /** Allocates the key that all jobs of an event have. Returns NULL without memory. */
 char *msg_subscription_job_key(const msg_message *event);

@@ -4,6 +4,7 @@
 #include <string.h>
 
 #include "base/mem.h"
+#include "base/str.h"
 #include "store/session.h"
 
 typedef struct msg_subscription_row row;
@@ -37,6 +38,17 @@ static int compare_names(const void *a, const void *b) {
   return strcmp(((const row *)a)->name, ((const row *)b)->name);
 }
 
+static int check_unreadable(const msg_unit *unit, msg_err *err) {
+  const msg_message *event = unit ? msg_subscriptions_unmatched(NULL, unit) : NULL;
+  if (!event)
+    return MSG_OK;
+  return msg_err_set(err, MSG_AUTH,
+                     "send: the event on topic '%s' has a group, so it is stored only with its "
+                     "jobs, but its sender may not read the subscriptions: allow it to read "
+                     "msg_subscriptions, or leave group out",
+                     msg_show(event->topic).s);
+}
+
 /* A removal in the unit is ignored, because the unit may also have events from before it. */
 int msg_subscriptions_load(msg_session *session, const msg_unit *unit, msg_subscriptions **out,
                            msg_err *err) {
@@ -54,7 +66,7 @@ int msg_subscriptions_load(msg_session *session, const msg_unit *unit, msg_subsc
   }
   if (rc != MSG_OK || set->n == 0) {
     msg_subscriptions_release(set);
-    return rc == MSG_AUTH ? MSG_OK : rc;
+    return rc == MSG_AUTH ? check_unreadable(unit, err) : rc;
   }
   qsort(set->rows, set->n, sizeof *set->rows, compare_names);
   *out = set;
@@ -70,6 +82,15 @@ bool msg_subscriptions_match(const msg_subscriptions *set, const char *only, con
     if (row_matches(&set->rows[i], only, topic))
       return msg_topic_has_events(topic);
   return false;
+}
+
+const msg_message *msg_subscriptions_unmatched(const msg_subscriptions *set, const msg_unit *unit) {
+  for (size_t i = 0; i < unit->put_count; i++) {
+    const msg_message *m = unit->puts[i].message;
+    if (msg_message_is_grouped_event(m) && !msg_subscriptions_match(set, NULL, m->topic))
+      return m;
+  }
+  return NULL;
 }
 
 /* --- the jobs -------------------------------------------------------------------------------- */

@@ -22,13 +22,17 @@ typedef struct msg_subscriptions {
 } msg_subscriptions;
 
 /** Reads the subscriptions from the store, and adds those that `unit` is about to store, unless it
- *  is NULL. A user who may not read records gets the empty set. Release *out afterwards. */
+ *  is NULL. A user who may not read records gets the empty set, or MSG_AUTH if the unit has a
+ *  grouped event. Release *out afterwards. */
 int msg_subscriptions_load(msg_session *session, const msg_unit *unit, msg_subscriptions **out,
                            msg_err *err);
 void msg_subscriptions_release(msg_subscriptions *set);
 /** Tells whether a broadcast on the topic makes a job. Unless `only` is NULL, it is an entry of
  *  set->names, and no other name counts. */
 bool msg_subscriptions_match(const msg_subscriptions *set, const char *only, const char *topic);
+/** Returns the unit's first grouped event that matches nothing in the set, or NULL. With the empty
+ *  set, that is its first grouped event. */
+const msg_message *msg_subscriptions_unmatched(const msg_subscriptions *set, const msg_unit *unit);
 
 /* The jobs for some events. They borrow from those events and from the set of subscriptions. */
 typedef struct msg_fanout {

@@ -94,6 +94,82 @@ static void only_a_broadcast_that_is_added_makes_jobs(void **state) {
   assert_jobs(k, "first", "first");
 }
 
+/* Claims the one job that the subscription has ready, which must have this text, and settles it. */
+static void handle(contract *k, const char *name, const char *text, enum msg_settle_verb verb,
+                   int64_t delay_ms) {
+  msg_list jobs = MSG_LIST_INIT;
+  contract_claim(k, k->s, "w", name, 9, HOUR_MS, &jobs);
+  assert_string_equal(contract_texts(&jobs), text);
+  assert_string_equal(jobs.at->group, "7");
+  assert_true(contract_settle(k, "w", verb, &jobs.at->id, jobs.at->token, delay_ms));
+  msg_list_clear(&jobs);
+}
+
+static void each_subscription_gets_a_group_in_order(void **state) {
+  contract *k = *state;
+  subscribe_two(k);
+  msg_message m[2];
+  contract_message(&(contract_spec){.topic = "order.placed", .text = "a", .group = "7"}, &m[0]);
+  contract_message(&(contract_spec){.topic = "order.paid", .text = "b", .group = "7"}, &m[1]);
+  OK(put_both(k, m));
+  PUT(.topic = "order.placed", .text = "c", .group = "7", .priority = 1);
+  handle(k, "billing", "a", MSG_SETTLE_RELEASE, HOUR_MS);
+  handle(k, "shipping", "a", MSG_SETTLE_ACK, 0);
+  handle(k, "shipping", "c", MSG_SETTLE_ACK, 0);
+  PUT(.topic = "order.paid", .text = "other", .group = "8");
+  assert_jobs(k, "other", "");
+}
+
+static void a_retry_holds_the_group_and_a_dead_letter_does_not(void **state) {
+  contract *k = *state;
+  subscribe_two(k);
+  PUT(.topic = "order.paid", .text = "a", .group = "7", .delay_ms = HOUR_MS);
+  PUT(.topic = "order.paid", .text = "b", .group = "7");
+  assert_jobs(k, "", "");
+  contract_pass(k, 2 * (int64_t)HOUR_MS);
+  handle(k, "billing", "a", MSG_SETTLE_RELEASE, HOUR_MS);
+  assert_jobs(k, "", "");
+  contract_pass(k, 2 * (int64_t)HOUR_MS);
+  handle(k, "billing", "a", MSG_SETTLE_REJECT, 0);
+  handle(k, "billing", "b", MSG_SETTLE_ACK, 0);
+}
+
+static void a_grouped_event_stores_no_group_and_is_never_copied(void **state) {
+  contract *k = *state;
+  contract_needs(k, MSG_CAP_WHOLE);
+  contract_listen(k, "listener", "order.paid", false);
+  PUT(.topic = "order.paid", .text = "early", .group = "7", .priority = 1);
+  subscribe_two(k);
+  const msg_oid id = PUT(.topic = "order.paid", .text = "late", .group = "7");
+  int64_t due_ms = 0;
+  if (msg_store_has(k->store, MSG_CAP_SERVER))
+    OK(k->s->ops->copy_events(k->s, &due_ms, &k->err));
+  handle(k, "billing", "late", MSG_SETTLE_ACK, 0);
+  assert_jobs(k, "", "");
+  assert_string_equal(contract_await(k, "listener", NULL, 9), "early late");
+  msg_message event;
+  OK(k->s->ops->get(k->s, &id, &event, &k->err));
+  assert_null(event.group);
+  msg_message_clear(&event);
+}
+
+/* Only a server limits the size of a transaction. */
+static void a_grouped_event_is_stored_with_its_jobs_or_refused(void **state) {
+  enum { SIZE = 6 << 20 };
+  contract *k = *state;
+  subscribe_two(k);
+  char *text = calloc(SIZE + 1, 1);
+  assert_non_null(text);
+  memset(text, 'x', SIZE);
+  msg_message m[2];
+  contract_message(&(contract_spec){.topic = "order.placed", .text = "a", .group = "7"}, &m[0]);
+  contract_message(&(contract_spec){.topic = "order.placed", .text = text, .group = "7"}, &m[1]);
+  free(text);
+  const bool is_limited = msg_store_has(k->store, MSG_CAP_SERVER);
+  assert_int_equal(put_both(k, m), is_limited ? MSG_TOOBIG : MSG_OK);
+  assert_int_equal(contract_count(k), is_limited ? 0 : 6);
+}
+
 static void a_lifetime_counts_from_the_delivery_time(void **state) {
   contract *k = *state;
   contract_needs(k, MSG_CAP_WHOLE);
@@ -148,6 +224,10 @@ static const struct CMUnitTest tests[] = {
     cmocka_unit_test(each_name_gets_one_job_for_a_matching_event),
     cmocka_unit_test(a_job_names_its_event_and_outlasts_it),
     cmocka_unit_test(only_a_broadcast_that_is_added_makes_jobs),
+    cmocka_unit_test(each_subscription_gets_a_group_in_order),
+    cmocka_unit_test(a_retry_holds_the_group_and_a_dead_letter_does_not),
+    cmocka_unit_test(a_grouped_event_stores_no_group_and_is_never_copied),
+    cmocka_unit_test(a_grouped_event_is_stored_with_its_jobs_or_refused),
     cmocka_unit_test(a_lifetime_counts_from_the_delivery_time),
     cmocka_unit_test(events_without_jobs_are_copied_once),
     cmocka_unit_test(the_jobs_of_an_event_may_exceed_a_transaction),

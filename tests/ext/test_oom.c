@@ -44,6 +44,8 @@ static const char *const STATEMENTS[] = {
     "0)",
     "REPLACE INTO msg_subscriptions(name, topic) VALUES ('a', 'ne*'), ('b', 'news');"
     "SELECT msg_send('news', 1); SELECT event_id FROM msg_claim('a')",
+    "REPLACE INTO msg_subscriptions(name, topic) VALUES ('a', 'ne*'), ('b', 'news');"
+    "SELECT msg_send('news', 1, '{\"group\": 7}')",
     "SELECT msg_reply('aaaaaaaaaaaaaaaaaaaaaaaa', 'answer')",
     "SELECT msg_ack('aaaaaaaaaaaaaaaaaaaaaaaa')",
     "SELECT msg_ack('[\"aaaaaaaaaaaaaaaaaaaaaaaa\", {\"id\": \"aaaaaaaaaaaaaaaaaaaaaaab\"}]')",

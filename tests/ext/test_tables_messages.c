@@ -301,7 +301,7 @@ static void insert_refuses(void **state) {
        "option 'recipients' takes an array of text, not integer"},
       {"topic, recipients", "'t', 1",
        "column recipients is integer: give a JSON array of sender ids"},
-      {"topic, \"group\"", "'t', 'g'", "option 'group' needs one owner"},
+      {"topic, \"group\", recipient", "'t', 'g', 'ann'", "option 'group' needs one owner"},
       {"topic, options", "'t', '{\"prioritty\": 1}'",
        "unknown option 'prioritty': did you mean 'priority'?"},
       {"topic, options", "'t', 5", "options are integer"},

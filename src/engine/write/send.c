@@ -7,6 +7,7 @@
 #include "engine/write/keep.h"
 #include "engine/write/route.h"
 #include "model/options.h"
+#include "model/subscription.h"
 
 /* Morphium's answer factory: an answer is a little more urgent than its request. */
 #define ANSWER_PRIORITY_STEP 10
@@ -33,10 +34,11 @@ static int check(const msg_message *m, const msg_options *o, msg_err *err) {
                        "on_duplicate is 'keep', but the message on topic '%s' is not a new job: "
                        "use msg_enqueue or msg_jobs, and leave out the columns of a copy",
                        msg_show(m->topic).s);
-  if (m->group && !m->exclusive)
+  if (m->group && !m->exclusive && !msg_message_is_event(m))
     return msg_err_set(err, MSG_INVALID,
-                       "group '%s' on topic '%s': only exclusive messages are in order by group: "
-                       "use msg_enqueue, or leave group out",
+                       "group '%s' on topic '%s': a group orders jobs, and a direct message, an "
+                       "answer, a copy or a message on an internal topic makes none: use "
+                       "msg_enqueue, or leave group out",
                        msg_show(m->group).s, msg_show(m->topic).s);
   if (o && o->has_ttl && m->ttl_ms <= 0)
     return msg_err_set(err, MSG_INVALID,

@@ -26,9 +26,8 @@
 #include "store/mongo/producer/put.h"
 #include "store/mongo/producer/signals.h"
 
-#define NOT_VALID  121  /* the server's DocumentValidationFailure */
-#define CACHE_FULL 388  /* the server's TransactionTooLargeForCache */
-#define MANY_PUTS  1000 /* with more, their number may be why time ran out */
+#define NOT_VALID 121  /* the server's DocumentValidationFailure */
+#define MANY_PUTS 1000 /* with more, their number may be why time ran out */
 
 /* --- applying ------------------------------------------------------------------------------ */
 
@@ -200,7 +199,7 @@ int msg_mongo_apply(msg_session *base, const msg_actor *actor, msg_unit *unit, m
   int rc = apply_now(s, actor, unit, err);
   if (rc == MSG_BACKEND && unit->receipt && err && err->native == NOT_VALID)
     rc = err->rc = MSG_INVALID;
-  if (rc == MSG_BACKEND && unit->receipt && err && err->native == CACHE_FULL)
+  if (rc == MSG_BACKEND && unit->receipt && err && err->native == MSG_MONGO_CACHE_FULL)
     err->retry = true; /* A batch is far smaller than the cache, so other work has filled it. */
   if (rc == MSG_UNAVAILABLE && unit->put_count > MANY_PUTS && !unit->receipt && err) {
     bool retry = err->retry;
@@ -248,6 +247,8 @@ int msg_mongo_undo(msg_session *base, const msg_actor *actor, msg_unit *unit, ms
 int msg_mongo_check_unit(msg_session *base, const msg_unit *unit, msg_err *err) {
   msg_mongo_session *s = (msg_mongo_session *)base;
   int rc = msg_mongo_check(base, unit, err);
+  if (rc == MSG_OK)
+    rc = msg_mongo_check_grouped_events(s, unit, err);
   if (rc == MSG_OK && unit->signal_count > 0 && !s->queue->writes_signals) {
     rc = run_alone(s, msg_mongo_steps_create, NULL, err);
     s->queue->writes_signals = rc == MSG_OK;

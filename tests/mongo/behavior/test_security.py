@@ -106,6 +106,14 @@ class Rights(OwnServer):
         self.admin.run(self.database, {"createRole": "narrow", "privileges": privileges, "roles": []})
         self.admin.run(self.database, {"updateUser": USER, "roles": ["narrow"]})
 
+    def test_a_grouped_event_needs_the_right_to_read_the_subscriptions(self):
+        self.allow_only_messages_and()
+        a = self.open("a")
+        commit = """BEGIN; CREATE TABLE orders(id); SELECT msg_send('order.paid', 1, '{"group":7}'); COMMIT"""
+        for send in lambda: a.send("order.paid", group=7), lambda: a.con.executescript(commit):
+            self.assertIn("AUTH", self.assertFails("may not read the subscriptions", send))
+        self.assertEqual((self.find(), a.rows("SELECT * FROM msg_pending")), ([], []))
+
     def test_workers_copy_the_events_of_a_publisher_that_cannot_read_the_subscriptions(self):
         self.open("operator").rows("INSERT INTO msg_subscriptions(name, topic) VALUES ('billing', 'order.*')")
         self.allow_only_messages_and()

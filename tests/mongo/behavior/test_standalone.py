@@ -83,6 +83,11 @@ class Standalone(OwnServer):
         self.assertFails("UNSUPPORTED: subscription 'billing': it needs transactions", n.rows, sql)
         self.assertEqual(n.rows("SELECT * FROM msg_subscriptions"), [])
 
+    def test_a_grouped_event_is_refused(self):
+        n = self.db("a")
+        self.assertFails("UNSUPPORTED: send: the group of an event needs transactions", lambda: n.send("t", group="g"))
+        self.assertEqual(self.find(), [])
+
     def test_a_request(self):
         node = JavaNode(self.database, "Java_1", topics=["ask"], answer=lambda m: "a").start()
         self.addCleanup(node.stop)

@@ -259,8 +259,10 @@ static void key_and_group(void **state) {
   assert_string_equal(o.m.key, "order-1");
   good(SEND, "group", TEXT("customer 7"));
   assert_string_equal(o.m.group, "customer 7");
-  bad_finish(SEND, "option 'group' needs one owner: add exclusive: true, or use msg_enqueue");
+  finishes(SEND);
   bad_finish(REQUEST, "option 'group' needs one owner: add exclusive: true, or use msg_enqueue");
+  good(SEND, "recipient", TEXT("ann"));
+  bad_finish(SEND, "option 'group' needs one owner: add exclusive: true, or use msg_enqueue");
   good(SEND, "exclusive", BOOL(1));
   finishes(SEND);
   teardown(NULL);

@@ -76,7 +76,7 @@ static bool has_recipients(const msg_message *m) {
   return m->recipient_count > 0;
 }
 
-/* Groups order exclusive messages only. */
+/* An event only passes its group to its jobs. */
 static const char *group_of(const msg_message *m) {
   return m->exclusive ? m->group : NULL;
 }
@@ -450,6 +450,8 @@ static int put_jobs(msg_local_session *s, const struct batch *b, msg_put *event,
     const msg_message *job = &fanout.jobs[n].message;
     enum msg_local_state state = state_of(job, b->now_ms);
     rc = (is_ready(job, state) ? insert_ready : insert)(s, job, state, err);
+    if (rc == MSG_OK && needs_finish(job))
+      rc = finish(s, job, state, err);
   }
   for (size_t i = 0; rc == MSG_OK && b->counted && i < n; i++)
     rc = msg_local_count_sent(s, &fanout.jobs[i].put, 1, err);
@@ -511,6 +513,17 @@ static int put_all(msg_local_session *s, void *arg, msg_err *err) {
   return rc == MSG_OK && b->counted ? msg_local_count_sent(s, b->items, b->n, err) : rc;
 }
 
+/* The session's set is also empty if an authorizer hides the subscriptions. */
+static int put_without_subscriptions(msg_local_session *s, struct batch *b, msg_err *err) {
+  const msg_unit unit = {.puts = b->items, .put_count = b->n};
+  msg_subscriptions *none = NULL;
+  int rc = msg_subscriptions_unmatched(NULL, &unit)
+               ? msg_subscriptions_load(&s->base, &unit, &none, err)
+               : MSG_OK;
+  msg_subscriptions_release(none);
+  return rc == MSG_OK ? put_all(s, b, err) : rc;
+}
+
 static int put_work(msg_local_session *s, void *arg, msg_err *err) {
   struct batch *b = arg;
   bool has_broadcast = false;
@@ -524,7 +537,7 @@ static int put_work(msg_local_session *s, void *arg, msg_err *err) {
   msg_subscriptions *set = has_broadcast ? s->subscriptions.set : NULL;
   b->subscriptions = set;
   if (!set)
-    return put_all(s, b, err);
+    return put_without_subscriptions(s, b, err);
   set->refs++; /* A user's trigger on our table could send, and so replace the session's set. */
   if (b->atomic || !msg_subscriptions_match(set, NULL, b->items[0].message->topic))
     rc = put_all(s, b, err);
@@ -552,7 +565,8 @@ int msg_local_put(msg_session *base, const msg_actor *actor, msg_put *items, siz
   /* The sequence is read before the insert, so the write lock has to come first. */
   bool locked =
       !sqlite3_get_autocommit(s->db) && sqlite3_txn_state(s->db, s->schema_raw) == SQLITE_TXN_WRITE;
-  bool simple = n == 1 && !first->key && !needs_finish(first) && !msg_message_uses_sets(first);
+  bool simple = n == 1 && !first->key && !first->group && !needs_finish(first) &&
+                !msg_message_uses_sets(first);
   if (!simple && (rc = msg_local_require_rights(s, err)) != MSG_OK)
     return rc;
   b.atomic = !locked || !simple;

@@ -143,7 +143,8 @@ static int64_t stored_timestamp(const msg_mongo_standing *st, const struct ours 
 static void append_ours(bson_t *doc, const msg_message *m, const msg_mongo_standing *st,
                         const struct ours *o) {
   bson_t sq;
-  const bool is_flagged = st->has_jobs || (m->copied && msg_message_is_broadcast(m));
+  const char *group = m->exclusive ? m->group : NULL; /* An event only passes its group on. */
+  const bool is_flagged = st->has_jobs || ((m->copied || m->group) && msg_message_is_broadcast(m));
   if (!is_flagged && !needs_ours(m, o))
     return;
   BSON_APPEND_DOCUMENT_BEGIN(doc, "sq", &sq);
@@ -159,8 +160,8 @@ static void append_ours(bson_t *doc, const msg_message *m, const msg_mongo_stand
     BSON_APPEND_UTF8(&sq, "state", "delayed");
     BSON_APPEND_DATE_TIME(&sq, "until", stored_timestamp(st, o));
   }
-  if (m->group) {
-    BSON_APPEND_UTF8(&sq, "group", m->group);
+  if (group) {
+    BSON_APPEND_UTF8(&sq, "group", group);
     if (st->turn)
       BSON_APPEND_INT64(&sq, "turn", st->turn);
     if (st->head)
@@ -182,7 +183,7 @@ static void append_ours(bson_t *doc, const msg_message *m, const msg_mongo_stand
     BSON_APPEND_INT32(&sq, "max_attempts", m->max_attempts);
   if (m->reason)
     BSON_APPEND_UTF8(&sq, "reason", m->reason);
-  if (m->group || m->wait_for || o->deliver_at_ms != m->timestamp_ms)
+  if (group || m->wait_for || o->deliver_at_ms != m->timestamp_ms)
     BSON_APPEND_INT64(&sq, "sent", st->sent_ms ? st->sent_ms : m->timestamp_ms + st->shift_ms);
   if (st->sent_ms)
     BSON_APPEND_INT64(&sq, "clock", m->timestamp_ms + st->shift_ms);

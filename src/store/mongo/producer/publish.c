@@ -2,6 +2,7 @@
 
 #include <string.h>
 
+#include "base/str.h"
 #include "store/mongo/client/events.h"
 #include "store/mongo/lifecycle/compensation.h"
 #include "store/mongo/lifecycle/timers.h"
@@ -17,20 +18,36 @@ static bool changes_subscriptions(const msg_unit *unit) {
   return false;
 }
 
-/* A unit without events reads nothing. */
-static int subscriptions_for(msg_mongo_session *s, const msg_unit *unit, msg_subscriptions **out,
-                             msg_err *err) {
+static bool has_events(const msg_unit *unit) {
   for (size_t i = 0; i < unit->put_count; i++)
     if (msg_message_is_event(unit->puts[i].message))
-      return changes_subscriptions(unit) ? msg_subscriptions_load(&s->base, unit, out, err)
-                                         : msg_mongo_subscriptions_acquire(s, out, err);
-  return MSG_OK;
+      return true;
+  return false;
 }
 
-/* Returns MSG_TOOBIG, without a text, if the jobs do not fit into the unit's transaction. */
-static int make_jobs(const msg_subscriptions *set, msg_unit *unit, msg_fanout *jobs, msg_err *err) {
+/* A unit without events reads nothing. Nobody copies a grouped event later, so the server has to
+ * confirm that it matches no subscription. The process's copy could be too old or unreadable. */
+static int subscriptions_for(msg_mongo_session *s, const msg_unit *unit, msg_subscriptions **out,
+                             msg_err *err) {
+  if (!has_events(unit))
+    return MSG_OK;
+  if (!changes_subscriptions(unit)) {
+    int rc = msg_mongo_subscriptions_acquire(s, out, err);
+    if (rc != MSG_OK || !msg_subscriptions_unmatched(*out, unit))
+      return rc;
+    msg_subscriptions_release(*out);
+  }
+  return msg_subscriptions_load(&s->base, unit, out, err);
+}
+
+enum selection { ALL_EVENTS, GROUPED_EVENTS };
+
+static int make_jobs(const msg_subscriptions *set, const msg_unit *unit, enum selection selection,
+                     msg_fanout *jobs, msg_err *err) {
   size_t bytes = 0;
   for (size_t i = 0; set && i < unit->put_count; i++) {
+    if (selection == GROUPED_EVENTS && !unit->puts[i].message->group)
+      continue;
     const size_t before = jobs->n;
     int rc = msg_fanout_add(jobs, set, NULL, &unit->puts[i], err);
     if (rc != MSG_OK)
@@ -38,29 +55,76 @@ static int make_jobs(const msg_subscriptions *set, msg_unit *unit, msg_fanout *j
     if (jobs->n > before)
       bytes += (1 + jobs->n - before) * msg_mongo_insert_bytes(unit->puts[i].message);
     if (bytes > MSG_MONGO_FANOUT_BYTES)
-      return MSG_TOOBIG;
+      return msg_err_set(err, MSG_TOOBIG,
+                         "send: the events of one transaction and their jobs exceed 16 MB");
   }
   return MSG_OK;
+}
+
+static bool has_ungrouped(const msg_fanout *jobs) {
+  for (size_t i = 0; i < jobs->n; i++)
+    if (!jobs->jobs[i].message.group)
+      return true;
+  return false;
+}
+
+/* Adds to a refusal why the events were not stored without these jobs. Returns `rc`. */
+static int explain_refusal(int rc, const msg_unit *unit, const msg_fanout *jobs, msg_err *err) {
+  if (!err || jobs->n == 0 || !msg_mongo_is_refusal(rc) || rc == MSG_EXISTS)
+    return rc;
+  const msg_err cause = *err;
+  const char *remedy = rc != MSG_TOOBIG ? "remove that cause"
+                       : unit->receipt  ? "send this batch of msg_pending again in smaller commits"
+                                        : "commit fewer or smaller events at once";
+  return msg_err_native(err, rc, cause.domain, cause.native,
+                        "%.240s; the event on topic '%s' has a group, so it is stored only with "
+                        "its jobs: %s, or leave group out",
+                        cause.text, msg_show(jobs->jobs[jobs->n - 1].event->message->topic).s,
+                        remedy);
+}
+
+int msg_mongo_check_grouped_events(msg_mongo_session *s, const msg_unit *unit, msg_err *err) {
+  if (!msg_subscriptions_unmatched(NULL, unit))
+    return MSG_OK;
+  msg_subscriptions *set = NULL;
+  msg_fanout jobs = {0};
+  int rc = subscriptions_for(s, unit, &set, err);
+  if (rc == MSG_OK && (rc = make_jobs(set, unit, GROUPED_EVENTS, &jobs, err)) == MSG_OK)
+    rc = msg_mongo_prepare_jobs(s, &jobs, err);
+  rc = explain_refusal(rc, unit, &jobs, err);
+  msg_fanout_clear(&jobs);
+  msg_subscriptions_release(set);
+  return rc;
+}
+
+static bool is_too_large(int rc, const msg_err *err) {
+  return rc == MSG_TOOBIG || (rc == MSG_BACKEND && err && err->native == MSG_MONGO_CACHE_FULL);
 }
 
 int msg_mongo_publish(msg_mongo_session *s, const msg_actor *actor, msg_unit *unit,
                       msg_mongo_unit_fn write_unit, msg_err *err) {
   msg_subscriptions *set = NULL;
   msg_fanout jobs = {0};
-  int rc = subscriptions_for(s, unit, &set, err);
+  int refusal = MSG_OK, rc = subscriptions_for(s, unit, &set, err);
   if (rc != MSG_OK)
     return rc;
-  rc = make_jobs(set, unit, &jobs, err);
-  if (rc == MSG_OK)
+  if ((rc = make_jobs(set, unit, ALL_EVENTS, &jobs, err)) == MSG_OK)
     rc = write_unit(s, actor, unit, &jobs, err);
-  if (rc == MSG_OK)
+  if (unit->is_divisible && jobs.n > 0 && is_too_large(rc, err)) {
+    rc = msg_err_set(err, MSG_TOOBIG, "send: the merged batches are too large with their jobs");
+    goto done;
+  }
+  if (msg_mongo_is_refusal(rc) && has_ungrouped(&jobs)) {
+    refusal = rc;
+    msg_fanout_clear(&jobs);
+    if ((rc = make_jobs(set, unit, GROUPED_EVENTS, &jobs, err)) == MSG_OK)
+      rc = write_unit(s, actor, unit, &jobs, err);
+  }
+  if ((rc = explain_refusal(rc, unit, &jobs, err)) == MSG_OK)
     msg_mongo_note_jobs(s, &jobs);
-  const int refusal = jobs.n > 0 && msg_mongo_is_refusal(rc) ? rc : MSG_OK;
+done:
   msg_fanout_clear(&jobs);
   msg_subscriptions_release(set);
-
-  if (refusal != MSG_OK)
-    rc = write_unit(s, actor, unit, &jobs, err);
   if (changes_subscriptions(unit))
     msg_records_generation++;
   /* The events could expire before any worker claims, so their publisher copies them now. */

@@ -5,13 +5,18 @@
 #include "store/mongo/client/store.h"
 #include "store/subscriptions.h"
 
+enum { MSG_MONGO_CACHE_FULL = 388 }; /* This is the server's TransactionTooLargeForCache. */
+
 /* Writes the unit, and the jobs in the same transaction. */
 typedef int (*msg_mongo_unit_fn)(msg_mongo_session *s, const msg_actor *actor, msg_unit *unit,
                                  msg_fanout *jobs, msg_err *err);
 
-/** Calls `write_unit` with the jobs of the unit's events. If they are too large or refused, the
- *  events are written without them, and copy_events.h makes the jobs afterwards. */
+/** Calls `write_unit` with the jobs of the unit's events. If they are too large, a divisible unit
+ *  gets MSG_TOOBIG. Otherwise, if they are too large or refused, only the grouped events keep their
+ *  jobs, and copy_events.h makes the others afterwards. If that fails too, nothing is written. */
 int msg_mongo_publish(msg_mongo_session *s, const msg_actor *actor, msg_unit *unit,
                       msg_mongo_unit_fn write_unit, msg_err *err);
+/** Fails if the jobs of the unit's grouped events could not be written with it. */
+int msg_mongo_check_grouped_events(msg_mongo_session *s, const msg_unit *unit, msg_err *err);
 
 #endif

@@ -113,7 +113,7 @@ static int read_groups(struct putting *w, msg_err *err) {
   int64_t offset_ms = msg_mongo_clock_offset_ms(w->t->s->store);
   for (size_t i = 0; i < w->route->n; i++) {
     const msg_message *m = w->route->items[i]->message;
-    if (!m->group || w->route->items[i]->existed)
+    if (!m->group || !m->exclusive || w->route->items[i]->existed)
       continue;
     if (!msg_mongo_groups_add(&w->groups, m->topic, m->group))
       return msg_err_nomem(err);
@@ -295,7 +295,7 @@ static int check_ids(msg_put *items, size_t n, msg_err *err) {
 }
 
 bool msg_mongo_is_plain(const msg_message *m) {
-  return !m->key && !(m->group && m->exclusive) && !m->copied && !msg_message_uses_sets(m);
+  return !m->key && !m->group && !m->copied && !msg_message_uses_sets(m);
 }
 
 /* A follower that came while its head went: nobody else would call it. */

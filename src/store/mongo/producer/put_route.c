@@ -86,7 +86,7 @@ static int admit(const msg_mongo_session *at, msg_mongo_use *u, const msg_mongo_
 
 static bool has_groups(const msg_mongo_route *r) {
   for (size_t i = 0; i < r->n; i++)
-    if (r->items[i]->message->group)
+    if (r->items[i]->message->group && r->items[i]->message->exclusive)
       return true;
   return false;
 }

@@ -4,6 +4,7 @@
 
 #include "base/clock.h"
 #include "store/mongo/catalog/place_topics.h"
+#include "store/mongo/client/clock.h"
 #include "store/mongo/client/pool.h"
 #include "store/mongo/producer/put_route.h"
 
@@ -58,6 +59,17 @@ static int check_other_names(msg_mongo_session *s, const char *name, msg_err *er
   return rc;
 }
 
+int msg_mongo_prepare_jobs(msg_mongo_session *s, msg_fanout *jobs, msg_err *err) {
+  msg_mongo_routes routes = {.now_ms = msg_mongo_now_ms(s->store)};
+  msg_mongo_use u = {0};
+  int rc = msg_mongo_routes_add_jobs(s, jobs, &routes, err);
+  if (rc == MSG_OK && (rc = msg_mongo_take_bounded(s, "commit", &u, err)) == MSG_OK)
+    rc = msg_mongo_routes_ready(s, &u, &routes, err);
+  msg_mongo_give(&u);
+  msg_mongo_routes_clear(&routes);
+  return rc;
+}
+
 int msg_mongo_check_subscription(msg_session *base, const char *name, msg_err *err) {
   msg_mongo_session *s = (msg_mongo_session *)base;
   if (!s->store->replicated)
@@ -69,15 +81,6 @@ int msg_mongo_check_subscription(msg_session *base, const char *name, msg_err *e
   if (rc != MSG_OK)
     return rc;
   const msg_message job = {.topic = (char *)name, .exclusive = true};
-  msg_put put = {.message = &job};
-  msg_mongo_routes routes = {0};
-  msg_mongo_use u = {0};
-  rc = msg_mongo_routes_of(s, &put, 1, &routes, err);
-  if (rc == MSG_OK)
-    rc = msg_mongo_take_bounded(s, "commit", &u, err);
-  if (rc == MSG_OK)
-    rc = msg_mongo_routes_ready(s, &u, &routes, err);
-  msg_mongo_give(&u);
-  msg_mongo_routes_clear(&routes);
-  return rc;
+  struct msg_fanout_job one = {.put.message = &job};
+  return msg_mongo_prepare_jobs(s, &(msg_fanout){.jobs = &one, .n = 1}, err);
 }

@@ -3,6 +3,7 @@
 #include <string.h>
 
 #include "base/str.h"
+#include "model/subscription.h"
 #include "store/mongo/catalog/place_topics.h"
 #include "store/mongo/format/document.h"
 
@@ -33,10 +34,11 @@ static int check_destination(const msg_mongo_session *s, const msg_message *m, m
 }
 
 int msg_mongo_check_transactions(const msg_mongo_store *store, const msg_message *m, msg_err *err) {
-  const char *option = m->part_of    ? "part_of"
-                       : m->wait_for ? "wait_for"
-                       : m->keeps    ? "on_duplicate 'keep'"
-                                     : NULL;
+  const char *option = m->part_of                        ? "part_of"
+                       : m->wait_for                     ? "wait_for"
+                       : m->keeps                        ? "on_duplicate 'keep'"
+                       : msg_message_is_grouped_event(m) ? "the group of an event"
+                                                         : NULL;
   if (!option || !store->cluster || store->replicated)
     return MSG_OK;
   return msg_err_set(err, MSG_UNSUPPORTED,
