@@ -107,6 +107,7 @@ static const struct field {
     FIELD(119, PAYLOAD, step.result.p),
     FIELD(121, TEXT, how.signal),
     FIELD(122, TEXT, how.sleep),
+    FIELD(130, FLAG, is_grouped_event),
 };
 #define FIELDS_END (FIELDS + sizeof FIELDS / sizeof FIELDS[0])
 

@@ -7,6 +7,7 @@
 #include "base/sort.h"
 #include "base/str.h"
 #include "engine/outbox/channel.h"
+#include "model/subscription.h"
 #include "store/settled_items.h"
 
 #define LEASE_EXTENSION_MS 5000
@@ -79,6 +80,7 @@ static int buffer_puts(msg_channel *channel, msg_put *puts, size_t n, msg_err *e
     if (puts[i].existed)
       continue;
     msg_write w = {.record.key_until_ms = puts[i].key_until_ms,
+                   .record.is_grouped_event = msg_message_is_grouped_event(m),
                    .record.keep_ms = m->replaces ? puts[i].keep_ms : 0,
                    .channel = channel,
                    .store = channel->store,

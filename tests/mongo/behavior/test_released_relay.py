@@ -56,6 +56,21 @@ class ReleasedRelay(OwnServer):
             new.close()
             self.assertEqual((other.state(job), runs(other, job)), (None, recorded))
 
+    def test_version_0_6_0_refuses_a_grouped_event_instead_of_dropping_its_group(self):
+        worker, other = self.worker(), self.db(path=self.path + ".other")
+        other.rows("INSERT INTO msg_subscriptions(name, topic) VALUES ('billing', 'order')")
+        worker.rows("BEGIN")
+        worker.rows("CREATE TABLE orders(x)")
+        worker.rows("SELECT msg_send('order', 1, json_object('group', 'g'))")
+        self.kill_in_commit(worker)
+
+        released = released_worker(self, release="ac92d9b")
+        self.assertEqual(released.one("SELECT msg_flush(15000)"), 1)
+        self.assertEqual(other.rows("SELECT id FROM msg_messages"), [])
+        released.close()
+        self.assertEqual(self.db().one("SELECT msg_flush(15000)"), 0)
+        self.assertEqual(other.rows('SELECT topic, "group" FROM msg_jobs'), [("billing", "g")])
+
     def test_version_0_3_0_delivers_results_sets_kept_keys_and_schedules(self):
         self.check_results_sets_kept_keys_and_schedules("e7dbedf")
 
