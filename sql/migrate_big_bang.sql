@@ -86,8 +86,8 @@ DELETE FROM msg_schedules WHERE node = 'old' AND name IN migrate_arrived;
 COMMIT;
 
 -- A moved event makes no jobs. On MongoDB, claims first make those that the events of other clients still lack.
--- The script claims until a claim adds no job. If that takes more than 30 claims, or if the server refuses a job, the
--- events stay and count as left. So does a delayed event without jobs, which gets them when it falls due.
+-- The script claims until a claim adds no job. If that takes more than 30 claims, or if the doctor then finds any event
+-- without its jobs, the events stay and count as left. So does a delayed event without jobs, which gets them when it falls due.
 DROP TABLE IF EXISTS temp.migrate_subscribed;
 CREATE TEMP TABLE migrate_subscribed AS SELECT DISTINCT name FROM msg_subscriptions WHERE (SELECT same FROM migrate_same) = 0;
 CREATE TEMP VIEW IF NOT EXISTS migrate_subscribed_event AS
@@ -113,7 +113,7 @@ CREATE TEMP TABLE migrate_copying AS
 DROP TABLE IF EXISTS temp.migrate_listed;
 CREATE TEMP TABLE migrate_listed AS SELECT id FROM migrate_event;
 DELETE FROM migrate_event WHERE NOT is_early AND NOT EXISTS (SELECT 1 FROM migrate_copying WHERE unfinished)
-  AND NOT EXISTS (SELECT 1 FROM msg_doctor WHERE item = 'last refused job of a subscription');
+  AND NOT EXISTS (SELECT 1 FROM msg_doctor WHERE item IN ('events without jobs', 'blocked copy of events'));
 
 DROP TABLE IF EXISTS temp.migrate_with_steps;
 CREATE TEMP TABLE migrate_with_steps AS SELECT id FROM msg_steps UNION SELECT id FROM msg_signals;
@@ -182,7 +182,7 @@ COMMIT;
 -- There, so it may go here; what a worker took meanwhile is its own, and has no copy.
 BEGIN IMMEDIATE;
 DELETE FROM msg_messages WHERE node = 'old' AND state <> 'claimed'
-  AND id IN (SELECT id FROM migrate_row UNION SELECT id FROM main.migrate_copied);
+  AND id IN (SELECT id FROM migrate_row UNION SELECT id FROM main.migrate_copied EXCEPT SELECT id FROM migrate_event);
 COMMIT;
 DROP TABLE IF EXISTS temp.migrate_left;
 CREATE TEMP TABLE migrate_left AS
@@ -202,7 +202,7 @@ WITH remedy(cause, reason, remedy) AS (VALUES
   ('steps', 'a copy would lose its steps or signals', 'keep a worker on the old side until the job is done'),
   ('paused', 'a policy of the new side lacks its pause', 'pause the topic there or resume it here, and read this script again'),
   ('claimed', 'a worker holds it', 'read this script again when the worker is done or its lease has ended'),
-  ('event', 'its subscriptions may lack their jobs', 'read this script again when it is due and msg_doctor reports no refusal'),
+  ('event', 'its subscriptions may lack their jobs', 'read this script again when it is due and msg_doctor reports no event without jobs'),
   ('group', 'another job of its group stays', 'read this script again when that job is done'),
   ('later', 'it did not fit into this run', 'read this script again'))
 SELECT topic, count(*) AS staying, min(id) AS example, reason, remedy

@@ -7,7 +7,9 @@
 #include "engine/coordination/schedule.h"
 #include "engine/coordination/zone_file.h"
 #include "engine/flow/admission.h"
+#include "engine/node/copier.h"
 #include "engine/write/route.h"
+#include "model/subscription.h"
 
 enum {
   REFRESH_MS = 1000,
@@ -191,6 +193,9 @@ int msg_scheduler_run(const msg_wait *wait, msg_err *err) {
       msg_store_has(session->store, MSG_CAP_SERVER)) {
     int copied = session->ops->copy_events(session, &copy_due_ms, &own);
     rc = copied == MSG_OK ? rc : copied;
+    scheduler->copies = copy_due_ms != MSG_NEVER;
+    if (copy_due_ms != MSG_NEVER)
+      msg_copier_expect_claim(wait->use->node, wait->use->actor.settings, copy_due_ms);
   }
 
   bool unused = rc == MSG_OK && p.schedules == 0;
@@ -210,6 +215,15 @@ int msg_scheduler_run(const msg_wait *wait, msg_err *err) {
   if (err)
     *err = own;
   return rc;
+}
+
+void msg_scheduler_note_jobs(const msg_wait *wait, const msg_list *jobs) {
+  msg_node *node = wait->use->node;
+  for (size_t i = 0; i < jobs->n && !node->scheduler.copies; i++)
+    if (msg_job_event_topic(&jobs->at[i])) {
+      node->scheduler.copies = true;
+      msg_copier_expect_claim(node, wait->use->actor.settings, msg_clock_mono_ms() + REFRESH_MS);
+    }
 }
 
 void msg_scheduler_limit_sleep(msg_wait *wait) {

@@ -34,6 +34,7 @@ typedef struct msg_scheduler {
   _Atomic int64_t due_ms; /* Monotonic. */
   atomic_uint generation;
   atomic_bool unused; /* The last read found no schedule. */
+  atomic_bool copies; /* The node knows that its queue has subscriptions (copier.h). */
 } msg_scheduler;
 
 /* A node's latest counts of limited topics, for flow/admission.c. */

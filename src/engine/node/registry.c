@@ -7,6 +7,7 @@
 #include "base/mem.h"
 #include "base/platform/library.h"
 #include "base/thread.h"
+#include "engine/node/copier.h"
 #include "engine/node/node_int.h"
 #include "store/health.h"
 
@@ -14,8 +15,9 @@ typedef struct entry {
   /* immutable after add */
   msg_store *store;
   msg_cursor *cursor;
-  uint64_t serial; /* grows: a walk goes on after the last one it saw */
-  int process;     /* msg_fork_generation(): another one's is neither used nor freed */
+  msg_copier *copier; /* This is NULL unless the store is a server. */
+  uint64_t serial;    /* grows: a walk goes on after the last one it saw */
+  int process;        /* msg_fork_generation(): another one's is neither used nor freed */
   /* shared: guarded by the global lock */
   struct entry *next;
   char *key; /* NULL: forgotten */
@@ -55,6 +57,7 @@ static void unlink_locked(const entry *e) {
 /* Without its store. */
 static void free_entry(entry *e) {
   msg_cursor_free(e->cursor);
+  msg_copier_free(e->copier);
   msg_free(e->key);
   msg_free(e);
 }
@@ -62,12 +65,14 @@ static void free_entry(entry *e) {
 /* Closes an entry that nobody refers to and that is not linked; links it again if its thread takes
  * too long. */
 static void close_entry(entry *e, int64_t deadline_ms) {
+  bool copier_stopped = msg_copier_stop(e->copier, deadline_ms);
   bool cursor_stopped = msg_cursor_stop(e->cursor, deadline_ms);
-  if (msg_health_stop(e->store, deadline_ms) && cursor_stopped) {
-    msg_health *health = e->store->health;
-    e->store->ops->store_close(e->store);
-    msg_health_free(health);
+  if (msg_health_stop(e->store, deadline_ms) && cursor_stopped && copier_stopped) {
+    msg_store *store = e->store;
+    msg_health *health = store->health;
     free_entry(e);
+    store->ops->store_close(store);
+    msg_health_free(health);
     return;
   }
   msg_global_lock();
@@ -108,7 +113,9 @@ static entry *new_entry(const char *key, msg_store *store, int process) {
   e->refs = 1;
   e->key = msg_strdup(key);
   e->cursor = msg_cursor_new(store);
-  if (!e->key || !e->cursor) {
+  const bool is_server = msg_store_has(store, MSG_CAP_SERVER);
+  e->copier = is_server ? msg_copier_new(store) : NULL;
+  if (!e->key || !e->cursor || (is_server && !e->copier)) {
     free_entry(e);
     return NULL;
   }
@@ -162,6 +169,14 @@ msg_cursor *msg_registry_cursor(msg_store *store) {
     e->refs++;
   msg_global_unlock();
   return e ? e->cursor : NULL;
+}
+
+msg_copier *msg_registry_copier(const msg_store *store) {
+  int process = msg_fork_generation();
+  msg_global_lock();
+  entry *e = find_store_locked(store, process);
+  msg_global_unlock();
+  return e ? e->copier : NULL;
 }
 
 void msg_registry_ref(msg_store *store) {
@@ -245,11 +260,13 @@ static void at_exit(void) {
   for (uint64_t serial = 0; (e = next_entry(serial)); msg_registry_unref(e->store)) {
     serial = e->serial;
     msg_cursor_request_stop(e->cursor);
+    msg_copier_stop(e->copier, 0);
   }
   int64_t deadline_ms = msg_clock_mono_ms() + MSG_CURSOR_STOP_MS;
   for (uint64_t serial = 0; (e = next_entry(serial)); msg_registry_unref(e->store)) {
     serial = e->serial;
     msg_cursor_stop(e->cursor, deadline_ms);
+    msg_copier_stop(e->copier, deadline_ms);
     msg_health_stop(e->store, deadline_ms);
   }
 }

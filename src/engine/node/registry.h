@@ -14,9 +14,11 @@ msg_store *msg_registry_find(const char *key);
  *  `store` is closed and *out is the other.
  *  Errors: MSG_NOMEM (store closed). */
 int msg_registry_add(const char *key, msg_store *store, msg_store **out, msg_err *err);
+/** Returns the copier of a store to which the caller has a reference, or NULL if it has none. */
+struct msg_copier *msg_registry_copier(const msg_store *store);
 /** One more reference. */
 void msg_registry_ref(msg_store *store);
-/** Give a reference back; the last closes the store. Blocks: up to 2 s when a cursor thread has to
+/** Give a reference back; the last closes the store. Blocks: up to 2 s when a thread of it has to
  *  end first; what takes longer is closed later. */
 void msg_registry_unref(msg_store *store);
 /** Forget the key (its file was replaced): who holds it keeps it, a new open makes a new one. */

@@ -383,7 +383,9 @@ static int tick_and_look(claiming *c, msg_list *out, msg_err *err) {
   if (rc != MSG_OK)
     return rc;
   msg_wait_mark(c->wait);
-  return look_for_claim(c, out, err);
+  rc = look_for_claim(c, out, err);
+  msg_scheduler_note_jobs(c->wait, out);
+  return rc;
 }
 
 /* One job or tick wakes all local waiters. Those that lose the race for the write lock do not queue

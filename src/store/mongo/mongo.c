@@ -32,6 +32,7 @@
 #include "store/mongo/producer/producer.h"
 #include "store/mongo/producer/put_combine.h"
 #include "store/mongo/producer/subscriptions.h"
+#include "store/mongo/producer/unflagged.h"
 #include "store/mongo/producer/validate.h"
 #include "store/mongo/watch/watch.h"
 
@@ -112,6 +113,11 @@ static void session_close(msg_session *base) {
   msg_free(base);
 }
 
+static int describe(msg_session *base, msg_describe_fn fn, void *arg, msg_err *err) {
+  int rc = msg_mongo_describe(base, fn, arg, err);
+  return rc == MSG_OK ? msg_mongo_unflagged_describe((msg_mongo_session *)base, fn, arg, err) : rc;
+}
+
 static const struct msg_session_ops SESSION_OPS = {
     .session_close = session_close,
     .validate = msg_mongo_validate,
@@ -155,7 +161,7 @@ static const struct msg_session_ops SESSION_OPS = {
     .admin.queues = msg_mongo_queues,
     .admin.sets = msg_mongo_sets,
     .admin.warning = msg_mongo_warning,
-    .admin.describe = msg_mongo_describe,
+    .admin.describe = describe,
     .counters.enable = msg_mongo_counters_enable,
     .counters.add = msg_mongo_counters_add,
     .counters.sweep = msg_mongo_counters_sweep,

@@ -256,13 +256,7 @@ static int tell_sets(const struct telling *t) {
 }
 
 static int tell_events(const struct telling *t) {
-  const int rc = tell_refusal(t, MSG_MONGO_WARN_EVENTS, "last refused job of a subscription");
-  if (rc != MSG_OK || !t->s->queue->copy_is_blocked)
-    return rc;
-  return report(t, "blocked copy of events",
-                "another transaction or a lock kept the last copy from making subscriptions' jobs",
-                "if this lasts, find that operation with db.currentOp() and end it before the "
-                "events expire");
+  return tell_refusal(t, MSG_MONGO_WARN_EVENTS, "last refused job of a subscription");
 }
 
 /* A named node may return to its lane, so only automatic ids cause a warning. The advice lists

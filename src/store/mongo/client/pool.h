@@ -15,8 +15,7 @@ typedef struct msg_mongo_use {
   bool delivers;       /* The caller finds out by itself whether a timeout was an outage. */
   bool compensates;    /* The server may finish these writes long after the client's timeout. */
   bool yields; /* A transaction that meets another fails with MSG_LOCKED, and is not repeated. */
-  int64_t backoff_max_ms; /* This allows longer pauses between the attempts of a transaction. */
-  bson_t *write_opts;     /* This is the last result of msg_mongo_write_opts. */
+  bson_t *write_opts; /* This is the last result of msg_mongo_write_opts. */
   /* guarded by the store's mtx */
   struct msg_mongo_use *next, **link; /* link: NULL not in the list */
   int64_t since_ms, look_ms;          /* monotonic */

@@ -63,8 +63,7 @@ static int run_once(msg_mongo_txn *t, const char *what, msg_mongo_work work, voi
 static int run(msg_mongo_txn *t, const char *what, msg_mongo_work work, void *arg, bool *was_killed,
                msg_err *err) {
   msg_mongo_retry retry = msg_mongo_retry_begin(&t->u->timeout);
-  const int64_t pause_max_ms = BSON_MAX(PAUSE_MS, t->u->backoff_max_ms);
-  for (int64_t pause_ms = 1;; pause_ms = BSON_MIN(2 * pause_ms, pause_max_ms)) {
+  for (int64_t pause_ms = 1;; pause_ms = BSON_MIN(2 * pause_ms, PAUSE_MS)) {
     const int64_t began_ms = msg_clock_mono_ms();
     int rc = run_once(t, what, work, arg, err);
     if (rc != MSG_OK && t->u->yields && err->native == MSG_MONGO_WRITE_CONFLICT)

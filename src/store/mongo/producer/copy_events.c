@@ -6,6 +6,7 @@
 #include "base/mem.h"
 #include "store/mongo/client/clock.h"
 #include "store/mongo/client/fail.h"
+#include "store/mongo/client/transaction_leftovers.h"
 #include "store/mongo/client/warnings.h"
 #include "store/mongo/format/query.h"
 #include "store/mongo/producer/put.h"
@@ -15,9 +16,9 @@
 #define WHAT "copy events"
 enum {
   BATCH_BYTES = MSG_MONGO_FANOUT_BYTES / 4,
-  BACKOFF_MAX_MS = 500,
-  PASS_MS = 250,    /* A claim returns to its own work after this long. */
-  REFUSALS_MAX = 20 /* A subscription's pass ends after this many refused transactions. */
+  CONFLICTS_MAX = 16, /* This many conflicts suffice to single out one event of any batch. */
+  PASS_MS = 250,      /* A claim returns to its own work after this long. */
+  REFUSALS_MAX = 20   /* A subscription's pass ends after this many refused transactions. */
 };
 
 typedef struct pass {
@@ -29,6 +30,11 @@ typedef struct pass {
   int64_t before_ms; /* Unless this is 0, the pass leaves out later events. */
   size_t flagged;    /* This counts the events that the pass has flagged, or marked for a name. */
   bool unfinished;   /* The time has ended before the events did. */
+  bool newest_first;
+  size_t rotation;   /* The pass begins this far into the events that it has read. */
+  int conflicts;     /* The events of the last read have met this many. */
+  bool has_given_up; /* Conflicts have kept the pass from trying all events. */
+  uint64_t held;     /* This is the hash of the first id that the pass has skipped, or 0. */
 } pass;
 
 /* --- one transaction ------------------------------------------------------------------------- */
@@ -39,7 +45,6 @@ typedef struct batch {
   msg_mongo_routes events, job_routes;
   const msg_mongo_route *route; /* These events are being flagged. */
   size_t flagged, job_count, job_bytes;
-  bool has_rival; /* The last attempt has met a conflict. */
 } batch;
 
 static bool lists_subscriber(const bson_t *doc, const char *name) {
@@ -75,14 +80,15 @@ static int select_jobs(void *arg, const bson_t *doc, msg_err *err) {
   return MSG_OK;
 }
 
-/* A rival that has changed one of the events since this transaction's snapshot makes it restart. */
-static int flag_events(msg_mongo_txn *t, batch *b, size_t first, size_t n, msg_err *err) {
+/* A rival that has changed one of the events since this transaction's snapshot makes it fail. */
+static int flag_events(msg_mongo_txn *t, batch *b, msg_err *err) {
+  const size_t n = b->route->n;
   const char *collection = b->route->place->at.messages;
   msg_oid *ids = msg_alloc(n * sizeof *ids);
   if (!ids)
     return msg_err_nomem(err);
   for (size_t i = 0; i < n; i++)
-    ids[i] = b->route->items[first + i]->message->id;
+    ids[i] = b->route->items[i]->message->id;
   /* $expr keeps the server from searching sq_event, which has every event without the flag. */
   bson_t *filter = BCON_NEW("$expr", "{", "$in", "[", "{", "$type", "$sq.fanout", "}", "[",
                             "missing", "null", "]", "]", "}");
@@ -108,20 +114,15 @@ static int copy_work(msg_mongo_txn *t, void *arg, msg_err *err) {
   b->flagged = b->job_count = b->job_bytes = 0;
   for (size_t i = 0; i < b->jobs.n; i++)
     b->jobs.jobs[i].put.existed = true;
-  /* A rival usually has the same oldest event. A retry flags that one alone first, so that waiting
-   * for the rival costs the server little. */
-  const size_t alone = b->has_rival ? 1 : 0;
   int rc = MSG_OK;
   for (size_t i = 0; rc == MSG_OK && i < b->events.n; i++) {
     b->route = &b->events.at[i];
-    if (alone)
-      rc = flag_events(t, b, 0, alone, err);
-    if (rc == MSG_OK && b->route->n > alone)
-      rc = flag_events(t, b, alone, b->route->n - alone, err);
+    rc = flag_events(t, b, err);
   }
   if (rc == MSG_OK)
     rc = msg_mongo_put_work(t, &(msg_mongo_putting){.routes = &b->job_routes}, err);
-  b->has_rival = msg_mongo_is_conflict(rc, err);
+  if (msg_mongo_is_conflict(rc, err))
+    t->again = false;
   return rc;
 }
 
@@ -152,6 +153,25 @@ done:
 
 /* --- one pass -------------------------------------------------------------------------------- */
 
+/* Does what copy_batch does, but skips the contended events. A rival usually has the oldest event,
+ * so the first split is behind that one. A single event thus gets a second attempt. */
+static int copy_uncontended(pass *p, msg_put *events, size_t *n, bool is_part, msg_err *err) {
+  p->has_given_up = p->has_given_up || p->conflicts >= CONFLICTS_MAX;
+  if (*n == 0 || p->has_given_up)
+    return MSG_OK;
+  int rc = copy_batch(p, events, n, err);
+  if (!msg_mongo_is_conflict(rc, err))
+    return rc;
+  p->conflicts++;
+  if (is_part && *n == 1) {
+    p->held = p->held ? p->held : msg_oid_hash(&events->message->id);
+    return MSG_OK;
+  }
+  size_t head = is_part ? *n / 2 : 1, tail = *n - head;
+  rc = copy_uncontended(p, events, &head, true, err);
+  return rc == MSG_OK ? copy_uncontended(p, events + head, &tail, true, err) : rc;
+}
+
 static void report_refusal(const pass *p, const msg_err *why) {
   msg_err warning;
   msg_err_set(&warning, why->rc, "subscription '%s' has not got an event: %s", msg_show(p->only).s,
@@ -166,14 +186,16 @@ static int copy_list(pass *p, const msg_list *list, msg_err *err) {
   if (!events)
     return msg_err_nomem(err);
   for (size_t i = 0; i < list->n; i++)
-    events[i].message = &list->at[i];
+    events[i].message = &list->at[p->newest_first ? list->n - 1 - i : (p->rotation + i) % list->n];
+  p->conflicts = 0;
   int rc = MSG_OK;
   for (size_t at = 0, most = list->n, refusals = 0; rc == MSG_OK && at < list->n;) {
     size_t n = BSON_MIN(most, list->n - at);
-    rc = copy_batch(p, events + at, &n, err);
+    rc = copy_uncontended(p, events + at, &n, false, err);
     most = rc == MSG_OK ? 2 * n : 1;
     at += rc == MSG_OK || n == 1 ? n : 0;
-    if (rc == MSG_OK && at < list->n && msg_clock_mono_ms() >= p->end_ms) {
+    const bool only_skips = p->held && p->flagged == 0; /* The next pass would get no further. */
+    if (rc == MSG_OK && at < list->n && !only_skips && msg_clock_mono_ms() >= p->end_ms) {
       p->unfinished = true;
       break;
     }
@@ -191,12 +213,14 @@ static int copy_list(pass *p, const msg_list *list, msg_err *err) {
 static int copy_all(pass *p, msg_err *err) {
   for (;;) {
     const size_t before = p->flagged;
-    msg_mongo_unflagged found = {.before_ms = p->before_ms};
+    msg_mongo_unflagged found = {.before_ms = p->before_ms, .newest = p->newest_first};
     int rc = msg_mongo_unflagged_read(p->s, &p->u, p->set, p->only, &found, err);
     if (rc == MSG_OK)
       rc = copy_list(p, &found.events, err);
     msg_list_clear(&found.events);
-    if (rc != MSG_OK || !found.has_more || p->flagged == before)
+    if (found.has_more && p->flagged == before && p->conflicts > 0)
+      p->has_given_up = true;
+    if (rc != MSG_OK || !found.has_more || p->flagged == before || p->has_given_up)
       return rc;
     if (msg_clock_mono_ms() >= p->end_ms) {
       p->unfinished = true;
@@ -209,8 +233,6 @@ static int run_pass(pass *p, msg_err *err) {
   int rc = msg_mongo_take_bounded(p->s, WHAT, &p->u, err);
   if (rc != MSG_OK)
     return rc;
-  /* Every claiming process can be waiting for the same rival, so quick retries would starve it. */
-  p->u.backoff_max_ms = BACKOFF_MAX_MS;
   rc = copy_all(p, err);
   const bool is_refused = msg_mongo_is_refusal(rc);
   for (size_t i = 0; is_refused && i < p->set->names.n; i++) {
@@ -222,18 +244,43 @@ static int run_pass(pass *p, msg_err *err) {
       break;
   }
   msg_mongo_give(&p->u);
-  /* Events that a rival has held for the whole timeout are left to it, or to the next pass. */
-  if (rc == MSG_OK || msg_mongo_is_conflict(rc, err))
-    p->s->queue->copy_is_blocked = rc != MSG_OK;
   return msg_mongo_is_refusal(rc) || msg_mongo_is_conflict(rc, err) ? MSG_OK : rc;
 }
 
+/* A rival that copies soon moves on to other events, and the passes keep their order meanwhile. An
+ * event that two passes have skipped may belong to a dead process. If there are too many such
+ * events to get past them, a second pass begins at the newest event or at a random one. */
+static int run_pass_with_detour(pass *p, msg_err *err) {
+  msg_mongo_queue *queue = p->s->queue;
+  int rc = run_pass(p, err);
+  if (atomic_exchange(&queue->held_event, p->held) != p->held || !p->held || rc != MSG_OK)
+    return rc;
+  msg_mongo_leftovers_end(p->s->store);
+  if (!p->has_given_up)
+    return MSG_OK;
+  const msg_oid random = msg_oid_new();
+  p->newest_first = queue->copy_detours++ % 2 == 0;
+  p->rotation = (size_t)(msg_oid_hash(&random) >> 40);
+  p->has_given_up = false;
+  p->only = NULL;
+  return run_pass(p, err);
+}
+
+/* The rival may be another publisher, which leaves out the events of this one. */
 void msg_mongo_copy_events_now(msg_mongo_session *s) {
-  pass p = {.s = s, .end_ms = MSG_NEVER, .before_ms = msg_mongo_now_ms(s->store) + PASS_MS};
+  const pass start = {
+      .s = s, .end_ms = MSG_NEVER, .before_ms = msg_mongo_now_ms(s->store) + PASS_MS};
+  const int64_t until_ms = msg_clock_mono_ms() + s->write_timeout_ms;
   msg_err ignored = MSG_ERR_INIT;
-  if (msg_mongo_subscriptions_acquire(s, &p.set, &ignored) == MSG_OK && p.set)
-    run_pass(&p, &ignored);
-  msg_subscriptions_release(p.set);
+  for (bool goes_on = true; goes_on;) {
+    pass p = start;
+    goes_on = msg_mongo_subscriptions_acquire(s, &p.set, &ignored) == MSG_OK && p.set &&
+              run_pass_with_detour(&p, &ignored) == MSG_OK && p.has_given_up &&
+              msg_clock_mono_ms() < until_ms;
+    msg_subscriptions_release(p.set);
+    if (goes_on)
+      msg_clock_sleep_ms(PASS_MS);
+  }
 }
 
 /* Of the nodes of a process, the one that sets copy_due_ms to MSG_NEVER copies for all. No other
@@ -243,18 +290,16 @@ int msg_mongo_copy_events(msg_session *base, int64_t *due_ms, msg_err *err) {
   _Atomic int64_t *shared_due_ms = &p.s->queue->copy_due_ms;
   *due_ms = MSG_NEVER;
   int rc = msg_mongo_subscriptions_acquire(p.s, &p.set, err);
-  if (rc != MSG_OK || !p.set) {
-    p.s->queue->copy_is_blocked = false;
+  if (rc != MSG_OK || !p.set)
     return rc;
-  }
   int64_t now_ms = msg_clock_mono_ms(), was_due_ms = *shared_due_ms;
   if (now_ms >= was_due_ms &&
       atomic_compare_exchange_strong(shared_due_ms, &was_due_ms, MSG_NEVER)) {
     p.end_ms = now_ms + PASS_MS;
-    rc = run_pass(&p, err);
+    rc = run_pass_with_detour(&p, err);
     /* The short pause lets a worker handle some jobs while it copies a backlog. */
-    *shared_due_ms =
-        msg_clock_mono_ms() + (p.unfinished ? PASS_MS / 5 : MSG_MONGO_SUBSCRIPTIONS_MS);
+    const bool goes_on = p.unfinished || (p.has_given_up && p.flagged > 0);
+    *shared_due_ms = msg_clock_mono_ms() + (goes_on ? PASS_MS / 5 : MSG_MONGO_SUBSCRIPTIONS_MS);
   }
   *due_ms = *shared_due_ms;
   if (*due_ms == MSG_NEVER)

@@ -1,7 +1,9 @@
 #include "store/mongo/producer/unflagged.h"
 
+#include <stdio.h>
 #include <string.h>
 
+#include "base/clock.h"
 #include "base/mem.h"
 #include "model/options.h"
 #include "store/mongo/catalog/indexes.h"
@@ -10,9 +12,10 @@
 #include "store/mongo/client/clock.h"
 #include "store/mongo/client/run.h"
 #include "store/mongo/format/document_json.h"
+#include "store/mongo/producer/subscriptions.h"
 
 #define WHAT "copy events"
-enum { READ_ROWS = 1000, READ_BYTES = 16 << 20, BAD_VALUE = 2 };
+enum { READ_ROWS = 1000, READ_BYTES = 16 << 20, BAD_VALUE = 2, BLOCKED_MS = 5000 };
 
 typedef struct reading {
   msg_mongo_store *store;
@@ -125,9 +128,10 @@ static int read_event(void *arg, const bson_t *doc, msg_err *err) {
 }
 
 static int query(msg_mongo_session *at, msg_mongo_use *u, reading *r, bool hints, msg_err *err) {
-  bson_t *opts = BCON_NEW("sort", "{", "timestamp", BCON_INT32(1), "_id", BCON_INT32(1), "}",
-                          "allowDiskUse", BCON_BOOL(true));
-  msg_mongo_append_limit(opts, READ_ROWS);
+  const int32_t order = r->out->newest ? -1 : 1;
+  bson_t *opts = BCON_NEW("sort", "{", "timestamp", BCON_INT32(order), "_id", BCON_INT32(order),
+                          "}", "allowDiskUse", BCON_BOOL(true));
+  msg_mongo_append_limit(opts, r->out->is_sample ? 1 : READ_ROWS);
   if (hints)
     BSON_APPEND_UTF8(opts, "hint", "sq_event");
   int rc = msg_mongo_each(u, at->names.messages, WHAT, r->filter, opts, read_event, r, err);
@@ -160,7 +164,8 @@ int msg_mongo_unflagged_read(msg_mongo_session *s, msg_mongo_use *u, const msg_s
   int rc;
   if ((rc = find_topics(s, u, set, only, &topics, err)) != MSG_OK ||
       (rc = find_places(s, &topics, &all, err)) != MSG_OK ||
-      (rc = msg_mongo_places_each(s, u, &all, create_index, NULL, err)) != MSG_OK)
+      (!out->is_sample &&
+       (rc = msg_mongo_places_each(s, u, &all, create_index, NULL, err)) != MSG_OK))
     goto done;
   r.filter = filter_of(&topics, only);
   if (out->before_ms)
@@ -175,5 +180,45 @@ done:
   msg_mongo_places_clear(&matching);
   msg_mongo_places_clear(&all);
   msg_texts_clear(&topics);
+  return rc;
+}
+
+/* --- the doctor ------------------------------------------------------------------------------ */
+
+/* sql/migrate_big_bang.sql depends on both items. */
+static int describe_oldest(const msg_list *events, msg_describe_fn fn, void *arg) {
+  const msg_message *oldest = events->at;
+  for (size_t i = 1; i < events->n; i++)
+    if (events->at[i].timestamp_ms < oldest->timestamp_ms)
+      oldest = &events->at[i];
+  const int64_t age_ms = msg_clock_now_ms() - BSON_MAX(oldest->timestamp_ms, oldest->deliver_at_ms);
+  char id[MSG_OID_HEX + 1], text[512];
+  msg_oid_hex(&oldest->id, id);
+  snprintf(text, sizeof text, "the oldest event without its jobs is %s on the topic '%s'", id,
+           msg_show(oldest->topic).s);
+  if (age_ms < BLOCKED_MS)
+    return fn(arg, "events without jobs", text, NULL);
+  return fn(arg, "blocked copy of events", text,
+            "start a worker before the event expires; if one runs and this lasts, find the "
+            "transaction or lock that holds the event with db.currentOp(), and end it");
+}
+
+int msg_mongo_unflagged_describe(msg_mongo_session *s, msg_describe_fn fn, void *arg,
+                                 msg_err *err) {
+  msg_mongo_unflagged found = {.is_sample = true};
+  msg_subscriptions *set = NULL;
+  msg_mongo_use u = {0};
+  int rc = msg_mongo_subscriptions_acquire(s, &set, err);
+  if (rc != MSG_OK || !set || (rc = msg_mongo_take_for_call(s, "doctor", &u, err)) != MSG_OK)
+    goto done;
+  rc = msg_mongo_unflagged_read(s, &u, set, NULL, &found, err);
+  if (rc == MSG_AUTH)
+    rc = fn(arg, "events without jobs", "unknown, because this user may not read them", NULL);
+  else if (rc == MSG_OK && found.events.n > 0)
+    rc = describe_oldest(&found.events, fn, arg);
+done:
+  msg_mongo_give(&u);
+  msg_list_clear(&found.events);
+  msg_subscriptions_release(set);
   return rc;
 }
