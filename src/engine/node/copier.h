@@ -1,9 +1,10 @@
 /* copier.h - the thread of a server's store that makes the jobs of other clients' events while no
  * claim does, for example during a long job. Such events could otherwise be deleted first.
  *
- * Each claim that copies moves the thread's next turn, so the thread sends no command while claims
- * come regularly. It leaves a queue alone once that has no subscriptions, or no open node that may
- * write. Any thread may call these functions, and must hold no lock. */
+ * The nodes of such a store share one queue and layout. Each claim that copies moves the thread's
+ * next turn, so the thread sends no command while claims come regularly. If the queue has no
+ * subscriptions, or no open node that may write, the thread sleeps until a claim wakes it.
+ * Any thread may call these functions, and must hold no lock. */
 #ifndef MSG_ENGINE_NODE_COPIER_H
 #define MSG_ENGINE_NODE_COPIER_H
 
@@ -12,7 +13,7 @@
 typedef struct msg_copier msg_copier;
 
 /** Returns NULL if memory is out. No thread runs yet. */
-msg_copier *msg_copier_new(msg_store *store);
+msg_copier *msg_copier_new(void);
 /** Has the thread copy for the node's queue, unless this is called again by the monotonic time
  *  `due_ms`. If the thread cannot be started, the next call tries again. */
 void msg_copier_expect_claim(msg_node *node, const msg_settings *settings, int64_t due_ms);

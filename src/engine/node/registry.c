@@ -114,7 +114,7 @@ static entry *new_entry(const char *key, msg_store *store, int process) {
   e->key = msg_strdup(key);
   e->cursor = msg_cursor_new(store);
   const bool is_server = msg_store_has(store, MSG_CAP_SERVER);
-  e->copier = is_server ? msg_copier_new(store) : NULL;
+  e->copier = is_server ? msg_copier_new() : NULL;
   if (!e->key || !e->cursor || (is_server && !e->copier)) {
     free_entry(e);
     return NULL;

@@ -107,23 +107,26 @@ class Copying(EventCase):
         held = self.hold("insert", home("billing"))
         rival.start("SELECT msg_claim('idle')")
         held.arrived()
-        with self.profiling():
+        with clock.paused(), self.profiling():
             self.assertEqual(loser.rows("SELECT id FROM msg_claim('other')"), [[job]])
+            loser.kill()  # Its thread would go on copying.
         held.release()
         rival.result()
         self.assert_each_has(events, "event_id")
         attempts = self.profile({"command.find": home(TOPIC), "command.startTransaction": True})
-        first, *retries = (attempt["nreturned"] for attempt in attempts)
-        self.assertEqual((first, set(retries)), (50, {1}))
+        self.assertEqual([attempt["nreturned"] for attempt in attempts[:2]], [50, 1])
+        self.assertEqual(len(attempts), 16)
 
     def test_a_locked_collection_does_not_fail_a_claim(self):
-        self.from_java("a")
+        self.enterContext(clock.paused())  # Only the claims copy.
+        [event] = self.from_java("a")
         lock_timeout = {"errorCode": 24, "namespace": f"{self.database}.{home('billing')}"}
         self.fail_point("alwaysOn", failCommands=["insert"], **lock_timeout)
         self.copy()
         self.assertEqual(len(self.unflagged()), 1)
         finding = "SELECT value FROM msg_doctor WHERE item = 'blocked copy of events'"
-        self.assertIn("another transaction", self.n.one(finding))
+        clock.advance(5000)
+        self.assertIn(event, self.n.one(finding))
         self.assertIsNone(self.db(None, {"queue": "other"}).one(finding))
         self.fail_point("off")
         self.copy()
@@ -174,9 +177,12 @@ class Copying(EventCase):
         self.fail_point("off")
         self.assertEqual(self.jobs("billing"), [])
         self.copy()
+        self.copy()  # This pass meets the same event again, and ends the transaction.
+        self.copy_all()
         self.assert_each_has(["a", "b"])
 
     def test_the_search_reads_no_other_document_and_restores_its_index(self):
+        self.enterContext(clock.paused())  # Only the claims copy.
         for topic, recipient in (TOPIC, None), (TOPIC, "someone"), ("other", None):
             sql = NUMBERS + "INSERT INTO msg_messages(topic, recipient, ttl_ms) SELECT ?, ?, '1h' FROM n"
             self.n.rows(sql, 200, topic, recipient)
