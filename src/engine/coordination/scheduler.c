@@ -8,8 +8,10 @@
 #include "engine/coordination/zone_file.h"
 #include "engine/flow/admission.h"
 #include "engine/node/copier.h"
+#include "engine/node/registry.h"
 #include "engine/write/route.h"
 #include "model/subscription.h"
+#include "store/health.h"
 
 enum {
   REFRESH_MS = 1000,
@@ -21,6 +23,33 @@ enum {
 
 static int64_t earlier(int64_t a, int64_t b) {
   return a < b ? a : b;
+}
+
+/* --- copying events between claims --------------------------------------------------------- */
+
+static void find_writer(msg_node *node, void *found) {
+  msg_mutex_lock(node->mtx);
+  if (!node->shut && !node->policy->settings.read_only)
+    *(bool *)found = true;
+  msg_mutex_unlock(node->mtx);
+}
+
+/* Returns the time of the next turn. An outage is left to the probes, so that no close waits. */
+static int64_t copy_for_claims(msg_session *session) {
+  bool has_writer = false;
+  int64_t due_ms = MSG_NEVER;
+  msg_nodes_each(session->store, find_writer, &has_writer);
+  if (has_writer && (msg_health_get(session->store) == MSG_HEALTH_DOWN ||
+                     session->ops->copy_events(session, &due_ms, &(msg_err)MSG_ERR_INIT) != MSG_OK))
+    return msg_clock_mono_ms() + REFRESH_MS;
+  return due_ms;
+}
+
+static void expect_claim(const msg_use *use, int64_t due_ms) {
+  msg_copier *copier = msg_registry_copier(use->node->store);
+  use->node->scheduler.copies = due_ms != MSG_NEVER;
+  if (copier && due_ms != MSG_NEVER)
+    msg_copier_schedule(copier, use->node->store, use->actor.settings, copy_for_claims, due_ms);
 }
 
 /* --- one tick ------------------------------------------------------------------------------ */
@@ -193,9 +222,7 @@ int msg_scheduler_run(const msg_wait *wait, msg_err *err) {
       msg_store_has(session->store, MSG_CAP_SERVER)) {
     int copied = session->ops->copy_events(session, &copy_due_ms, &own);
     rc = copied == MSG_OK ? rc : copied;
-    scheduler->copies = copy_due_ms != MSG_NEVER;
-    if (copy_due_ms != MSG_NEVER)
-      msg_copier_expect_claim(wait->use->node, wait->use->actor.settings, copy_due_ms);
+    expect_claim(wait->use, copy_due_ms);
   }
 
   bool unused = rc == MSG_OK && p.schedules == 0;
@@ -218,12 +245,9 @@ int msg_scheduler_run(const msg_wait *wait, msg_err *err) {
 }
 
 void msg_scheduler_note_jobs(const msg_wait *wait, const msg_list *jobs) {
-  msg_node *node = wait->use->node;
-  for (size_t i = 0; i < jobs->n && !node->scheduler.copies; i++)
-    if (msg_job_event_topic(&jobs->at[i])) {
-      node->scheduler.copies = true;
-      msg_copier_expect_claim(node, wait->use->actor.settings, msg_clock_mono_ms() + REFRESH_MS);
-    }
+  for (size_t i = 0; i < jobs->n && !wait->use->node->scheduler.copies; i++)
+    if (msg_job_event_topic(&jobs->at[i]))
+      expect_claim(wait->use, msg_clock_mono_ms() + REFRESH_MS);
 }
 
 void msg_scheduler_limit_sleep(msg_wait *wait) {

@@ -1,6 +1,7 @@
 /* scheduler.h - enqueues the jobs of due schedules. There is no thread and no leader: every claim
  * calls the scheduler, and the store lets one node win each tick. Any thread may call it.
- * It also has a server make the jobs of events that other clients have stored without them. */
+ * It also has a server make the jobs of events that other clients have stored without them,
+ * and leaves that to a thread (node/copier.h) while no claim comes. */
 #ifndef MSG_ENGINE_COORDINATION_SCHEDULER_H
 #define MSG_ENGINE_COORDINATION_SCHEDULER_H
 

@@ -2,41 +2,19 @@
 
 #include "base/clock.h"
 #include "base/mem.h"
-#include "engine/node/node_int.h"
-#include "engine/node/registry.h"
-#include "store/health.h"
+#include "base/thread.h"
 
-enum {
-  GRACE_MS = 250, /* A claim may be this late before the thread takes over. */
-  RETRY_MS = 1000
-};
+enum { GRACE_MS = 250 }; /* A claim may be this late before the thread takes over. */
 
 struct msg_copier {
   msg_mutex *mtx; /* It guards the members below. */
   msg_cond *changed;
-  msg_session *session; /* This is set before the thread starts, and only the thread uses it. */
+  msg_session *session; /* This and `copy` do not change while the thread runs. */
+  msg_copy_fn copy;
   msg_thread *thread;
   int64_t due_ms; /* The thread copies next at this monotonic time. */
   bool is_copying, stop;
 };
-
-static void find_writer(msg_node *node, void *found) {
-  msg_mutex_lock(node->mtx);
-  if (!node->shut && !node->policy->settings.read_only)
-    *(bool *)found = true;
-  msg_mutex_unlock(node->mtx);
-}
-
-/* Returns the time of the next turn. An outage is left to the probes, so that no close waits. */
-static int64_t copy(msg_session *session) {
-  bool has_writer = false;
-  int64_t due_ms = MSG_NEVER;
-  msg_nodes_each(session->store, find_writer, &has_writer);
-  if (has_writer && (msg_health_get(session->store) == MSG_HEALTH_DOWN ||
-                     session->ops->copy_events(session, &due_ms, &(msg_err)MSG_ERR_INIT) != MSG_OK))
-    return msg_clock_mono_ms() + RETRY_MS;
-  return due_ms;
-}
 
 static void run(void *arg) {
   msg_copier *c = arg;
@@ -49,7 +27,7 @@ static void run(void *arg) {
     c->due_ms = MSG_NEVER;
     c->is_copying = true;
     msg_mutex_unlock(c->mtx);
-    const int64_t due_ms = copy(c->session);
+    const int64_t due_ms = c->copy(c->session);
     msg_mutex_lock(c->mtx);
     c->is_copying = false;
     if (c->due_ms == MSG_NEVER) /* Otherwise a claim has come meanwhile. */
@@ -59,17 +37,18 @@ static void run(void *arg) {
   msg_mutex_unlock(c->mtx);
 }
 
-void msg_copier_expect_claim(msg_node *node, const msg_settings *settings, int64_t due_ms) {
-  msg_copier *c = msg_registry_copier(node->store);
-  if (!c)
-    return;
+void msg_copier_schedule(msg_copier *c, msg_store *store, const msg_settings *settings,
+                         msg_copy_fn copy, int64_t due_ms) {
   msg_mutex_lock(c->mtx);
   c->due_ms = due_ms + GRACE_MS;
   msg_cond_broadcast(c->changed);
   if (!c->session) /* Opening a session on a server does no I/O. */
-    node->store->ops->session_open(node->store, NULL, node->queue, settings, &c->session, NULL);
-  if (c->session && !c->thread && !c->stop)
+    store->ops->session_open(store, NULL, msg_settings_queue(settings), settings, &c->session,
+                             NULL);
+  if (c->session && !c->thread && !c->stop) {
+    c->copy = copy;
     msg_thread_start(&c->thread, "msg-copier", run, c, NULL);
+  }
   msg_mutex_unlock(c->mtx);
 }
 

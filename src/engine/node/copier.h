@@ -8,15 +8,18 @@
 #ifndef MSG_ENGINE_NODE_COPIER_H
 #define MSG_ENGINE_NODE_COPIER_H
 
-#include "engine/node/node.h"
+#include "store/store.h"
 
 typedef struct msg_copier msg_copier;
+/** Takes one turn, and returns the monotonic time of the next, or MSG_NEVER. */
+typedef int64_t (*msg_copy_fn)(msg_session *session);
 
 /** Returns NULL if memory is out. No thread runs yet. */
 msg_copier *msg_copier_new(void);
-/** Has the thread copy for the node's queue, unless this is called again by the monotonic time
- *  `due_ms`. If the thread cannot be started, the next call tries again. */
-void msg_copier_expect_claim(msg_node *node, const msg_settings *settings, int64_t due_ms);
+/** Has the thread call `copy` soon after the monotonic time `due_ms`, unless this is called again
+ *  before. If the thread cannot be started, the next call tries again. */
+void msg_copier_schedule(msg_copier *copier, msg_store *store, const msg_settings *settings,
+                         msg_copy_fn copy, int64_t due_ms);
 /** Ends the thread for good. This returns false if it is still copying at the deadline. */
 bool msg_copier_stop(msg_copier *copier, int64_t deadline_ms);
 /** Call this after a successful stop, and before the store is closed. NULL is allowed for both. */

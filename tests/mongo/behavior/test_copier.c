@@ -56,10 +56,9 @@ static void each_event_gets_one_job(void **state) {
   mongoc_collection_t *messages = mongoc_client_get_collection(client, database, "msg");
   sqlite3 *observer = host_open(":memory:");
   host_run(observer, "SELECT msg_open('%s')", uri);
-  host_run(observer, "SELECT msg_enqueue('other')");
   insert_events(messages, HELD);
   host_run(observer, "INSERT INTO msg_subscriptions(name, topic) VALUES ('early', 'order.none')");
-  host_run(observer, "SELECT msg_claim('idle')"); /* An index cannot be made beside the holder. */
+  host_run(observer, "SELECT msg_claim('idle')"); /* The holder would delay the first index. */
   mongoc_client_session_t *holder = hold_all(client, messages);
 
   sqlite3 *worker = open_worker();

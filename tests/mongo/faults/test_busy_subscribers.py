@@ -135,6 +135,8 @@ class HeldEvents(Base):
         super().setUp()
         self.n = self.db()
         self.n.rows(SUBSCRIBE, "billing", TOPIC)
+        self.n.send(TOPIC, "first", ttl_ms=HOUR_MS)
+        self.n.rows("DELETE FROM msg_messages WHERE topic IN (?, 'billing')", TOPIC)
         first = self.worker()
         first.rows("SELECT msg_claim('idle')")  # This makes the index, which an open transaction would delay.
         first.kill()
