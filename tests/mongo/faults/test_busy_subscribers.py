@@ -171,10 +171,16 @@ class HeldEvents(Base):
         with self.holding(held):
             with clock.paused(), self.profiling():
                 self.n.claim("idle")
-                self.assertEqual(len(self.profile({"command.startTransaction": True})), 16)
+                self.assertEqual(len(self.profile({"command.startTransaction": True})), 2)
             free = self.from_java(20)
             self.await_jobs(self.n, free)
         self.await_jobs(self.n, held + free)
+
+    def test_events_between_held_ones(self):
+        events = self.from_java(40)
+        with self.holding(events[:2] + events[-1:]):
+            self.n.claim("idle")
+            self.await_jobs(self.n, events[2:-1])
 
     def test_the_doctor_of_another_process_warns_if_it_lasts(self):
         doctor = self.worker(None, {"read_only": True})

@@ -114,8 +114,8 @@ class Copying(EventCase):
         rival.result()
         self.assert_each_has(events, "event_id")
         attempts = self.profile({"command.find": home(TOPIC), "command.startTransaction": True})
-        self.assertEqual([attempt["nreturned"] for attempt in attempts[:2]], [50, 1])
-        self.assertEqual(len(attempts), 16)
+        first, *retries = (attempt["nreturned"] for attempt in attempts)
+        self.assertEqual((first, set(retries)), (50, {1}))
 
     def test_a_locked_collection_does_not_fail_a_claim(self):
         self.enterContext(clock.paused())  # Only the claims copy.

@@ -16,6 +16,7 @@
 #define WHAT "copy events"
 enum {
   BATCH_BYTES = MSG_MONGO_FANOUT_BYTES / 4,
+  BACKLOG = 32,       /* A batch of this many events is too costly to split for every rival. */
   CONFLICTS_MAX = 16, /* This many conflicts suffice to single out one event of any batch. */
   PASS_MS = 250,      /* A claim returns to its own work after this long. */
   REFUSALS_MAX = 20   /* A subscription's pass ends after this many refused transactions. */
@@ -169,6 +170,10 @@ static int copy_uncontended(pass *p, msg_put *events, size_t *n, bool is_part, m
   }
   size_t head = is_part ? *n / 2 : 1, tail = *n - head;
   rc = copy_uncontended(p, events, &head, true, err);
+  /* A new rival at the head of a backlog is probably copying it, and gets until the next pass. */
+  if (!is_part && *n >= BACKLOG && p->held == msg_oid_hash(&events->message->id) &&
+      p->held != p->s->queue->held_event)
+    p->has_given_up = true;
   return rc == MSG_OK ? copy_uncontended(p, events + head, &tail, true, err) : rc;
 }
 
