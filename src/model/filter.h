@@ -49,12 +49,12 @@ typedef struct msg_filter {
   /* Unless this is 0, the caller reads at most so many messages of each topic, so the store may
    * leave out later ones. The jobs with and without `wait_for` are counted separately. */
   int64_t topic_limit;
-  unsigned unused;    /* The caller does not read these fields, so the store may leave them out. */
-  bool bare;          /* nobody looks at processed_by: leave it NULL (it costs look-ups) */
+  unsigned unused; /* The caller does not read these fields, so the store may leave them out. */
+  bool bare;       /* nobody looks at processed_by: leave it NULL (it costs look-ups) */
   /* The caller asks about jobs that this process has probably claimed. A job that only a Java node's
    * lock holds need not count as claimed, and the store may first look where it made the claims. */
   bool ignores_locks;
-  bool durable;       /* A replica set shows only what a failover cannot undo. */
+  bool durable; /* A replica set shows only what a failover cannot undo. */
   /* With MSG_CAP_JOINS_STEPS, this leaves out the jobs that have a step of this borrowed name. */
   const char *without_step;
 } msg_filter;
