@@ -514,7 +514,8 @@ int msg_options_finish(msg_options *o, enum msg_verb verb, msg_err *err) {
   const bool is_event = verb == MSG_VERB_SEND && msg_message_is_broadcast(&o->m);
   if (o->m.group && verb != MSG_VERB_ENQUEUE && !o->m.exclusive && !is_event)
     return msg_err_set(err, MSG_INVALID,
-                       "option 'group' needs one owner: add exclusive: true, or use msg_enqueue");
+                       "option 'group' needs one owner or an event: use msg_enqueue, or msg_send "
+                       "without a recipient");
   if (o->m.max_attempts && verb != MSG_VERB_ENQUEUE && !o->m.exclusive)
     return msg_err_set(
         err, MSG_INVALID,

@@ -64,6 +64,14 @@ class LongJobs(Base):
             self.assertEqual(db.claim("billing", HOUR_MS)["event_id"], first)
         self.await_jobs(db, [first, *self.from_java()])
 
+    def test_the_index_is_there_before_the_first_event(self):
+        """A later build would wait for any open transaction, and block all writers meanwhile."""
+        db = self.db(None, {"layout": "standard"})
+        db.rows(SUBSCRIBE, "billing", "order.*")
+        db.claim("idle")
+        indexes = self.admin.run(self.database, {"listIndexes": "msg"})["cursor"]["firstBatch"]
+        self.assertIn("sq_event", [index["name"] for index in indexes])
+
     def test_regular_claims_leave_the_thread_nothing_to_do(self):
         link = self.link()
         with clock.paused():

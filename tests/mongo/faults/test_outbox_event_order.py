@@ -1,6 +1,7 @@
 """The events that several processes commit to one file's outbox keep the order of their commits."""
 
-from harness import OwnServer, clock, main, support
+from between import Between
+from harness import Case, OwnServer, clock, main, support
 
 COUNT = 60
 TOPICS = "order.placed", "order.paid"
@@ -59,6 +60,28 @@ class Standard(OwnServer):
 
 class Multi(Standard):
     layout = "multi"
+
+
+class BeforeSearch(Between):
+    """Calls `action` once, before it passes on a listener's query for broadcasts."""
+
+    action = None
+
+    def note(self, command):
+        if self.action and command.name == "find" and b"$isArray" in command.body:
+            action, self.action = self.action, None
+            action()
+
+
+class NewTopics(Case):
+    def test_an_event_on_a_new_topic_is_not_overtaken(self):
+        """The events arrive after the listener has listed the topics of its pattern, and before its query."""
+        publisher, link = self.db(path=self.path + ".other"), self.link(BeforeSearch)
+        listener = self.db(None, {"use_change_stream": False})
+        listener.rows("SELECT msg_listen('order.*')")
+        publisher.send("order.placed", 0, ttl_ms="1h")
+        link.action = lambda: [publisher.send(TOPICS[n % 2], n, ttl_ms="1h") for n in range(1, 5)]
+        self.assertEqual(listener.column("SELECT value FROM msg_await('order.*', '1m') LIMIT 5"), list(range(5)))
 
 
 if __name__ == "__main__":

@@ -260,9 +260,11 @@ static void key_and_group(void **state) {
   good(SEND, "group", TEXT("customer 7"));
   assert_string_equal(o.m.group, "customer 7");
   finishes(SEND);
-  bad_finish(REQUEST, "option 'group' needs one owner: add exclusive: true, or use msg_enqueue");
+  bad_finish(REQUEST, "option 'group' needs one owner or an event: use msg_enqueue, or msg_send "
+                      "without a recipient");
   good(SEND, "recipient", TEXT("ann"));
-  bad_finish(SEND, "option 'group' needs one owner: add exclusive: true, or use msg_enqueue");
+  bad_finish(SEND, "option 'group' needs one owner or an event: use msg_enqueue, or msg_send "
+                   "without a recipient");
   good(SEND, "exclusive", BOOL(1));
   finishes(SEND);
   teardown(NULL);

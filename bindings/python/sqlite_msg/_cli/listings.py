@@ -179,7 +179,8 @@ def _show_event(db: admin.Database, arguments: argparse.Namespace) -> int:
     event = admin.event(db, arguments.id, cut=None if arguments.json else _CUT)
     if event is None:
         hint = "" if admin.history_is_on(db) else f" {admin.HISTORY_HINT}"
-        raise admin.AdminError(f"{db.name} has no job {arguments.id}.{hint}")
+        handled = "If that is an event, no subscription has an unfinished or dead job for it."
+        raise admin.AdminError(f"{db.name} has no job {arguments.id}.{hint} {handled}")
     if arguments.json:
         print(output.as_json(event))
         return 0

@@ -35,7 +35,8 @@ struct looking {
   const msg_mongo_place **homes; /* of each listen: its one place; NULL: it may have several */
   msg_mongo_ids marks;           /* under way when the look began */
   msg_list got;
-  size_t bytes; /* of those found at this place */
+  size_t bytes;     /* of those found at this place */
+  msg_texts listed; /* The last filter has these topics for the listens with wildcards. */
 };
 
 /* ---- the filter: an $or at its root, each of its branches served by an index of its own ---- */
@@ -143,6 +144,9 @@ static int append_listen(struct looking *l, const msg_mongo_listen *listen, bson
                                &topics, err);
   if (rc == MSG_OK && topics.n)
     append_broadcasts(l, listen, &topics, any, n);
+  for (size_t i = 0; rc == MSG_OK && i < topics.n; i++)
+    if (msg_texts_add(&l->listed, topics.at[i]) != MSG_OK)
+      rc = msg_err_nomem(err);
   msg_texts_clear(&topics);
   return rc;
 }
@@ -298,6 +302,7 @@ static int look_at(struct looking *l, msg_err *err) {
   msg_mongo_append_durable(l->s->store, opts);
   l->now_ms = msg_mongo_now_ms(l->s->store);
   l->bytes = 0;
+  msg_texts_clear(&l->listed);
   rc = append_filter(l, &filter, &sources, err);
   msg_mongo_append_not_skipped(&filter, l->s);
   if (rc == MSG_OK && sources)
@@ -305,6 +310,27 @@ static int look_at(struct looking *l, msg_err *err) {
   bson_destroy(opts);
   bson_destroy(&filter);
   return rc;
+}
+
+/* A pattern's topics are listed before the query. Events that arrive between the two would overtake
+ * an earlier one whose topic is new, so a query that finds any is repeated if there is such a topic. */
+static int look_in_order(struct looking *l, msg_err *err) {
+  const size_t before = l->got.n;
+  int rc = look_at(l, err);
+  if (rc != MSG_OK || l->got.n == before || l->s->place != l->s->queue->main)
+    return rc;
+  msg_texts_sort_unique(&l->listed);
+  const size_t known = l->listed.n;
+  for (size_t i = 0; rc == MSG_OK && i < l->listen_count; i++)
+    if (msg_pattern_kind_of(l->listens[i].pattern) != MSG_PATTERN_EXACT)
+      rc = msg_mongo_topics_of(l->s, l->u, l->listens[i].pattern, l->q->paused, l->q->paused_count,
+                               &l->listed, err);
+  msg_texts_sort_unique(&l->listed);
+  if (rc != MSG_OK || l->listed.n == known)
+    return rc;
+  while (l->got.n > before)
+    msg_message_clear(&l->got.at[--l->got.n]);
+  return look_at(l, err);
 }
 
 static int hand_over(struct looking *l, msg_list *out, msg_err *err) {
@@ -357,11 +383,11 @@ static int unseen_at(msg_mongo_session *at, msg_mongo_use *u, void *arg, msg_err
     return before < l->q->max ? look_at(l, err) : MSG_OK;
   rc = msg_mongo_sweep_throttled(at, u, 1, &swept, err);
   if (rc == MSG_OK)
-    rc = look_at(l, err);
+    rc = look_in_order(l, err);
   if (rc == MSG_OK)
     rc = l->got.n == before ? msg_mongo_sweep_after_miss(at, u, swept, &more, err)
                             : look_for_unnamed(l, before, &more, err);
-  return rc == MSG_OK && more ? look_at(l, err) : rc;
+  return rc == MSG_OK && more ? look_in_order(l, err) : rc;
 }
 
 /* Answers are in the lane, but for those of nodes without lanes. */
@@ -425,6 +451,7 @@ int msg_mongo_unseen(msg_session *base, const msg_actor *actor, const msg_unseen
     return rc;
   rc = unseen(s, &l, out, err);
   msg_list_clear(&l.got);
+  msg_texts_clear(&l.listed);
   msg_free(l.homes);
   msg_mongo_ids_clear(&l.marks);
   if (l.listens)

@@ -156,6 +156,16 @@ static int create_index(msg_mongo_session *at, msg_mongo_use *u, void *arg, msg_
   return msg_mongo_event_index(at, u, err);
 }
 
+/* A collection for all topics gets its index before the first event. The build would otherwise wait
+ * for a transaction that holds that event, and block all writers meanwhile. */
+static int create_indexes(msg_mongo_session *s, msg_mongo_use *u, const msg_mongo_places *places,
+                          msg_err *err) {
+  if (!s->queue->main)
+    return msg_mongo_places_each(s, u, places, create_index, NULL, err);
+  msg_mongo_session at = msg_mongo_session_at(s, s->queue->main);
+  return msg_mongo_event_index(&at, u, err);
+}
+
 int msg_mongo_unflagged_read(msg_mongo_session *s, msg_mongo_use *u, const msg_subscriptions *set,
                              const char *only, msg_mongo_unflagged *out, msg_err *err) {
   reading r = {.store = s->store, .out = out};
@@ -164,8 +174,7 @@ int msg_mongo_unflagged_read(msg_mongo_session *s, msg_mongo_use *u, const msg_s
   int rc;
   if ((rc = find_topics(s, u, set, only, &topics, err)) != MSG_OK ||
       (rc = find_places(s, &topics, &all, err)) != MSG_OK ||
-      (!out->is_sample &&
-       (rc = msg_mongo_places_each(s, u, &all, create_index, NULL, err)) != MSG_OK))
+      (!out->is_sample && (rc = create_indexes(s, u, &all, err)) != MSG_OK))
     goto done;
   r.filter = filter_of(&topics, only);
   if (out->before_ms)
