@@ -51,8 +51,8 @@ typedef struct msg_filter {
   int64_t topic_limit;
   unsigned unused; /* The caller does not read these fields, so the store may leave them out. */
   bool bare;       /* nobody looks at processed_by: leave it NULL (it costs look-ups) */
-  /* The caller asks about jobs that this process has probably claimed. A job that only a Java node's
-   * lock holds need not count as claimed, and the store may first look where it made the claims. */
+  /* The caller asks about jobs that this process has probably claimed. A job that only a Java
+   * node's lock holds need not count as claimed, and the store may first look where it claimed. */
   bool ignores_locks;
   bool durable; /* A replica set shows only what a failover cannot undo. */
   /* With MSG_CAP_JOINS_STEPS, this leaves out the jobs that have a step of this borrowed name. */

@@ -146,6 +146,7 @@ static void bad_messages_are_refused_unchanged(void **state) {
 
   begin(&m, "t");
   m.group = msg_strdup("g");
+  assert_int_equal(msg_message_add_recipient(&m, "b"), MSG_OK);
   assert_int_equal(msg_node_fill(a.node, &m, NULL, &err), MSG_INVALID);
   assert_non_null(strstr(err.text, "msg_enqueue"));
   m.exclusive = true;

@@ -313,7 +313,7 @@ static int look_at(struct looking *l, msg_err *err) {
 }
 
 /* A pattern's topics are listed before the query. Events that arrive between the two would overtake
- * an earlier one whose topic is new, so a query that finds any is repeated if there is such a topic. */
+ * an earlier one whose topic is new, so such a topic makes the query run again. */
 static int look_in_order(struct looking *l, msg_err *err) {
   const size_t before = l->got.n;
   int rc = look_at(l, err);

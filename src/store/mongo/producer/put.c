@@ -109,8 +109,8 @@ static bool would_overtake(const msg_put *item, const msg_put *earlier) {
           msg_mongo_seq(&m->id) < msg_mongo_seq(&before->id));
 }
 
-/* Gives the items up to `last` their times, in order. A broadcast that would overtake the one before
- * it waits for the next millisecond, because a time in the future would be a delay. */
+/* Gives the items up to `last` their times, in order. A broadcast that would overtake the one
+ * before it waits for the next millisecond, because a time in the future would be a delay. */
 static void stamp_up_to(msg_mongo_putting *p, const msg_put *last) {
   while (p->stamp && last->stamp_ms == 0) {
     msg_put *item = &p->items[p->stamped++];
