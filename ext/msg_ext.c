@@ -274,10 +274,18 @@ static int find_mongo(msg_connection *c, const char *target, const msg_settings 
 
 static int open_mongo(msg_connection *c, const char *target, const msg_settings *settings,
                       msg_opened *o, msg_err *err) {
-  const char *queue = msg_settings_queue(settings);
+  const char *queue = msg_settings_queue(settings), *layout;
+  msg_settings detected = *settings; /* This borrows the texts. */
   msg_store *store;
-  int rc = find_mongo(c, target, settings, &store, err);
-  if (rc != MSG_OK)
+  int rc;
+  if (msg_settings_detects_layout(settings)) {
+    if ((rc = msg_settings_check(settings, err)) != MSG_OK ||
+        (rc = msg_mongo_detect_layout(target, settings, &layout, err)) != MSG_OK)
+      return rc;
+    detected.layout = (char *)layout;
+    settings = &detected;
+  }
+  if ((rc = find_mongo(c, target, settings, &store, err)) != MSG_OK)
     return rc;
   /* The queue works in any mode, so a file that cannot be switched does not fail the open. */
   msg_err why = MSG_ERR_INIT;

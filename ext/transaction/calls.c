@@ -177,7 +177,7 @@ static int follow_plan(msg_connection *c, msg_opened *o, msg_call_plan plan, msg
     detect_reset(o, call);
   if ((plan.actions & MSG_DO_ANNOUNCE) && !call->blind && !o->announced)
     rc = announce(c, o, *call, err);
-  char warning[256];
+  char warning[MSG_WARNING_MAX];
   while (connects && o->session->ops->admin.warning(o->session, warning, sizeof warning))
     msg_log_warning(warning);
   return rc;

@@ -86,7 +86,10 @@ const char *msg_settings_layout(const msg_settings *s);
 const char *msg_settings_implementation_check(const msg_settings *s);
 const char *msg_settings_registry_check_topics(const msg_settings *s);
 const char *msg_settings_registry_check_recipients(const msg_settings *s);
-/** Do they go together? Errors: MSG_INVALID: a check of the registry without the registry. */
+/** Returns whether the layout is 'auto', which has to be replaced before a store is opened. */
+bool msg_settings_detects_layout(const msg_settings *s);
+/** Do they go together? Errors: MSG_INVALID: a check of the registry without the registry, or the
+ *  layout 'auto' without read_only. */
 int msg_settings_check(const msg_settings *s, msg_err *err);
 /** Set by name. catch_up takes true, false, 0, 1 or 'auto', use_change_stream all but 'auto';
  *  words any case.

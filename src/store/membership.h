@@ -7,6 +7,8 @@
 
 typedef struct msg_session msg_session;
 
+enum { MSG_WARNING_MAX = 400 }; /* A store's warning fits this many bytes with its terminator. */
+
 /* Receives one row; a non-zero return stops the listing, which then returns that code. The row is
  * borrowed. */
 typedef int (*msg_participant_fn)(void *arg, const msg_participant *row);
@@ -40,6 +42,10 @@ struct msg_membership_ops {
   /** Fails with MSG_MISUSE if presence_put would refuse the node because of another node's layout.
    *  A session asks only until it has succeeded. Only with MSG_CAP_SERVER. */
   int (*check_layout)(msg_session *, const char *node, msg_err *);
+  /** Writes the warning about live nodes of another layout with its advice, or "". Without
+   *  `refresh` it uses no network, and gives what the last announcement or heartbeat has found.
+   *  Only with MSG_CAP_SERVER. */
+  int (*layout_warning)(msg_session *, bool refresh, char *out, size_t size, msg_err *);
 };
 
 #endif

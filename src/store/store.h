@@ -39,7 +39,8 @@ enum {
    * may stay */
   MSG_CAP_WHOLE = 1u << 5,
   /* The store is a server. It has connect, validate, validate_reason, check_subscription,
-   * copy_events, admin.warning, membership.unanswered, membership.check_layout and watch_split. */
+   * copy_events, admin.warning, watch_split, and unanswered, check_layout and layout_warning in
+   * membership. */
   MSG_CAP_SERVER = 1u << 6,
   MSG_CAP_SEEN_SOON = 1u << 7,     /* Its sessions have seen_soon and still_unseen. */
   MSG_CAP_ASK_LISTENERS = 1u << 8, /* Its sessions have membership.ask_listeners. */

@@ -280,6 +280,22 @@ static void diagnose_two_backlogs(sqlite3 *db) {
   expect(db, "SELECT count(*) FROM msg_backlogs WHERE explanation LIKE '%''g'' is behind%'", "2");
 }
 
+/* A reader of the wrong layout is warned of the queue's nodes and messages, and then detects it. */
+static void inspect_with_another_layout(const char *target, const char *layout) {
+  if (strncmp(target, "mongodb", strlen("mongodb")) != 0)
+    return;
+  sqlite3 *db = host_open(":memory:");
+  const char *open = "SELECT msg_open('%s', '{\"read_only\": true, \"layout\": \"%s\"}')";
+  host_run(db, open, target, strcmp(layout, "multi") == 0 ? "standard" : "multi");
+  assert_non_null(strstr(host_text(db, "SELECT msg_check_layout()"), layout));
+  expect(db,
+         "SELECT count(DISTINCT item) FROM msg_doctor WHERE item GLOB '*layout' AND advice > ''",
+         "2");
+  host_run(db, open, target, "auto");
+  expect(db, "SELECT msg_config('layout')", layout);
+  host_close(db);
+}
+
 void workflow_run(const char *target, const char *layout) {
   const char *path = host_path();
   sqlite3 *db = open_node(path, target, layout);
@@ -295,6 +311,7 @@ void workflow_run(const char *target, const char *layout) {
   list_each_state(db);
   list_what_workers_serve(db);
   diagnose_two_backlogs(db);
+  inspect_with_another_layout(target, layout);
   lose_a_job_of_a_batch(db);
   complete_on_a_new_connection(db, path, target, layout);
   sqlite3 *other = open_node(path, target, layout);

@@ -113,6 +113,11 @@ impl Worker {
             .create_scalar_function("msg_rust_handler", -1, flags, move |context| {
                 handle(context, &mut *handler.borrow_mut())
             })?;
+        // If this check fails, the call below reports the cause or outlasts it.
+        let check = "SELECT msg_check_layout()";
+        if let Ok(warning) = self.db.query_row(check, [], |row| row.get::<_, String>(0)) {
+            log::warn!("The worker has found {warning}.");
+        }
         let sql = format!(
             "SELECT {function}(?, ?, json_object('max', ?, 'idle_ms', ?, 'lease_ms', ?, 'timeout_ms', ?,
                'run', 'SELECT msg_rust_handler({PARAMETERS})'))"

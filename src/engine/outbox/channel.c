@@ -119,7 +119,7 @@ static int start(msg_channel *channel, const char *cluster, msg_err *err) {
   if (!channel->destination)
     return msg_err_nomem(err);
   channel->txn->ops->file(channel->txn->host, 0, &main_file);
-  if (settings->offline && (!settings->outbox || !main_file.path[0]))
+  if (settings->offline && !channel->read_only && (!settings->outbox || !main_file.path[0]))
     return msg_err_set(err, MSG_INVALID,
                        "setting offline keeps messages in the outbox of the main database file: %s",
                        settings->outbox ? "open a file, not a database in memory"

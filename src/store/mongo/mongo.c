@@ -151,6 +151,7 @@ static const struct msg_session_ops SESSION_OPS = {
     .membership.lanes = msg_mongo_lanes,
     .membership.lane_drop = msg_mongo_lane_drop,
     .membership.check_layout = msg_mongo_check_layout,
+    .membership.layout_warning = msg_mongo_layout_warning,
     .membership.unanswered = msg_mongo_unanswered,
     .admin.find = msg_mongo_find,
     .admin.update = msg_mongo_change,

@@ -24,4 +24,9 @@ int msg_mongo_open_unconnected(const char *uri, msg_store **out, msg_err *err);
  *  at once. */
 int msg_mongo_connect(msg_store *store, msg_err *err);
 
+/** Finds the layout of the queue's live Java nodes, or else that of ours. *layout is static.
+ *  Errors: as for msg_mongo_open; MSG_MISUSE if no node is alive or they disagree. */
+int msg_mongo_detect_layout(const char *uri, const msg_settings *settings, const char **layout,
+                            msg_err *err);
+
 #endif

@@ -131,6 +131,121 @@ class Check(Mixed):
         return n.one("SELECT sender FROM msg_messages WHERE id = ?", n.send("t"))
 
 
+class Advice(Mixed):
+    """Whoever is affected by another layout learns which setting to use."""
+
+    REACH = "use the setting layout 'multi' to reach that node"
+
+    def advice(self, node):
+        return node.column("SELECT advice FROM msg_doctor WHERE item = 'layout'")
+
+    def test_a_reader_is_warned_without_becoming_a_participant(self):
+        reader = self.node("standard", read_only=True)
+        self.assertEqual((reader.one("SELECT msg_check_layout()"), self.advice(reader)), (None, [None]))
+        self.java(NAMES["multi"])
+        self.assertRegex(reader.one("SELECT msg_check_layout()"), f"'Java_1' .*; {self.REACH}$")
+        self.assertEqual(self.advice(reader), [self.REACH])
+        self.assertEqual([row["_id"] for row in self.find({}, "msg_participants")], ["Java_1"])
+        self.admin.delete(self.database, "msg_participants", {})
+        self.assertEqual((reader.one("SELECT msg_check_layout()"), self.advice(reader)), (None, [None]))
+
+    def test_the_java_nodes_decide_who_is_wrong(self):
+        stray = self.node("dual", "A_stray")
+        self.java(NAMES["multi"])
+        self.assertEqual(self.advice(stray), [self.REACH])
+        self.assertEqual(self.advice(self.node("standard", read_only=True)), [self.REACH])
+        right = self.node("multi", read_only=True)
+        self.assertEqual(self.advice(right), ["give that node the setting layout 'multi', which the Java nodes use"])
+        self.java(NAMES["dual"], "Java_2")
+        self.assertEqual(self.advice(right), ["give all nodes of the queue one layout, or the others another queue"])
+
+    def test_errors_name_the_setting_and_keep_their_codes(self):
+        self.java(NAMES["multi"])
+        node = self.node("standard")
+        self.assertIn(self.REACH, self.assertFails("NO_ANSWER", node.one, "SELECT msg_call('ask', 'q', 1)"))
+        self.assertIn(self.REACH, self.assertFails("MISUSE", node.one, "SELECT msg_request('ask', 'q', 1)"))
+        self.assertIn(self.REACH, self.assertFails("MISUSE", lambda: self.node("dual", implementation_check="throw")))
+
+    def test_ignore_stays_silent_beside_a_node_that_warns(self):
+        self.java(NAMES["multi"])
+        self.insert({"topic": "mail"}, collection="msg_mail")
+        self.assertIn(self.REACH, self.node("standard").one("SELECT msg_check_layout()"))
+        for read_only in True, False:
+            node = self.node("standard", implementation_check="ignore", read_only=read_only)
+            self.assertIsNone(node.one("SELECT msg_check_layout()"))
+            self.assertEqual(node.rows("SELECT value, advice FROM msg_doctor WHERE item LIKE '%layout'"),
+                             [("standard", None)])
+        self.assertNotIn("layout", self.assertFails("NO_ANSWER", node.one, "SELECT msg_call('ask', 'q', 1)"))
+
+    def stranded(self, layout):
+        rows = self.node(layout, read_only=True).rows(
+            "SELECT value, advice FROM msg_doctor WHERE item = 'messages of another layout'")
+        return [(value.split("'")[1], advice.split("'")[3]) for value, advice in rows]
+
+    def test_messages_in_the_collections_of_other_layouts(self):
+        nodes = {layout: self.node(layout, layout) for layout in NAMES}  # The lane of dual has only its keeper.
+        self.insert({"topic": "mail"}, collection="msg_archive")  # These two belong to the application.
+        self.insert({"total": 3}, collection="msg_orders")
+        self.db(None, {"layout": "multi", "queue": "other"}).one("SELECT msg_enqueue('mail', 1)")
+        self.assertEqual([self.stranded(layout) for layout in NAMES], [[], [], []])
+        nodes["standard"].one("SELECT msg_enqueue('mail', 1)")
+        nodes["multi"].one("SELECT msg_enqueue('mail', 1)")
+        nodes["dual"].one("""SELECT msg_send('mail', 1, '{"recipient": "away", "ttl_ms": "1h"}')""")
+        main, lane, topic = ("msg", "standard"), ("msg_dm_away", "dual"), ("msg_mail", "multi")
+        self.assertEqual({layout: self.stranded(layout) for layout in NAMES},
+                         {"standard": [lane, topic], "dual": [topic], "multi": [main, lane]})
+
+
+class Auto(Mixed):
+    def detected(self, **options):
+        node = self.node("auto", read_only=True, **options)
+        return node.one("SELECT value FROM msg_settings WHERE name = 'layout'")
+
+    def test_java_nodes_count_before_ours(self):
+        for layout in NAMES:
+            with self.subTest(layout):
+                ours = self.node(layout, "ours")
+                ours.one("SELECT msg_enqueue(?, 1)", layout)
+                self.assertEqual(self.detected(), layout)
+                reader = self.node("auto", read_only=True)
+                self.assertEqual(reader.one("SELECT count(*) FROM msg_jobs WHERE topic = ?", layout), 1)
+                for java in NAMES:
+                    self.java(NAMES[java])
+                    self.assertEqual(self.detected(), java)
+                self.admin.delete(self.database, "msg_participants", {"_id": "Java_1"})
+                ours.close()
+
+    def test_a_silent_node_does_not_count(self):
+        self.java(NAMES["dual"], "silent")
+        self.admin.update(self.database, "msg_participants", {}, {"$set": {"last_seen": long(now_ms() - 100000)}})
+        self.java(NAMES["multi"])
+        self.assertEqual(self.detected(), "multi")
+
+    def test_nodes_that_disagree_are_listed(self):
+        self.node("standard", "a"), self.node("multi", "b")
+        self.assertFails("disagree: use the layout 'standard' (as the node 'a') or 'multi' (as the node 'b')",
+                         self.detected)
+        self.java(NAMES["dual"]), self.java(NAMES["multi"], "Java_2")
+        self.assertFails("the layout 'dual' (as the node 'Java_1') or 'multi' (as the node 'Java_2')", self.detected)
+
+    def test_without_nodes_the_messages_name_the_candidates(self):
+        self.assertFails("no live node: use the layout 'standard', 'dual' or 'multi'", self.detected)
+        sender = self.node("multi")
+        sender.one("SELECT msg_enqueue('mail', 1)")
+        sender.close()
+        self.assertFails("no live node: use the layout 'multi' (with messages in 'msg_mail')", self.detected)
+
+    def test_each_queue_has_its_own(self):
+        self.java(NAMES["multi"])
+        self.db(None, {"layout": "dual", "queue": "other"})
+        self.assertEqual((self.detected(), self.detected(queue="other")), ("multi", "dual"))
+
+    def test_a_writer_has_to_name_its_layout(self):
+        self.java(NAMES["multi"])
+        self.assertIn("name the layout", self.assertFails("INVALID", lambda: self.node("auto")))
+        self.assertEqual(len(self.find({}, "msg_participants")), 1)
+
+
 class OneProcess(Mixed):
     def test_each_layout_hears_its_own_messages_only(self):
         layouts = ("multi", "standard")

@@ -226,7 +226,8 @@ static void words_and_truths(void **state) {
   bad("indexes", TEXT("none"), "setting 'indexes' is 'none': give it full or lean");
   good("layout", TEXT("Dual"));
   assert_string_equal(msg_settings_layout(&s), "dual");
-  bad("layout", TEXT("triple"), "setting 'layout' is 'triple': give it standard, multi or dual");
+  bad("layout", TEXT("triple"),
+      "setting 'layout' is 'triple': give it standard, multi, dual or auto");
   good("implementation_check", TEXT("Throw"));
   assert_string_equal(msg_settings_implementation_check(&s), "throw");
   bad("implementation_check", TEXT("no"),

@@ -4,7 +4,7 @@ import os
 import re
 import sqlite3
 from collections.abc import Callable, Generator, Iterator, Mapping
-from contextlib import closing, contextmanager
+from contextlib import closing, contextmanager, suppress
 from pathlib import Path
 from typing import Any
 from urllib.parse import quote
@@ -135,6 +135,16 @@ class Database:
             self.value(f"CREATE VIRTUAL TABLE IF NOT EXISTS temp.{name} USING {name}")
         store = self.value("SELECT store FROM msg_cursors WHERE is_current")
         self.is_local: bool = os.path.isabs(store)
+        if not settings.get("offline"):
+            with suppress(AdminError):  # The statements that follow report an outage or a missing right.
+                if warning := self.value("SELECT msg_check_layout()"):
+                    self._warn(f"Warning: {warning}.")
+
+    def _warn(self, sentence: str) -> None:
+        if sentence not in (self.warning or ""):
+            self.warning = f"{self.warning or ''} {sentence}".lstrip()
+            if self.on_warning:
+                self.on_warning(sentence)
 
     def __enter__(self) -> "Database":
         return self
@@ -162,11 +172,7 @@ class Database:
         try:
             yield
         except ForbiddenError:
-            sentence = f"This user may not read the {what}, so they are left out."
-            if sentence not in (self.warning or ""):
-                self.warning = f"{self.warning or ''} {sentence}".lstrip()
-                if self.on_warning:
-                    self.on_warning(sentence)
+            self._warn(f"This user may not read the {what}, so they are left out.")
 
     @contextmanager
     def transaction(self, *, commit: bool = True) -> Iterator[None]:

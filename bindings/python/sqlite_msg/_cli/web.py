@@ -45,11 +45,15 @@ def run(arguments: argparse.Namespace) -> int:
         if password is None:
             raise UsageError(f"--host {host} needs a password. Set {_PASSWORD_VARIABLE} or give --password-file.")
         hosts += [host, socket.gethostname()]
-    open_queue(arguments, offline=True).close()  # A wrong file is an error now, but a server may come back later.
+    # A wrong file is an error now, but a server may come back later, and so may the nodes that tell the layout.
+    open_queue(arguments, offline=True, layout="standard").close()
     settings = settings_of(arguments)
-    app = create_app(
-        arguments.file, arguments.target, write=arguments.write, password=password, hosts=hosts, **settings
-    )
+    try:
+        app = create_app(
+            arguments.file, arguments.target, write=arguments.write, password=password, hosts=hosts, **settings
+        )
+    except ValueError as error:
+        raise UsageError(str(error)) from None
 
     prefix = f"/{arguments.prefix.strip('/')}".rstrip("/")
     name = f"[{host}]" if ":" in host else host

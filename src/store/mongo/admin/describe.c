@@ -15,6 +15,8 @@
 #include "store/mongo/client/warnings.h"
 #include "store/mongo/lifecycle/quarantine.h"
 #include "store/mongo/membership/lane.h"
+#include "store/mongo/membership/layout_detect.h"
+#include "store/mongo/membership/layout_foreign.h"
 #include "store/mongo/membership/tend.h"
 
 #define CLOCK_WARN_MS 1000
@@ -213,15 +215,6 @@ static int tell_concern(const struct telling *t) {
                       "w: 'majority'");
 }
 
-static int tell_layout(const struct telling *t) {
-  char text[MSG_MONGO_WARNING_MAX];
-  msg_mongo_warning_text(t->s->store, MSG_MONGO_WARN_LAYOUT, text, sizeof text);
-  if (!text[0])
-    return report(t, "layout", t->s->queue->layout->name, NULL);
-  return report(t, "layout", text,
-                "give all nodes of the queue one layout, or the others another queue");
-}
-
 static int tell_quarantine(const struct telling *t) {
   char text[sizeof t->s->store->quarantine_report];
   if (!msg_mongo_quarantine_report(t->s->store, false, text, sizeof text))
@@ -297,10 +290,14 @@ int msg_mongo_describe(msg_session *base, msg_describe_fn fn, void *arg, msg_err
     return rc;
   const struct telling t = {s, &u, fn, arg};
   static int (*const TELLERS[])(const struct telling *) = {
-      tell_driver, tell_options,    tell_server,  tell_topology, tell_clock,  tell_concern,
-      tell_layout, tell_quarantine, tell_history, tell_sets,     tell_events, tell_lanes};
+      tell_driver,     tell_options, tell_server, tell_topology, tell_clock, tell_concern,
+      tell_quarantine, tell_history, tell_sets,   tell_events,   tell_lanes};
   for (size_t i = 0; rc == MSG_OK && i < sizeof TELLERS / sizeof TELLERS[0]; i++)
     rc = TELLERS[i](&t);
+  if (rc == MSG_OK)
+    rc = msg_mongo_foreign_describe(s, &u, fn, arg, err);
+  if (rc == MSG_OK)
+    rc = msg_mongo_other_layouts_describe(s, &u, fn, arg, err);
   if (rc == MSG_OK && s->store->sharded)
     rc = msg_mongo_shard_keys_describe(s, &u, fn, arg, err);
   if (rc == MSG_OK)

@@ -41,8 +41,8 @@ msg_mongo_place *msg_mongo_place_named(const msg_mongo_session *s, const char *c
   return msg_mongo_place_of(s->store, s->queue, MSG_MONGO_TOPIC, &at);
 }
 
-/* Names of the database's collections. */
-static int list(const msg_mongo_session *s, msg_mongo_use *u, char ***out, msg_err *err) {
+int msg_mongo_collection_names(const msg_mongo_session *s, msg_mongo_use *u, char ***out,
+                               msg_err *err) {
   bson_error_t error;
   mongoc_database_t *db = mongoc_client_get_database(u->client, s->store->db);
   *out = mongoc_database_get_collection_names_with_opts(db, NULL, &error);
@@ -56,7 +56,7 @@ static int list(const msg_mongo_session *s, msg_mongo_use *u, char ***out, msg_e
 static int gather(const msg_mongo_session *s, msg_mongo_use *u, const msg_pattern *pattern,
                   bool all, msg_mongo_places *out, msg_err *err) {
   char **names;
-  int rc = list(s, u, &names, err);
+  int rc = msg_mongo_collection_names(s, u, &names, err);
   if (rc != MSG_OK)
     return rc;
   for (size_t i = 0; rc == MSG_OK && names[i]; i++) {

@@ -6,7 +6,7 @@
 #include "base/mem.h"
 
 struct msg_mongo_warning {
-  char text[MSG_MONGO_WARNING_MAX];
+  char text[MSG_WARNING_MAX];
   bool pending;
 };
 

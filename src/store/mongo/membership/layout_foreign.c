@@ -17,43 +17,76 @@
 
 /* What was announced by somebody who lives and lays the queue out otherwise. */
 struct foreign {
+  const msg_mongo_layout *own;
   int64_t since_ms;
-  char node[80], implementation[80];
+  char node[80], implementation[80]; /* These belong to a Java node if there is one. */
   int count;
+  bool is_java;
+  bool java_has_own; /* A Java node uses our layout. */
 };
 
 static int note_foreign(void *arg, const bson_t *doc, msg_err *err) {
   struct foreign *f = arg;
   const char *node = msg_mongo_get_text(doc, "_id");
   const char *named = msg_mongo_get_text(doc, "implementation");
+  const bool is_java = !bson_has_field(doc, "sq");
   (void)err;
   if (!node || !named || msg_mongo_get_int(doc, "last_seen", 0) < f->since_ms)
     return MSG_OK;
-  if (f->count++ == 0) {
+  if (strcmp(named, f->own->implementation) == 0) {
+    f->java_has_own = true;
+  } else if (f->count++ == 0 || (is_java && !f->is_java)) {
     snprintf(f->node, sizeof f->node, "%s", msg_show(node).s);
     snprintf(f->implementation, sizeof f->implementation, "%s", msg_show(named).s);
+    f->is_java = is_java;
   }
   return MSG_OK;
 }
 
-static int find_foreign(msg_mongo_session *s, msg_mongo_use *u, struct foreign *f, msg_err *err) {
-  f->since_ms = msg_mongo_now_ms(s->store) - s->participant_timeout_ms;
-  bson_t *filter = BCON_NEW("implementation", "{", "$nin", "[",
-                            BCON_UTF8(s->queue->layout->implementation), BCON_NULL, "]", "}");
-  int rc = msg_mongo_each(u, s->names.participants, "announce", filter, NULL, note_foreign, f, err);
-  bson_destroy(filter);
-  return rc;
+/* The texts are empty if all nodes have one layout. */
+struct warning {
+  char fact[256], advice[128];
+};
+
+/* The Java nodes decide, because they are usually the ones that cannot be changed. */
+static struct warning warning_of(const msg_mongo_session *s, const struct foreign *f) {
+  struct warning w = {"", ""};
+  const msg_mongo_layout *other = msg_mongo_layout_announced(f->implementation);
+  if (f->count == 0)
+    return w;
+  snprintf(w.fact, sizeof w.fact,
+           "%d node%s of another layout on queue '%s', such as '%.60s' (%.60s): messages get lost "
+           "between layouts",
+           f->count, f->count == 1 ? "" : "s", s->queue->name, f->node, f->implementation);
+  if (other == f->own || (f->java_has_own && f->is_java))
+    snprintf(w.advice, sizeof w.advice,
+             "give all nodes of the queue one layout, or the others another queue");
+  else if (f->java_has_own)
+    snprintf(w.advice, sizeof w.advice,
+             "give that node the setting layout '%s', which the Java nodes use", f->own->name);
+  else
+    snprintf(w.advice, sizeof w.advice, "use the setting layout '%s' to reach that node",
+             other->name);
+  return w;
 }
 
-static void set_warning(msg_mongo_session *s, const struct foreign *f) {
-  char text[MSG_MONGO_WARNING_MAX] = "";
+/* The store keeps the result as its warning. */
+static int find_foreign(msg_mongo_session *s, msg_mongo_use *u, struct foreign *f, msg_err *err) {
+  *f = (struct foreign){.own = s->queue->layout,
+                        .since_ms = msg_mongo_now_ms(s->store) - s->participant_timeout_ms};
+  bson_t *filter =
+      BCON_NEW("$or", "[", "{", "implementation", "{", "$ne", BCON_UTF8(f->own->implementation),
+               "}", "}", "{", "sq", "{", "$exists", BCON_BOOL(false), "}", "}", "]");
+  int rc = msg_mongo_each(u, s->names.participants, "announce", filter, NULL, note_foreign, f, err);
+  bson_destroy(filter);
+  if (rc != MSG_OK)
+    return rc;
+  char text[MSG_WARNING_MAX] = "";
+  const struct warning w = warning_of(s, f);
   if (f->count > 0)
-    snprintf(
-        text, sizeof text,
-        "%d node%s of another layout on queue '%s', such as '%.60s' (%.60s): messages get lost "
-        "between layouts",
-        f->count, f->count == 1 ? "" : "s", s->queue->name, f->node, f->implementation);
+    snprintf(text, sizeof text, "%s; %s", w.fact, w.advice);
   msg_mongo_warn(s->store, MSG_MONGO_WARN_LAYOUT, text);
+  return MSG_OK;
 }
 
 int msg_mongo_foreign_check(msg_mongo_session *s, msg_mongo_use *u, const char *node,
@@ -62,16 +95,13 @@ int msg_mongo_foreign_check(msg_mongo_session *s, msg_mongo_use *u, const char *
   if (s->check == 'i')
     return MSG_OK;
   int rc = find_foreign(s, u, &f, err);
-  if (rc != MSG_OK)
+  if (rc != MSG_OK || f.count == 0 || s->check != 't' || !node)
     return rc;
-  set_warning(s, &f);
-  if (f.count == 0 || s->check != 't' || !node)
-    return MSG_OK;
   return msg_err_set(err, MSG_MISUSE,
                      "announce '%s': node '%s' lays queue '%s' out as %s, and messages get lost "
-                     "between layouts: give all its nodes one, or open with implementation_check "
-                     "'warn'",
-                     msg_show(node).s, f.node, s->queue->name, f.implementation);
+                     "between layouts: %s, or open with implementation_check 'warn'",
+                     msg_show(node).s, f.node, s->queue->name, f.implementation,
+                     warning_of(s, &f).advice);
 }
 
 int msg_mongo_check_layout(msg_session *base, const char *node, msg_err *err) {
@@ -86,6 +116,34 @@ int msg_mongo_check_layout(msg_session *base, const char *node, msg_err *err) {
   msg_mongo_give(&u);
   s->has_checked_layout = rc == MSG_OK;
   return rc;
+}
+
+int msg_mongo_layout_warning(msg_session *base, bool refresh, char *out, size_t size,
+                             msg_err *err) {
+  msg_mongo_session *s = (msg_mongo_session *)base;
+  msg_mongo_use u;
+  int rc = MSG_OK;
+  out[0] = '\0';
+  if (s->check == 'i')
+    return MSG_OK;
+  if (refresh && (rc = msg_mongo_take_for_call(s, "participants", &u, err)) == MSG_OK) {
+    rc = msg_mongo_foreign_check(s, &u, NULL, err);
+    msg_mongo_give(&u);
+  }
+  if (rc == MSG_OK)
+    msg_mongo_warning_text(s->store, MSG_MONGO_WARN_LAYOUT, out, size);
+  return rc;
+}
+
+int msg_mongo_foreign_describe(msg_mongo_session *s, msg_mongo_use *u, msg_describe_fn fn,
+                               void *arg, msg_err *err) {
+  struct foreign f = {0};
+  int rc = s->check == 'i' ? MSG_OK : find_foreign(s, u, &f, err);
+  if (rc != MSG_OK && rc != MSG_AUTH) /* A user may have rights for single collections. */
+    return rc;
+  const struct warning w = warning_of(s, &f);
+  return f.count > 0 ? fn(arg, "layout", w.fact, w.advice)
+                     : fn(arg, "layout", s->queue->layout->name, NULL);
 }
 
 /* --- a request that nobody answered -------------------------------------------------------- */
@@ -118,13 +176,12 @@ int msg_mongo_unanswered(msg_session *base, const msg_actor *actor, const msg_me
   msg_mongo_give(&u);
   const msg_participant *mute = rc == MSG_OK ? find_mute(s, &people, actor->node, request) : NULL;
   if (mute)
-    rc =
-        msg_err_set(err, MSG_MISUSE,
-                    "request on '%s': no answer came, and none can come from node '%s', which lays "
-                    "queue '%s' out as '%s', not '%s': give all its nodes one layout, or open with "
-                    "implementation_check 'ignore' to get NULL",
-                    msg_show(request->topic).s, msg_show(mute->node).s, s->queue->name,
-                    mute->layout, s->queue->layout->name);
+    rc = msg_err_set(err, MSG_MISUSE,
+                     "request on '%s': no answer came, and none can come from node '%s', which "
+                     "lays queue '%s' out as '%s', not '%s': use the setting layout '%s' to reach "
+                     "that node, or open with implementation_check 'ignore' to get NULL",
+                     msg_show(request->topic).s, msg_show(mute->node).s, s->queue->name,
+                     mute->layout, s->queue->layout->name, mute->layout);
   msg_mongo_people_clear(&people);
   return rc;
 }

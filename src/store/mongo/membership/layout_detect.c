@@ -1,0 +1,199 @@
+#include "store/mongo/membership/layout_detect.h"
+
+#include <stdio.h>
+#include <string.h>
+
+#include "base/mem.h"
+#include "base/str.h"
+#include "model/topic.h"
+#include "store/mongo/catalog/place_catalog.h"
+#include "store/mongo/catalog/place_pipe.h"
+#include "store/mongo/format/document.h"
+#include "store/mongo/membership/presence_people.h"
+#include "store/mongo/open.h"
+
+enum { STANDARD, DUAL, MULTI, LAYOUT_COUNT };
+static const char *const LAYOUTS[LAYOUT_COUNT] = {"standard", "dual", "multi"};
+
+/* For each layout, this names a node or a collection that points to it, or is empty. */
+typedef struct evidence {
+  msg_shown of[LAYOUT_COUNT];
+} evidence;
+
+/* ---- stored messages ---- */
+
+/* Returns the layout that has such a collection, or LAYOUT_COUNT. The lanes of multi are left out,
+ * because all queues of the database share them. */
+static int layout_of_collection(const msg_mongo_queue *q, const char *collection) {
+  msg_mongo_at delayed;
+  const char *owner;
+  msg_mongo_at_apart(&q->names, &delayed);
+  if (strcmp(collection, q->names.messages) == 0)
+    return STANDARD;
+  if (msg_mongo_is_lane(msg_mongo_layout_of(LAYOUTS[DUAL]), &q->names, collection, &owner))
+    return DUAL;
+  bool is_multi = strcmp(collection, delayed.messages) == 0 ||
+                  msg_mongo_may_be_topic(q->name, &q->names, collection);
+  return is_multi ? MULTI : LAYOUT_COUNT;
+}
+
+static bool is_own(const msg_mongo_layout *own, int layout) {
+  return layout == STANDARD ? !own->topics : strcmp(own->name, LAYOUTS[layout]) == 0;
+}
+
+struct search {
+  const msg_mongo_queue *queue;
+  msg_mongo_places places;
+  evidence *found;
+};
+
+/* The application's own collections can have the name of a topic's, so the topic has to match. */
+static int note_message(void *arg, const bson_t *doc, msg_err *err) {
+  const struct search *s = arg;
+  const msg_mongo_place *p = msg_mongo_pipe_place(&s->places, doc);
+  const char *topic = msg_mongo_get_text(doc, "topic");
+  msg_mongo_at at;
+  (void)err;
+  if (!topic)
+    topic = msg_mongo_get_text(doc, "name");
+  if (!p || !topic)
+    return MSG_OK;
+  if (!msg_mongo_may_be_topic(s->queue->name, &s->queue->names, p->at.messages) ||
+      (msg_mongo_at_topic(s->queue->name, topic, MSG_MONGO_NAME_MAX, &at, NULL) == MSG_OK &&
+       strcmp(at.messages, p->at.messages) == 0))
+    s->found->of[layout_of_collection(s->queue, p->at.messages)] = msg_show(p->at.messages);
+  return MSG_OK;
+}
+
+/* One command reads a document from each collection that `own` does not use; NULL uses none. The
+ * places are temporary, because the store works on all those that it knows. */
+static int find_messages(const msg_mongo_session *s, msg_mongo_use *u, const msg_mongo_layout *own,
+                         evidence *found, msg_err *err) {
+  struct search search = {.queue = s->queue, .found = found};
+  char **names;
+  int rc = msg_mongo_collection_names(s, u, &names, err);
+  if (rc != MSG_OK)
+    return rc;
+  for (size_t i = 0; rc == MSG_OK && names[i]; i++) {
+    const int layout = layout_of_collection(s->queue, names[i]);
+    if (layout == LAYOUT_COUNT || (own && is_own(own, layout)))
+      continue;
+    msg_mongo_place *p = msg_zalloc(sizeof *p);
+    rc = p ? msg_mongo_places_add(&search.places, p, err) : msg_err_nomem(err);
+    if (rc == MSG_OK)
+      snprintf(p->at.messages, sizeof p->at.messages, "%s", names[i]);
+    else
+      msg_free(p);
+  }
+  bson_strfreev(names);
+  if (rc == MSG_OK && search.places.n > 0) {
+    bson_t *unfinished = BCON_NEW("sq.state", "{", "$ne", "done", "}");
+    bson_t *project = BCON_NEW("topic", BCON_INT32(1), "name", BCON_INT32(1));
+    msg_mongo_pipe pipe;
+    msg_mongo_pipe_begin_one(&pipe, &search.places, unfinished, project);
+    rc = msg_mongo_pipe_each(&pipe, u, "look for other layouts", note_message, &search, err);
+    bson_destroy(project);
+    bson_destroy(unfinished);
+  }
+  for (size_t i = 0; i < search.places.n; i++)
+    msg_free(search.places.at[i]);
+  msg_mongo_places_clear(&search.places);
+  return rc == MSG_AUTH ? MSG_OK : rc; /* A user may have rights for single collections. */
+}
+
+int msg_mongo_other_layouts_describe(msg_mongo_session *s, msg_mongo_use *u, msg_describe_fn fn,
+                                     void *arg, msg_err *err) {
+  evidence found = {0};
+  int rc = s->check == 'i' ? MSG_OK : find_messages(s, u, s->queue->layout, &found, err);
+  for (int i = 0; rc == MSG_OK && i < LAYOUT_COUNT; i++) {
+    char value[sizeof(msg_shown) + 32], advice[160];
+    if (!found.of[i].s[0])
+      continue;
+    snprintf(value, sizeof value, "in the collection '%s'", found.of[i].s);
+    snprintf(advice, sizeof advice,
+             "nodes with the layout '%s' do not see them: use the setting layout '%s' to inspect, "
+             "work off or move them",
+             s->queue->layout->name, LAYOUTS[i]);
+    rc = fn(arg, "messages of another layout", value, advice);
+  }
+  return rc == MSG_AUTH ? MSG_OK : rc;
+}
+
+/* ---- the layout 'auto' ---- */
+
+/* Returns how many layouts have live nodes of this kind. Only our nodes name their process. */
+static int find_nodes(const msg_mongo_people *people, bool java, evidence *found) {
+  int count = 0;
+  for (int i = 0; i < LAYOUT_COUNT; i++) {
+    for (size_t k = 0; k < people->n && !found->of[i].s[0]; k++) {
+      const msg_participant *p = &people->at[k];
+      if (p->alive && !p->process[0] == java && strcmp(p->layout, LAYOUTS[i]) == 0)
+        found->of[i] = msg_show(p->node);
+    }
+    count += found->of[i].s[0] != '\0';
+  }
+  return count;
+}
+
+static int refuse(const msg_mongo_session *s, const char *reason, const char *source,
+                  const evidence *found, msg_err *err) {
+  msg_str list = MSG_STR_INIT;
+  for (int i = 0; i < LAYOUT_COUNT; i++)
+    if (found->of[i].s[0])
+      msg_str_appendf(&list, "%s'%s' (%s '%s')", list.n ? " or " : "", LAYOUTS[i], source,
+                      found->of[i].s);
+  int rc = list.nomem ? msg_err_nomem(err)
+                      : msg_err_set(err, MSG_MISUSE,
+                                    "the layout of queue '%s' cannot be detected, because %s: use "
+                                    "the layout %s",
+                                    s->queue->name, reason,
+                                    list.n ? list.s : "'standard', 'dual' or 'multi'");
+  msg_str_clear(&list);
+  return rc;
+}
+
+static int detect(msg_mongo_session *s, msg_mongo_use *u, const char **layout, msg_err *err) {
+  msg_mongo_people people;
+  evidence found = {0};
+  int rc = msg_mongo_people_load(s, u, &people, err);
+  int count = rc == MSG_OK ? find_nodes(&people, true, &found) : 0;
+  if (rc == MSG_OK && count == 0)
+    count = find_nodes(&people, false, &found);
+  msg_mongo_people_clear(&people);
+  if (rc != MSG_OK)
+    return rc;
+  if (count > 1)
+    return refuse(s, "its live nodes disagree", "as the node", &found, err);
+  for (int i = 0; i < LAYOUT_COUNT; i++) {
+    if (found.of[i].s[0]) {
+      *layout = LAYOUTS[i];
+      return MSG_OK;
+    }
+  }
+  rc = find_messages(s, u, NULL, &found, err);
+  return rc == MSG_OK ? refuse(s, "it has no live node", "with messages in", &found, err) : rc;
+}
+
+/* A store serves one layout, so this one is not registered. The next takes over its connections. */
+int msg_mongo_detect_layout(const char *uri, const msg_settings *settings, const char **layout,
+                            msg_err *err) {
+  const char *queue = msg_settings_queue(settings);
+  msg_settings any = *settings; /* This borrows the texts. */
+  msg_store *store;
+  msg_session *session;
+  msg_mongo_use u;
+  any.layout = NULL;
+  int rc = msg_queue_check(queue, err);
+  if (rc != MSG_OK || (rc = msg_mongo_open(uri, &store, err)) != MSG_OK)
+    return rc;
+  if ((rc = store->ops->session_open(store, NULL, queue, &any, &session, err)) == MSG_OK) {
+    msg_mongo_session *s = (msg_mongo_session *)session;
+    if ((rc = msg_mongo_take_for_call(s, "participants", &u, err)) == MSG_OK) {
+      rc = detect(s, &u, layout, err);
+      msg_mongo_give(&u);
+    }
+    session->ops->session_close(session);
+  }
+  store->ops->store_close(store);
+  return rc;
+}

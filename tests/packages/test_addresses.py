@@ -1,0 +1,155 @@
+"""The commands and the dashboard with a bare MongoDB address, and the warnings about another layout."""
+
+import json
+import re
+import sqlite3
+import subprocess
+import sys
+import time
+from urllib.request import ProxyHandler, build_opener
+
+import sqlite_msg
+from installed import MONGODB, PATIENCE_S, Case, column, needs
+from sqlite_msg._cli.command import _COMMANDS
+from web_support import PAGES
+
+# isort: split
+import mongod  # The module `installed` puts its folder on the path.
+
+READING = ["status", "top", "jobs", "runs", "dead", "show", "schedules", "subscriptions", "workers", "doctor"]
+ADVICE = "use the setting layout 'multi' to reach that node"
+
+
+class Commands(Case):
+    def start(self, *arguments):
+        pipes = {"stdout": subprocess.PIPE, "stderr": subprocess.PIPE, "text": True}
+        process = self.enterContext(
+            subprocess.Popen([sys.executable, "-m", "sqlite_msg", *arguments], cwd=self.folder, **pipes)
+        )
+        self.addCleanup(process.kill)
+        return process
+
+    def command(self, *arguments, status=0):
+        process = self.start(*arguments)
+        out, error = process.communicate(timeout=PATIENCE_S)
+        self.assertEqual(process.returncode, status, f"{arguments}: {out}{error}")
+        return out, error
+
+    def dashboard(self, *arguments):
+        """Start the dashboard, and return a function that fetches one of its pages."""
+        process = self.start("web", *arguments, "--port=0")
+        address = re.search(r"http://\S+", process.stdout.readline() or process.stderr.read())[0]
+
+        def fetch(page):
+            with build_opener(ProxyHandler({})).open(address + page, timeout=PATIENCE_S) as response:
+                return response.read().decode()
+
+        return fetch
+
+    def tail(self, db, *arguments):
+        process = self.start("tail", *arguments, "news", "--count=1")
+        while process.poll() is None:  # Nothing tells when the command has begun to listen.
+            sqlite_msg.send(db, "news", "extra")
+            time.sleep(0.1)
+        self.assertIn("extra", process.stdout.read())
+        return process.stderr.read()
+
+
+@needs("mongodb")
+class Users(Commands):
+    def setUp(self):
+        super().setUp()
+        key = self.folder / "key"
+        key.touch(0o600)
+        key.write_text("0123456789abcdef")
+        [server] = self.enterContext(mongod.Cluster(nodes=1, args=["--keyFile", str(key)])).nodes
+        with server.admin() as admin:
+            admin.run("admin", {"createUser": "root", "pwd": "r", "roles": ["root"]})
+        with mongod.Admin(f"mongodb://root:r@{server.name}/?directConnection=true") as admin:
+            for role in "read", "readWrite":
+                admin.run("app", {"createUser": role, "pwd": "sesame", "roles": [role]})
+        self.reader = f"mongodb://read:sesame@{server.name}/app?replicaSet=rs0"
+        self.target = self.reader.replace("read:", "readWrite:")
+
+    def test_every_command(self):
+        db = self.connect(isolation_level=None)
+        job = sqlite_msg.enqueue(db, "mail", "welcome")
+        (self.folder / "jobs.csv").write_text("topic,value\nmail,imported\n")
+        arguments = {"show": [job], "top": ["--count=1"]}
+        writing = {
+            "enqueue": ["mail", "1"],
+            "send": ["mail", "1"],
+            "import": ["jobs.csv"],
+            "pause": ["mail"],
+            "resume": ["mail"],
+            "signal": [job, "paid"],
+            "retry": [job],
+            "cancel": [job],
+        }
+        self.assertCountEqual([*READING, *writing, "tail", "web", "worker"], _COMMANDS)
+        for address in self.reader, self.target:
+            for name in READING:
+                self.assertEqual(self.command(name, address, *arguments.get(name, []))[1], "", name)
+            fetch = self.dashboard(address)
+            for page in *PAGES, "metrics", "metrics?offline=1", f"jobs/{job}":
+                self.assertNotIn("sesame", fetch(page))
+            self.assertIn("welcome", fetch("jobs"))
+        column(db, "SELECT msg_reject(id, 'declined', token) FROM msg_claim('mail', 1, '1h')")
+        for name, rest in {**writing, "tail": []}.items():
+            self.assertRegex(self.command(name, self.reader, *rest, status=1)[1], r"\A[^{]*AUTH[^{]*\n\Z")
+        for name, rest in writing.items():
+            self.assertEqual(self.command(name, self.target, *rest)[1], "", name)
+        self.assertEqual(self.tail(db, self.target), "")
+        self.assertCountEqual(column(db, "SELECT value FROM msg_jobs"), ["1", "imported"])
+
+
+class OtherLayout(Commands):
+    target = MONGODB
+
+    def setUp(self):
+        super().setUp()
+        self.queue = f"q{time.monotonic_ns()}"
+        self.address = self.target, f"--queue={self.queue}"
+        self.multi = self.node(layout="multi")
+        sqlite_msg.enqueue(self.multi, "mail", "welcome")
+
+    def node(self, **settings):
+        db = sqlite3.connect(":memory:", isolation_level=None)
+        self.addCleanup(db.close)
+        sqlite_msg.load(db, self.target, queue=self.queue, **settings)
+        return db
+
+    def test_the_commands_warn_on_stderr_and_keep_their_results(self):
+        out, error = self.command("jobs", *self.address, "--json")
+        self.assertEqual(json.loads(out), [])
+        self.assertIn(ADVICE, error)
+        self.assertIn(ADVICE, self.command("enqueue", *self.address, "mail", "astray")[1])
+        self.assertIn(ADVICE, self.dashboard(*self.address)("").replace("&#39;", "'"))
+
+    def test_only_readers_take_the_layout_auto(self):
+        auto = *self.address, "--layout=auto"
+        out, error = self.command("jobs", *auto)
+        self.assertEqual(("welcome" in out, error), (True, ""))
+        self.assertIn("welcome", self.dashboard(*auto)("jobs"))
+        self.assertEqual(self.tail(self.multi, *auto), "")
+        self.assertIn("name the layout", self.command("enqueue", *auto, "mail", "1", status=1)[1])
+        self.assertIn("name its layout", self.command("web", *auto, "--write", status=2)[1])
+
+    def test_a_python_worker_and_caller_are_told(self):
+        db = self.node()
+        with self.assertLogs("sqlite_msg", "WARNING") as logged:
+            self.assertEqual(sqlite_msg.Worker(db, "mail", print, idle_ms=600).run(), 0)
+        self.assertEqual([ADVICE in line for line in logged.output], [True])
+        with self.assertRaisesRegex(TimeoutError, ADVICE):
+            sqlite_msg.call(db, "price", 1, 3000)
+
+    @needs("node")
+    def test_a_worker_and_caller_in_node_are_told(self):
+        script = f"""const msg = require("sqlite-msg"), db = require("better-sqlite3")(":memory:");
+            msg.load(db, process.env.MSG_TARGET, {{ queue: "{self.queue}" }});
+            const onError = (error) => console.log(error.message);
+            new msg.Worker(db, "mail", () => {{}}, {{ idleMs: 600, onError }}).run()
+              .then(() => msg.call(db, "price", 1, 3000)).catch(onError);"""
+        worker, caller = self.run_program("node", "-e", script).splitlines()
+        self.assertRegex(worker, f"^The worker has found .*{ADVICE}")
+        self.assertRegex(caller, f"got no answer .*{ADVICE}")
