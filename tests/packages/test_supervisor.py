@@ -21,6 +21,9 @@ import sqlite_msg
 tasks = sqlite_msg.Tasks("shop.db", os.environ["TARGET"], queue=os.environ["QUEUE"], lease_ms="1h")
 if Path("broken").exists() and os.getpid() == os.getsid(0):
     sys.exit(3)
+if Path("stuck").exists() and os.getpid() == os.getsid(0):
+    Path("importing").write_text(str(os.getpid()))
+    re.match("(a+)+$", "a" * 99 + "b")
 
 def stopped_clock(real=time.monotonic):
     is_ours = sys._getframe(1).f_globals["__name__"].startswith("sqlite_msg")
@@ -53,6 +56,14 @@ def hangs(how):
     if "gil" in how:
         re.match("(a+)+$", "a" * 99 + "b")
     time.sleep(9999)
+
+@tasks.task
+def mails(how=None):
+    with open("sent", "a") as sent:
+        print("mail", file=sent)
+    if how == "read-only":
+        tasks.db.execute("PRAGMA query_only = 1")
+        write()
 
 @tasks.task(max_attempts=2)
 def ends(how):
@@ -244,6 +255,21 @@ class Processes(Command):
         (self.folder / "go").touch()
         self.assertEqual(self.enqueue("waits", "a").result(PATIENCE_S * 1000), "a")
 
+    def test_a_process_that_never_becomes_ready_is_logged_and_stopped(self):
+        (self.folder / "stuck").touch()
+        self.stop_clock()
+        supervisor = self.start()
+        until((self.folder / "importing").exists)
+        self.assertNotIn("not ready", self.log())
+        self.stop_clock(self.now + 31)
+        until(lambda: "is not ready after 30 s" in self.log())
+        supervisor.terminate()
+        until(lambda: "Stopping" in self.log())
+        self.stop_clock(self.now + 6)
+        self.assertEqual(supervisor.wait(PATIENCE_S), 0)
+        self.assertEqual(self.log().count("not ready"), 1)
+        self.assertTrue(has_ended(self.pid("importing")))
+
     def test_mistakes_are_explained(self):
         (self.folder / "cron.py").write_text("from shop import *\ntasks.task(name='a', schedule='x')(lambda: 1)")
         for tasks, flags, message in (
@@ -263,3 +289,25 @@ class Processes(Command):
                 self.assertEqual(self.start(*flags, tasks=tasks).wait(PATIENCE_S), 2)
                 self.assertIn(message, self.log())
                 self.assertNotIn("Traceback", self.log())
+
+
+class FailingFile(Command):
+    def test_all_workers_stop_on_a_damaged_file(self):
+        self.enqueue("mails")
+        [page] = column(self.db, "SELECT rootpage FROM sqlite_schema WHERE name = 'msg_store_message_id'")
+        [size] = column(self.db, "PRAGMA page_size")
+        self.db.close()
+        with open(self.folder / "shop.db", "r+b") as file:
+            file.seek((page - 1) * size)
+            file.write(bytes(size))
+        self.assertEqual(self.start("--processes", "2").wait(PATIENCE_S), 3, self.log())
+        self.assertIn("The database file is damaged", self.log())
+        # The second process may get the job of the first before it is stopped.
+        self.assertIn((self.folder / "sent").read_text().count("mail"), (1, 2))
+
+    def test_a_worker_that_fails_after_each_job_is_restarted_with_backoff(self):
+        for _ in range(2):
+            self.enqueue("mails", "read-only")
+        self.start()
+        until(lambda: re.findall(r"starts in (\S+) s", self.log())[:2] == ["0.25", "0.5"])
+        self.assertEqual((self.folder / "sent").read_text().count("mail"), 2)

@@ -18,7 +18,7 @@ from .._client.connection import is_temporary
 from .._work.attempt import Attempt
 from .._work.base import MAX_JOBS
 from .._work.checkouts import follow_sqlalchemy
-from .._work.endings import Outcome
+from .._work.endings import Outcome, is_damage
 from .._work.executors import Executor, Threads
 from .._work.loops import HandlerLoop
 from .._work.scopes import Scope
@@ -36,8 +36,9 @@ _pid = os.getpid()
 _CONNECT_AGAIN_S = 0.25
 _HELD_BACK_MS = 250  # A burst waits this long for a limit to lift before it looks at the queue again.
 
-# A process reports its first job, and how its worker has ended. A "spent" one is to be replaced.
-Report = Literal["working", "finished", "spent", "failed"]
+# A process reports the start of its worker, its first job, and how its worker has ended. A "spent" one is to be
+# replaced. A "failed" worker has raised an error, and an "exited" one has obeyed a task's sys.exit().
+Report = Literal["ready", "working", "finished", "spent", "exited", "failed", "damaged"]
 
 
 class Limits(NamedTuple):
@@ -150,7 +151,7 @@ class Child:
         self.board = jobs
         self._pipe = pipe
         self._limits = limits
-        self._is_working = self._stopped = self._is_spent = False
+        self._is_working = self._stopped = self._is_spent = self._is_damaged = False
         self._ended_jobs = itertools.count(1)  # Several threads may advance this.
         self._on_stop: Callable[[], object] = bool
 
@@ -179,9 +180,14 @@ class Child:
         if self._limits.burst:
             worker.idle_ms = 0
         self.on_stop(worker.stop)
+        self._report("ready")
         with on_shutdown_signal(self._stop):
             while not self._stopped:
-                worker.run()
+                try:
+                    worker.run()
+                except Exception as error:  # A worker raises the damage of its own files only.
+                    self._is_damaged = is_damage(error)
+                    raise
                 if self._stopped or not self._limits.burst or not is_held_back(worker.db, worker.topic):
                     break
                 worker.idle_ms = _HELD_BACK_MS
@@ -233,9 +239,12 @@ def main(pipe: Connection) -> None:
     child = Child(pipe, board.Writer(open_memory(memory_name, board.SIZE)), limits)
     work = pipe.recv()
     threading.Thread(target=child._listen, name="sqlite-msg-supervisor", daemon=True).start()
-    ending: Report = "failed"
+    ending: Report = "exited"
     try:
         work(child)
         ending = "spent" if child._is_spent else "finished"
+    except Exception:
+        ending = "damaged" if child._is_damaged else "failed"
+        raise
     finally:
         child._report(ending)

@@ -3,6 +3,7 @@
 It is a new interpreter that runs `child.main`, so no system needs fork().
 """
 
+import logging
 import math
 import signal
 import sys
@@ -15,12 +16,16 @@ from . import board
 from .child import Child, Limits, Report
 from .process_group import Connection, ProcessGroup
 
+_log = logging.getLogger("sqlite_msg")
+
 _TIMEOUT_GRACE_S = 1  # A handler has this long to react to its timeout before it is killed.
 _DRAIN_S = 5  # Its other jobs then have this long to finish.
 _HALT_S = 2  # A process that still runs its job is killed after this long, even if the job is not settled.
 _HALTED_S = 30  # This is the same limit for a process that has halted.
 _EXIT_GRACE_S = 10  # A process whose worker has ended has this long to exit.
-_STABLE_S = 10  # A process that lives this long, or starts a job, has started successfully.
+_STABLE_S = 10  # A process that lives this long has started successfully.
+_READY_S = 30  # A process whose worker has not started after this long is logged.
+_UNREADY_EXIT_S = 5  # Such a process has no jobs, so it has only this long to obey a stop.
 
 # The process needs our sys.path before it can import anything of ours.
 _BOOTSTRAP = (
@@ -38,7 +43,8 @@ class Process:
     def __init__(self, work: Work, limits: Limits) -> None:
         self.ending: Report | None = None  # Its worker has ended, and has given back its jobs.
         self.halted_at: float | None = None
-        self._stable_at = time.monotonic() + _STABLE_S
+        self._started_at = time.monotonic()
+        self._is_ready = self._is_working = self._is_late = False
         self._exit_by = math.inf
         self._is_concurrent = limits.is_concurrent
         self._drained_by: float | None = None
@@ -59,10 +65,15 @@ class Process:
             pass  # On Windows, Ctrl-C interrupts poll() if the pipe is empty.
         except (EOFError, OSError):
             self.pipe.close()
+        if not (exited or self._is_ready or self._is_late) and time.monotonic() >= self._started_at + _READY_S:
+            self._is_late = True
+            advice = "Check what blocks the import of the tasks or the opening of the queue."
+            _log.warning("Worker process %d is not ready after %d s. %s", self.popen.pid, _READY_S, advice)
         return exited or time.monotonic() >= self._exit_by
 
     def is_stable(self) -> bool:
-        return time.monotonic() >= self._stable_at
+        """Starting a job shows that too, unless the worker then failed. Its successor may repeat that job."""
+        return (self._is_working and self.ending != "failed") or time.monotonic() >= self._started_at + _STABLE_S
 
     def is_hung(self) -> bool:
         return not self.ending and time.monotonic() >= self._board.first_timeout() + _TIMEOUT_GRACE_S
@@ -86,6 +97,8 @@ class Process:
     def stop(self) -> None:
         """Ask the process to finish its jobs. A signal could be its second one, which ends it."""
         self._send("stop")
+        if not self._is_ready:
+            self._exit_by = min(self._exit_by, time.monotonic() + _UNREADY_EXIT_S)
 
     def halt(self) -> None:
         """Ask the process to abandon its jobs and its locks, but to stay alive."""
@@ -107,8 +120,10 @@ class Process:
         return f"was ended by signal {-status} ({signal.strsignal(-status)})"
 
     def _note(self, report: Report) -> None:
-        if report == "working":
-            self._stable_at = 0
+        if report == "ready":
+            self._is_ready, self._exit_by = True, math.inf
+        elif report == "working":
+            self._is_working = True
         else:
             self.ending, self._exit_by = report, time.monotonic() + _EXIT_GRACE_S
 

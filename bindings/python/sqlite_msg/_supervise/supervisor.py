@@ -19,6 +19,11 @@ _BACKOFF_S = 0.25
 _BACKOFF_MAX_S = 30
 _BURST_STARTS = 3
 _LOGGING_S = 30  # At its end, the supervisor waits this long for the failures to be logged and mailed.
+_DAMAGED_STATUS = 3  # A service manager can tell from this exit status that a restart does not help.
+_DAMAGED = (
+    "The database file is damaged, so the workers stop instead of repeating jobs that they cannot finish."
+    " Check the file with PRAGMA integrity_check, and restore or recover it."
+)
 
 
 def supervise(work: Work, connect: Connect, processes: int, limits: Limits) -> int:
@@ -29,7 +34,7 @@ def supervise(work: Work, connect: Connect, processes: int, limits: Limits) -> i
         process that hangs or has ended.
     """
     slots = [_Slot(work, connect, limits) for _ in range(processes)]
-    signalled = threading.Event()
+    signalled, is_damaged = threading.Event(), False
     try:
         with on_shutdown_signal(signalled.set):
             while [slot for slot in slots if slot.step()]:
@@ -41,6 +46,9 @@ def supervise(work: Work, connect: Connect, processes: int, limits: Limits) -> i
                     for slot in slots:
                         slot.stop()
                     _log.info("Stopping after the running jobs. A second signal kills them.")
+                if not is_damaged and (is_damaged := any(slot.found_damage for slot in slots)):
+                    for slot in slots:
+                        slot.stop()
             deadline = time.monotonic() + _LOGGING_S
             for settlement in [each for slot in slots for each in slot.settlements]:
                 settlement.join(deadline - time.monotonic())
@@ -48,7 +56,7 @@ def supervise(work: Work, connect: Connect, processes: int, limits: Limits) -> i
         for slot in slots:
             if slot.process:
                 slot.process.close()
-    return int(any(slot.gave_up for slot in slots))
+    return _DAMAGED_STATUS if is_damaged else int(any(slot.gave_up for slot in slots))
 
 
 class _Slot:
@@ -58,7 +66,7 @@ class _Slot:
         self._work, self._connect, self._limits = work, connect, limits
         self.process: Process | None = None
         self.settlements: list[Settlement] = []
-        self.gave_up = False
+        self.gave_up = self.found_damage = False
         self._stopping = False
         self._failed_starts = 0
         self._start_at = 0.0
@@ -120,6 +128,9 @@ class _Slot:
         self._settle(jobs, suspects, death)
         if process.ending == "finished" and (self._limits.burst or self._stopping):
             self._stopping = True
+        elif process.ending == "damaged":
+            _log.error("Worker process %s. %s", death, _DAMAGED)
+            self._stopping = self.found_damage = True
         elif not suspects and process.ending != "spent":
             _log.warning("Worker process %s.", death)
             if not process.is_stable() and not self._stopping:

@@ -114,6 +114,11 @@ def _driver_errors(error: BaseException) -> Iterator[sqlite3.Error]:
             found += [cause for cause in (each.__cause__, *_members_of(each)) if cause is not None]
 
 
+def is_damage(error: BaseException) -> bool:
+    """Tell whether `error` or one of its causes reports a damaged file."""
+    return any(errors.result_code(each) in (errors.CORRUPT, errors.NOTADB) for each in _driver_errors(error))
+
+
 def _delay_ms(snooze: Snooze) -> int:
     """Return the delay as a number. A delay that was computed and is already over means 0."""
     delay = snooze.delay_ms

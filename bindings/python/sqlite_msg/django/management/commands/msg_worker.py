@@ -96,8 +96,10 @@ def _supervise(backend: Backend, queues: list[str], options: dict[str, Any]) -> 
         startup.declare_when_available(partial(_declare, backend), options["burst"])
         _log.info("Starting workers for these queues: %s", ", ".join(queues) or "all")
     program = partial(work, backend.alias, queues, startup.worker_options(options))
-    if supervise(program, partial(_connect, backend.database), options["processes"], startup.limits(options)):
-        raise CommandError("The worker processes could not start.")
+    status = supervise(program, partial(_connect, backend.database), options["processes"], startup.limits(options))
+    if status:
+        reason = "could not start" if status == 1 else "have stopped, because the database file is damaged"
+        raise CommandError(f"The worker processes {reason}.", returncode=status)
 
 
 def _declare(backend: Backend) -> None:
