@@ -6,6 +6,7 @@
 #include "base/hash.h"
 #include "base/mem.h"
 #include "base/str.h"
+#include "model/topic.h"
 #include "store/mongo/client/cluster.h"
 #include "store/mongo/client/fail.h"
 #include "store/mongo/client/server.h"
@@ -15,6 +16,7 @@
 #include "store/mongo/format/uri.h"
 #include "store/mongo/lifecycle/compensation.h"
 #include "store/mongo/lifecycle/seen_marks.h"
+#include "store/mongo/membership/layout_detect.h"
 #include "store/mongo/membership/tend.h"
 #include "store/mongo/ops.h"
 
@@ -254,5 +256,24 @@ int msg_mongo_open(const char *text, msg_store **out, msg_err *err) {
     *out = store;
   else if (store)
     store->ops->store_close(store);
+  return rc;
+}
+
+/* A store serves one layout, so this one is not registered. The next takes over its connections. */
+int msg_mongo_detect_layout(const char *uri, const msg_settings *settings, const char **layout,
+                            msg_err *err) {
+  const char *queue = msg_settings_queue(settings);
+  msg_settings any = *settings; /* This borrows the texts. */
+  msg_store *store;
+  msg_session *session;
+  any.layout = NULL;
+  int rc = msg_queue_check(queue, err);
+  if (rc != MSG_OK || (rc = msg_mongo_open(uri, &store, err)) != MSG_OK)
+    return rc;
+  if ((rc = store->ops->session_open(store, NULL, queue, &any, &session, err)) == MSG_OK) {
+    rc = msg_mongo_live_layout(session, layout, err);
+    session->ops->session_close(session);
+  }
+  store->ops->store_close(store);
   return rc;
 }

@@ -5,12 +5,10 @@
 
 #include "base/mem.h"
 #include "base/str.h"
-#include "model/topic.h"
 #include "store/mongo/catalog/place_catalog.h"
 #include "store/mongo/catalog/place_pipe.h"
 #include "store/mongo/format/document.h"
 #include "store/mongo/membership/presence_people.h"
-#include "store/mongo/open.h"
 
 enum { STANDARD, DUAL, MULTI, LAYOUT_COUNT };
 static const char *const LAYOUTS[LAYOUT_COUNT] = {"standard", "dual", "multi"};
@@ -174,26 +172,13 @@ static int detect(msg_mongo_session *s, msg_mongo_use *u, const char **layout, m
   return rc == MSG_OK ? refuse(s, "it has no live node", "with messages in", &found, err) : rc;
 }
 
-/* A store serves one layout, so this one is not registered. The next takes over its connections. */
-int msg_mongo_detect_layout(const char *uri, const msg_settings *settings, const char **layout,
-                            msg_err *err) {
-  const char *queue = msg_settings_queue(settings);
-  msg_settings any = *settings; /* This borrows the texts. */
-  msg_store *store;
-  msg_session *session;
+int msg_mongo_live_layout(msg_session *base, const char **layout, msg_err *err) {
+  msg_mongo_session *s = (msg_mongo_session *)base;
   msg_mongo_use u;
-  any.layout = NULL;
-  int rc = msg_queue_check(queue, err);
-  if (rc != MSG_OK || (rc = msg_mongo_open(uri, &store, err)) != MSG_OK)
+  int rc = msg_mongo_take_for_call(s, "participants", &u, err);
+  if (rc != MSG_OK)
     return rc;
-  if ((rc = store->ops->session_open(store, NULL, queue, &any, &session, err)) == MSG_OK) {
-    msg_mongo_session *s = (msg_mongo_session *)session;
-    if ((rc = msg_mongo_take_for_call(s, "participants", &u, err)) == MSG_OK) {
-      rc = detect(s, &u, layout, err);
-      msg_mongo_give(&u);
-    }
-    session->ops->session_close(session);
-  }
-  store->ops->store_close(store);
+  rc = detect(s, &u, layout, err);
+  msg_mongo_give(&u);
   return rc;
 }
