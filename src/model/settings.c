@@ -42,7 +42,7 @@ static const msg_setting_info INFO[] = {
      "full", false},
     {"layout", "",
      "How the queue is divided into MongoDB collections: standard, multi or dual. All its nodes "
-     "need the same layout. With read_only, auto takes that of the live nodes.",
+     "need the same layout. With read_only, auto detects it.",
      "standard", false},
     {"implementation_check", "",
      "What to do if another node on MongoDB uses a different layout: warn, throw or ignore.",
