@@ -153,6 +153,10 @@ static int counters_add(msg_session *s, const msg_tally *t, msg_err *err) {
   STEPPING(counters.add, t);
 }
 
+static int counters_fold(msg_session *s, const msg_tally *idle, msg_err *err) {
+  STEPPING(counters.fold, idle);
+}
+
 static int counters_sweep(msg_session *s, msg_err *err) {
   return target(s)->ops->counters.sweep(target(s), err);
 }
@@ -280,6 +284,7 @@ static const struct msg_session_ops OPS = {
     .steps.list = steps_list,
     .counters.enable = counters_enable,
     .counters.add = counters_add,
+    .counters.fold = counters_fold,
     .counters.sweep = counters_sweep,
     .counters.read = counters_read,
     .counters.lag = counters_lag,

@@ -79,6 +79,44 @@ void msg_tally_clear(msg_tally *t) {
   *t = (msg_tally){0};
 }
 
+int64_t msg_tally_folds(const msg_tally *t) {
+  const msg_tally_row *others = msg_tally_find(t, MSG_TALLY_OTHERS);
+  return others ? others->figure[MSG_FIGURE_FOLDS] : 0;
+}
+
+/* Returns whether the row `from` has anything left. */
+static bool move_amounts(msg_tally_row *from, msg_tally_row *to, const msg_tally_row *amounts) {
+  bool has_rest = false;
+  for (int figure = 0; figure < MSG_FIGURE_COUNT; figure++) {
+    int64_t held = from->figure[figure], wanted = amounts->figure[figure];
+    int64_t moved = wanted < held ? wanted : held;
+    from->figure[figure] -= moved;
+    to->figure[figure] += moved;
+    has_rest |= moved < held;
+  }
+  return has_rest;
+}
+
+bool msg_tally_fold(msg_tally *t, const msg_tally *idle) {
+  if (idle->n == 0 || msg_tally_folds(t) != msg_tally_folds(idle))
+    return false;
+  msg_tally_row *others = msg_tally_row_of(t, MSG_TALLY_OTHERS);
+  if (!others)
+    return false;
+  size_t kept = 0;
+  for (size_t i = 0; i < t->n; i++) {
+    msg_tally_row *row = t->rows[i];
+    const msg_tally_row *amounts = row == others ? NULL : msg_tally_find(idle, row->topic);
+    if (!amounts || move_amounts(row, others, amounts))
+      t->rows[kept++] = row;
+    else
+      msg_free(row);
+  }
+  t->n = kept;
+  others->figure[MSG_FIGURE_FOLDS]++;
+  return true;
+}
+
 void msg_tally_write(const msg_tally *t, msg_str *out) {
   for (size_t i = 0; i < t->n; i++) {
     const msg_tally_row *row = t->rows[i];

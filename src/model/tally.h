@@ -32,6 +32,8 @@ enum msg_figure {
   MSG_FIGURE_WAIT_P50_MS = 13,
   MSG_FIGURE_WAIT_P99_MS = 14,
   MSG_FIGURE_IDLE = 15, /* For how many samples in a row the topic was empty and unused. */
+  /* Only the row MSG_TALLY_OTHERS of the totals has this figure. See msg_tally_fold. */
+  MSG_FIGURE_FOLDS = 16,
   /* The counters of the wait time histogram, four buckets per doubling. */
   MSG_FIGURE_BUCKET_0 = 20,
   MSG_FIGURE_COUNT = 148
@@ -59,6 +61,13 @@ void msg_tally_merge(msg_tally *t, const msg_tally *other);
 /** Add the wait times of the claimed messages from index `from` on, except for redeliveries. */
 void msg_tally_add_waits(msg_tally *t, const msg_list *claimed, size_t from);
 void msg_tally_clear(msg_tally *t);
+
+/** Return how many folds have changed the tally. */
+int64_t msg_tally_folds(const msg_tally *t);
+/** Move the amounts in `idle` from their topics to MSG_TALLY_OTHERS, and remove the rows that have
+ *  nothing left. No sum changes. A fold applies only once: it does nothing and returns false unless
+ *  `idle` has rows and the same number of folds as `t`. */
+bool msg_tally_fold(msg_tally *t, const msg_tally *idle);
 
 /** Append one line "LENGTH:TOPIC FIGURE=VALUE ..." per row, and then an empty line. */
 void msg_tally_write(const msg_tally *t, msg_str *out);

@@ -1,7 +1,7 @@
 /* counters.h - the session operations for a queue's event counters.
  *
  * Adapters do the counting, because only they see a message expire or run out of attempts. The
- * counters are totals over all processes, and only grow while counting is enabled. */
+ * counters are totals over all processes, and their sums only grow while counting is enabled. */
 #ifndef MSG_STORE_COUNTERS_H
 #define MSG_STORE_COUNTERS_H
 
@@ -24,6 +24,8 @@ struct msg_counter_ops {
   int (*enable)(msg_session *, bool enabled, msg_err *);
   /** Count events that happened outside the store. This does nothing while counting is disabled. */
   int (*add)(msg_session *, const msg_tally *, msg_err *);
+  /** Apply msg_tally_fold to the totals in one atomic step, unless counting is disabled. */
+  int (*fold)(msg_session *, const msg_tally *idle, msg_err *);
   /** Remove a bounded number of expired messages, so that they are counted. */
   int (*sweep)(msg_session *, msg_err *);
   /** Fill an empty tally with the totals, which include all that this process did. The caller

@@ -234,6 +234,7 @@ PASS(steps_signal, steps.signal, (msg_session * s, const msg_step *step, msg_err
 PASS(steps_put, steps.put, (msg_session * s, const msg_step *step, msg_err *err), step, err)
 PASS(counters_enable, counters.enable, (msg_session * s, bool on, msg_err *err), on, err)
 PASS(counters_add, counters.add, (msg_session * s, const msg_tally *t, msg_err *err), t, err)
+PASS(counters_fold, counters.fold, (msg_session * s, const msg_tally *t, msg_err *err), t, err)
 PASS(counters_sweep, counters.sweep, (msg_session * s, msg_err *err), err)
 PASS(counters_read, counters.read, (msg_session * s, bool *on, msg_tally *out, msg_err *err), on,
      out, err)
@@ -456,6 +457,7 @@ static const struct msg_session_ops SESSION_OPS = {
     .steps.put = pass_steps_put,
     .counters.enable = pass_counters_enable,
     .counters.add = pass_counters_add,
+    .counters.fold = pass_counters_fold,
     .counters.sweep = pass_counters_sweep,
     .counters.read = pass_counters_read,
     .counters.lag = pass_counters_lag,

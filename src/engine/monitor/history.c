@@ -1,10 +1,16 @@
 /* The head record holds the newest sample and the totals up to which it counted. Taking a sample
  * has two steps: copy the head's sample into a record of its own, which is idempotent, and then
  * replace the head if its version is unchanged. Each event therefore appears in exactly one sample,
- * even if samplers race or crash between the steps. */
+ * even if samplers race or crash between the steps.
+ *
+ * The head alone decides which idle topics the next sample folds into "*". Every sampler that reads
+ * this head therefore chooses the same fold, and applies it to the store before it replaces the
+ * head. The store ignores a repetition, and events are counted between totals that are both folded.
+ * Samplers of version 0.6.0 and older drop the head's idle counts, so they postpone all folds. */
 #include "engine/monitor/history.h"
 
 #include <stdio.h>
+#include <string.h>
 
 #include "base/mem.h"
 
@@ -13,7 +19,7 @@
 #define SAMPLE_KIND "sample"
 
 enum {
-  IDLE_SAMPLES = 60, /* An empty, unused topic keeps its row for this many samples. */
+  IDLE_SAMPLES = 60, /* An empty, unused topic keeps its row and counters this long. */
   PRUNE_EVERY = 16,
   PRUNE_BATCH = 32,
   CONFLICTS_MAX = 100,
@@ -25,7 +31,7 @@ enum {
 
 typedef struct head {
   msg_sample sample;
-  msg_tally totals;
+  msg_tally totals; /* These also have MSG_FIGURE_IDLE, which the store's totals lack. */
   int64_t version;
 } head;
 
@@ -208,11 +214,14 @@ static int add_depths(msg_session *s, const msg_sample *last, bool background, m
   return MSG_OK;
 }
 
-static void add_events(const msg_tally_row *total, const msg_tally_row *before, msg_tally *out) {
+/* Returns whether the topic had any events. */
+static bool add_events(const msg_tally_row *total, const msg_tally_row *before, msg_tally *out) {
   int64_t events[MSG_FIGURE_COUNT], waits = 0;
+  bool any = false;
   for (int figure = 0; figure < MSG_FIGURE_COUNT; figure++) {
     int64_t counted = before ? before->figure[figure] : 0;
     events[figure] = total->figure[figure] > counted ? total->figure[figure] - counted : 0;
+    any |= events[figure] > 0;
     if (figure <= MSG_FIGURE_MISSED)
       msg_tally_add(out, total->topic, figure, events[figure]);
     else if (figure >= MSG_FIGURE_BUCKET_0)
@@ -225,6 +234,34 @@ static void add_events(const msg_tally_row *total, const msg_tally_row *before, 
     row->figure[MSG_FIGURE_WAIT_P50_MS] = msg_wait_percentile_ms(buckets, waits, 50);
     row->figure[MSG_FIGURE_WAIT_P99_MS] = msg_wait_percentile_ms(buckets, waits, 99);
   }
+  return any;
+}
+
+/* Call this when the sample has its depths, and no idle topics yet. */
+static void compare_totals(const msg_tally *last, head *next) {
+  /* If an older sampler has overtaken a fold, the growth of "*" includes the folded amounts. */
+  bool missed_fold = msg_tally_folds(last) != msg_tally_folds(&next->totals);
+  for (size_t i = 0; i < next->totals.n; i++) {
+    msg_tally_row *total = next->totals.rows[i];
+    const msg_tally_row *before = msg_tally_find(last, total->topic);
+    bool named = strcmp(total->topic, MSG_TALLY_OTHERS) != 0;
+    bool active = (named || !missed_fold) && add_events(total, before, &next->sample.topics);
+    if (named && before && !active && !msg_tally_find(&next->sample.topics, total->topic))
+      total->figure[MSG_FIGURE_IDLE] = before->figure[MSG_FIGURE_IDLE] + 1;
+  }
+}
+
+/* Fills `idle` with the argument of msg_tally_fold, or leaves it empty if no fold is due. */
+static void choose_fold(const msg_tally *totals, msg_tally *idle) {
+  for (size_t i = 0; totals->n >= MSG_TALLY_TOPICS && i < totals->n; i++) {
+    const msg_tally_row *row = totals->rows[i];
+    msg_tally_row *copy =
+        row->figure[MSG_FIGURE_IDLE] >= IDLE_SAMPLES ? msg_tally_row_of(idle, row->topic) : NULL;
+    if (copy)
+      memcpy(copy->figure, row->figure, sizeof row->figure);
+  }
+  if (idle->n > 0)
+    msg_tally_add(idle, MSG_TALLY_OTHERS, MSG_FIGURE_FOLDS, msg_tally_folds(totals));
 }
 
 static void add_idle_topics(const msg_tally *last, msg_tally *next) {
@@ -261,17 +298,12 @@ static int measure(msg_session *s, const head *last, bool background, head *next
     sample->number = last->sample.number + 1;
     sample->rows_before = rows_through(&last->sample);
   }
-  rc = add_depths(s, &last->sample, background, sample, err);
-  for (size_t i = 0; i < next->totals.n; i++) {
-    const msg_tally_row *total = next->totals.rows[i];
-    add_events(total, msg_tally_find(&last->totals, total->topic), &sample->topics);
-  }
-  add_idle_topics(&last->sample.topics, &sample->topics);
-  return rc;
+  return add_depths(s, &last->sample, background, sample, err);
 }
 
 typedef struct succession {
   const head *last, *next;
+  msg_tally idle; /* See choose_fold. */
 } succession;
 
 static int replace_head(msg_session *s, void *arg, msg_err *err) {
@@ -283,19 +315,29 @@ static int replace_head(msg_session *s, void *arg, msg_err *err) {
   int rc = next->number > 0 ? write_sample(s, copy, last, NULL, err) : MSG_OK;
   if (rc == MSG_OK && (next->keep_ms != last->keep_ms || next->number % PRUNE_EVERY == 0))
     rc = prune(s, next, err);
+  if (rc == MSG_OK && step->idle.n > 0)
+    rc = s->ops->counters.fold(s, &step->idle, err);
   return rc == MSG_OK ? write_sample(s, newest, next, &step->next->totals, err) : rc;
 }
 
 /* Errors: MSG_LOCKED if another sampler was faster. */
-static int advance(msg_session *s, const head *last, bool background, int64_t keep_ms,
-                   int64_t *at_ms, msg_err *err) {
+static int advance(msg_session *s, head *last, bool background, int64_t keep_ms, int64_t *at_ms,
+                   msg_err *err) {
   head next = {.sample.keep_ms = keep_ms ? keep_ms : last->sample.keep_ms};
-  succession step = {last, &next};
+  succession step = {.last = last, .next = &next};
   int rc = measure(s, last, background, &next, err);
+  choose_fold(&last->totals, &step.idle);
+  msg_tally_fold(&last->totals, &step.idle);
+  msg_tally_fold(&next.totals, &step.idle);
+  compare_totals(&last->totals, &next);
+  add_idle_topics(&last->sample.topics, &next.sample.topics);
+  if (rc == MSG_OK && (step.idle.nomem || last->totals.nomem || next.totals.nomem))
+    rc = msg_err_nomem(err);
   /* Where it is possible, one transaction saves waiting for the write lock twice. */
   if (rc == MSG_OK)
     rc = msg_session_run(s, replace_head, &step, err);
   *at_ms = next.sample.at_ms;
+  msg_tally_clear(&step.idle);
   head_clear(&next);
   return rc;
 }

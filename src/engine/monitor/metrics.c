@@ -188,8 +188,8 @@ static void add_empty_rows(msg_tally *t, const msg_tally *other) {
     msg_tally_row_of(t, other->rows[i]->topic);
 }
 
-/* The totals keep their topics for good, so that no counter drops or jumps. The gauges have a tally
- * of their own, in which topics that have messages come first. */
+/* The totals keep a topic until a sample folds it, so that no sum drops. The gauges have a tally of
+ * their own, in which topics that have messages come first. */
 static int write_queue(msg_session *s, const char *queue, msg_str *out, msg_err *err) {
   msg_tally totals = {0}, gauges = {0};
   listing l = {.queue = queue, .out = out};

@@ -231,6 +231,7 @@ static const struct msg_session_ops SESSION_OPS = {
     .steps.put = msg_local_steps_put,
     .counters.enable = msg_local_counters_enable,
     .counters.add = msg_local_counters_add,
+    .counters.fold = msg_local_counters_fold,
     .counters.sweep = msg_local_counters_sweep,
     .counters.read = msg_local_counters_read,
     .counters.lag = msg_local_lag,

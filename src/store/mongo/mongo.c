@@ -164,6 +164,7 @@ static const struct msg_session_ops SESSION_OPS = {
     .admin.describe = describe,
     .counters.enable = msg_mongo_counters_enable,
     .counters.add = msg_mongo_counters_add,
+    .counters.fold = msg_mongo_counters_fold,
     .counters.sweep = msg_mongo_counters_sweep,
     .counters.read = msg_mongo_counters_read,
     .counters.lag = msg_mongo_counters_lag,

@@ -129,6 +129,31 @@ class Series(support.Case):
         at = n.one("SELECT msg_sample()")
         self.assertEqual(n.rows("SELECT topic, depth FROM msg_history WHERE time = ? AND depth", at), [("orders", 1)])
 
+    def test_idle_topics_give_up_their_places_while_others_sample_and_send(self) -> None:
+        if support.LAYOUT == "multi":
+            self.skipTest("a thousand collections take too long")
+        n, other = self.db("n"), self.worker("other")
+        n.one("SELECT msg_sample()")
+        n.rows("INSERT INTO msg_jobs(topic) SELECT 'room.' || value FROM json_each(?)", json.dumps([*range(1000)]))
+        n.one("SELECT msg_purge('room.*')")
+        for _ in range(55):
+            n.one("SELECT msg_sample()")
+        other.one("SELECT msg_monitor(10)")
+        for sent in range(1001, 1011):
+            n.enqueue("orders")
+            n.one("SELECT msg_sample()")
+            self.assertEqual(sum(series(n, "msg_sent_total").values()), sent)
+        other.one("SELECT msg_monitor(0)")
+        n.enqueue("room.17")
+        at = n.one("SELECT msg_sample()")
+
+        totals = series(n, "msg_sent_total")
+        self.assertEqual(set(totals), {'topic="*"', 'topic="orders"', 'topic="room.17"'})
+        self.assertEqual((totals['topic="room.17"'], sum(totals.values())), (1, 1011))
+        self.assertEqual(n.one("SELECT msg_metrics()").count("room.18"), 0)
+        self.assertEqual(n.one("SELECT sum(sent) FROM msg_history"), 1011)
+        self.assertEqual(n.rows("SELECT topic, sent FROM msg_history WHERE time = ? AND sent", at), [("room.17", 1)])
+
     def test_a_listener_that_has_exited_has_no_series(self):
         n = self.db("n")
         for name, end in ("closed", "close"), ("killed", "kill"), (None, "close"), (None, "kill"):

@@ -372,6 +372,24 @@ class MixedVersionsWithSubscriptions(MixedVersionsWithSignals):
 class NewerFeatures(support.Case):
     """A released node leaves alone what it does not know."""
 
+    def test_a_released_node_counts_and_samples_after_idle_topics_were_folded(self) -> None:
+        if support.LAYOUT == "multi":
+            self.skipTest("a thousand collections take too long")
+        new, old = self.db("new"), released_worker(self, "old", release="ac92d9b")
+        new.one("SELECT msg_sample()")
+        new.rows("INSERT INTO msg_jobs(topic) SELECT 'room.' || value FROM json_each(?)", json.dumps([*range(1000)]))
+        new.one("SELECT msg_purge('room.*')")
+        for _ in range(62):
+            new.one("SELECT msg_sample()")
+        for topic in "room.17", "orders":
+            old.one("SELECT msg_enqueue(?, 1)", topic)
+        for node in old, new:
+            node.one("SELECT msg_sample()")
+            sent = [line.split("topic=")[1] for line in node.one("SELECT msg_metrics()").splitlines()
+                    if line.startswith("msg_sent_total")]
+            self.assertEqual(sent, ['"*"} 1000', '"orders"} 1', '"room.17"} 1'])
+            self.assertEqual(node.one("SELECT sum(sent) FROM msg_history"), 1002)
+
     def test_a_released_node_answers_a_call(self):
         new = self.db("new")
         for release in "0.1.0", "79beee4":

@@ -192,3 +192,33 @@ int msg_local_counters_read(msg_session *base, bool *enabled, msg_tally *out, ms
   *enabled = found.enabled;
   return rc;
 }
+
+static int replace_totals(msg_local_session *s, const msg_tally *t, msg_err *err) {
+  int64_t named = (int64_t)t->n - (msg_tally_find(t, MSG_TALLY_OTHERS) != NULL);
+  int rc = disable(s, NULL, err);
+  if (rc == MSG_OK)
+    rc = upsert(s, s->queue, "", 0, named, err);
+  for (size_t i = 0; i < t->n; i++)
+    for (int figure = 0; rc == MSG_OK && figure < MSG_FIGURE_COUNT; figure++)
+      if (figure == 0 || t->rows[i]->figure[figure] > 0)
+        rc = upsert(s, s->queue, t->rows[i]->topic, figure, t->rows[i]->figure[figure], err);
+  return rc;
+}
+
+static int fold_totals(msg_local_session *s, void *idle, msg_err *err) {
+  msg_tally tally = {0};
+  totals found = {.tally = &tally};
+  int rc = read_totals(s, &found, err);
+  if (rc == MSG_OK && found.enabled && msg_tally_fold(&tally, idle))
+    rc = replace_totals(s, &tally, err);
+  else if (tally.nomem)
+    rc = msg_err_nomem(err);
+  msg_tally_clear(&tally);
+  return rc;
+}
+
+int msg_local_counters_fold(msg_session *base, const msg_tally *idle, msg_err *err) {
+  msg_tally borrowed = *idle;
+  return msg_local_quiet_write((msg_local_session *)base, "monitor", true, fold_totals, &borrowed,
+                               err);
+}

@@ -28,6 +28,7 @@ int msg_local_count_acked(msg_local_session *s, int64_t first, int64_t last, msg
 /* The operations of store/counters.h. */
 int msg_local_counters_enable(msg_session *base, bool enabled, msg_err *err);
 int msg_local_counters_add(msg_session *base, const msg_tally *t, msg_err *err);
+int msg_local_counters_fold(msg_session *base, const msg_tally *idle, msg_err *err);
 int msg_local_counters_read(msg_session *base, bool *enabled, msg_tally *out, msg_err *err);
 int msg_local_counters_sweep(msg_session *base, msg_err *err); /* sweep.c */
 

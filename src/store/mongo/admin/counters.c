@@ -27,6 +27,17 @@ static int read_totals(msg_mongo_session *s, msg_tally *out, int64_t *version, m
   return rc;
 }
 
+/* Errors: MSG_LOCKED if another process has written the totals since they had this version. */
+static int write_totals(msg_mongo_session *s, const msg_tally *totals, int64_t version,
+                        msg_err *err) {
+  msg_str body = MSG_STR_INIT;
+  msg_tally_write(totals, &body);
+  msg_named_record record = {.kind = KIND, .name = NAME, .body = body.s, .version = version};
+  int rc = body.nomem ? msg_err_nomem(err) : msg_mongo_record_put(&s->base, &record, err);
+  msg_str_clear(&body);
+  return rc;
+}
+
 /* ---- finding the topics of settled messages ---- */
 
 typedef struct lookup {
@@ -102,18 +113,14 @@ static int count_settled(msg_mongo_session *s, msg_mongo_events *events, msg_err
 /* Errors: MSG_LOCKED if another process wrote the totals meanwhile. */
 static int add_to_totals(msg_mongo_session *s, msg_tally *tally, msg_err *err) {
   msg_tally totals = {0};
-  msg_str body = MSG_STR_INIT;
-  msg_named_record record = {.kind = KIND, .name = NAME};
-  int rc = read_totals(s, &totals, &record.version, err);
-  if (rc == MSG_OK && record.version != MSG_RECORD_ABSENT) {
+  int64_t version = MSG_RECORD_ABSENT;
+  int rc = read_totals(s, &totals, &version, err);
+  if (rc == MSG_OK && version != MSG_RECORD_ABSENT) {
     msg_tally_merge(&totals, tally);
-    msg_tally_write(&totals, &body);
-    record.body = body.s;
-    rc = body.nomem ? msg_err_nomem(err) : msg_mongo_record_put(&s->base, &record, err);
+    rc = write_totals(s, &totals, version, err);
     if (rc != MSG_LOCKED) /* Repeating a write of unknown outcome could count twice. */
       msg_tally_clear(tally);
   }
-  msg_str_clear(&body);
   msg_tally_clear(&totals);
   return rc;
 }
@@ -162,6 +169,22 @@ int msg_mongo_counters_enable(msg_session *base, bool enabled, msg_err *err) {
   int rc = enabled ? msg_mongo_record_put(base, &empty, err)
                    : msg_mongo_record_remove(base, KIND, NAME, MSG_RECORD_ANY, err);
   return rc == MSG_LOCKED ? MSG_OK : rc;
+}
+
+int msg_mongo_counters_fold(msg_session *base, const msg_tally *idle, msg_err *err) {
+  msg_mongo_session *s = (msg_mongo_session *)base;
+  int rc, conflicts = 0;
+  do {
+    msg_tally totals = {0};
+    int64_t version = MSG_RECORD_ABSENT;
+    rc = read_totals(s, &totals, &version, err);
+    if (rc == MSG_OK && version != MSG_RECORD_ABSENT && msg_tally_fold(&totals, idle))
+      rc = write_totals(s, &totals, version, err);
+    else if (totals.nomem)
+      rc = msg_err_nomem(err);
+    msg_tally_clear(&totals);
+  } while (rc == MSG_LOCKED && ++conflicts < CONFLICTS_MAX);
+  return rc;
 }
 
 static int sweep_at(msg_mongo_session *at, msg_mongo_use *u, void *arg, msg_err *err) {

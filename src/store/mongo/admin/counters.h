@@ -10,6 +10,7 @@ int msg_mongo_counters_publish(msg_mongo_session *s, msg_err *err);
 
 /* The operations of store/counters.h. */
 int msg_mongo_counters_enable(msg_session *base, bool enabled, msg_err *err);
+int msg_mongo_counters_fold(msg_session *base, const msg_tally *idle, msg_err *err);
 int msg_mongo_counters_sweep(msg_session *base, msg_err *err);
 int msg_mongo_counters_read(msg_session *base, bool *enabled, msg_tally *out, msg_err *err);
 int msg_mongo_counters_lag(msg_session *base, bool backlog, msg_lag_fn fn, void *arg, msg_err *err);
