@@ -11,6 +11,7 @@
 #include "ext/connection/intake.h"
 #include "ext/connection/nested.h"
 #include "ext/connection/state.h"
+#include "ext/connection/wal.h"
 #include "ext/functions/doctor_queues.h"
 #include "ext/functions/doctor_schedules.h"
 #include "ext/functions/doctor_sets.h"
@@ -134,12 +135,16 @@ void msg_doctor_set_lock_probe(msg_lock_probe probe) {
   stays_locked = probe;
 }
 
-/* A node on MongoDB needs the write lock too, for its outbox. */
-static int tell_write_lock(const struct examination *x, bool *locked, msg_err *err) {
+/* Names the file that the node writes. On MongoDB, that is the file of its outbox. */
+static const char *written_schema(const struct examination *x) {
   const char *schema = NULL;
   if (x->o)
     schema = x->o->channel ? x->o->channel->settings.outbox_file : x->o->schema;
-  int rc = stays_locked(x->c, schema ? schema : "main", locked, err);
+  return schema ? schema : "main";
+}
+
+static int tell_write_lock(const struct examination *x, bool *locked, msg_err *err) {
+  int rc = stays_locked(x->c, written_schema(x), locked, err);
   if (rc != MSG_OK || !*locked)
     return rc;
   return tell(x, "write lock", "another connection has kept the file locked for over a second",
@@ -147,6 +152,35 @@ static int tell_write_lock(const struct examination *x, bool *locked, msg_err *e
               "writers wait: commit before the slow work. In a Python task, use your own "
               "connection or engine, and finish with job.complete(). The worker's log names a job "
               "that holds the lock for more than a second");
+}
+
+static bool has_mode(const struct examination *x, const char *pragma, const char *mode) {
+  char text[16] = "";
+  char *sql = sqlite3_mprintf("PRAGMA \"%w\".%s", written_schema(x), pragma);
+  bool answered = sql && msg_nested_text(x->c, sql, text, sizeof text, NULL) == MSG_OK;
+  sqlite3_free(sql);
+  return answered && strcmp(text, mode) == 0;
+}
+
+/* A WAL file keeps its size when SQLite reuses it, so only its index tells whether it still grows.
+ * If the index cannot be read, the size alone decides. */
+static int tell_large_wal(const struct examination *x) {
+  enum { MIB = 1 << 20, LARGE_BYTES = 100 * MIB };
+  char text[128];
+  msg_wal_index wal;
+  int64_t bytes = msg_wal_file_bytes(x->c->db, written_schema(x));
+  if (bytes <= LARGE_BYTES || !has_mode(x, "journal_mode", "wal"))
+    return MSG_OK;
+  bool reused = has_mode(x, "locking_mode", "normal") &&
+                msg_wal_read_index(x->c->db, written_schema(x), &wal) &&
+                wal.needed_bytes <= LARGE_BYTES;
+  snprintf(text, sizeof text, "%lld MiB%s", (long long)(bytes / MIB),
+           reused ? ", which SQLite reuses: PRAGMA wal_checkpoint(TRUNCATE) frees the space" : "");
+  return tell(x, "large WAL", text,
+              reused ? NULL
+                     : "the WAL grows while no checkpoint can finish, usually because a connection "
+                       "keeps a read transaction open: end that transaction, and fetch all rows of "
+                       "each query or close its cursor. Then run PRAGMA wal_checkpoint(TRUNCATE)");
 }
 
 static int tell_connection(const struct examination *x, msg_err *err) {
@@ -362,6 +396,8 @@ int msg_doctor_rows(msg_connection *c, msg_doctor_fn fn, void *arg, msg_err *err
     rc = tell_write_lock(&x, &locked, err);
   if (rc == MSG_OK)
     rc = tell_connection(&x, err);
+  if (rc == MSG_OK)
+    rc = tell_large_wal(&x);
   if (rc == MSG_OK)
     rc = opened == MSG_OK ? tell_store(&x, err) : tell(&x, "store", "not open", found.text);
   /* With a rollback journal, a large or exclusive transaction keeps readers out as well. */

@@ -4,12 +4,10 @@
 #include <stdlib.h>
 
 #include "base/mem.h"
+#include "ext/connection/wal.h"
 
 #define KIND "worker"
 #define NAME "commits"
-
-/* See "The WAL-Index Header" in https://sqlite.org/walformat.html. */
-enum { REGION_BYTES = 32768, FORMAT = 3007000, FORMAT_WORD = 0, CHANGE_WORD = 2 };
 
 /* The commits after `from`, up to `to`. */
 typedef struct range {
@@ -18,14 +16,8 @@ typedef struct range {
 
 /* PRAGMA data_version only tells that something has changed, and not how many commits it took. */
 int64_t msg_worker_last_commit(msg_connection *c, const msg_opened *o) {
-  sqlite3_file *file = NULL;
-  volatile void *region = NULL;
-  sqlite3_file_control(msg_connection_db(c), o->schema, SQLITE_FCNTL_FILE_POINTER, (void *)&file);
-  if (!file || !file->pMethods || file->pMethods->iVersion < 2 || !file->pMethods->xShmMap ||
-      file->pMethods->xShmMap(file, 0, REGION_BYTES, 0, &region) != SQLITE_OK || !region)
-    return -1;
-  const volatile uint32_t *header = region;
-  return header[FORMAT_WORD] == FORMAT ? (int64_t)header[CHANGE_WORD] : -1;
+  msg_wal_index wal;
+  return msg_wal_read_index(msg_connection_db(c), o->schema, &wal) ? wal.last_commit : -1;
 }
 
 static int read_range(msg_session *session, range *out, msg_err *err) {

@@ -43,6 +43,40 @@ static void a_locked_file_delays_the_monitor(void **state) {
   host_close(db);
 }
 
+#define LARGE_WAL " FROM msg_doctor WHERE item = 'large WAL'"
+
+static void write_mebibytes(sqlite3 *db, int count) {
+  for (int i = 0; i < count; i++)
+    host_run(db, "UPDATE t SET x = randomblob(1 << 20)");
+}
+
+static void the_doctor_warns_of_a_large_wal_until_it_is_reused(void **state) {
+  const char *path = host_path();
+  sqlite3 *db = host_open(path), *reader = host_plain(path, SQLITE_OPEN_READWRITE);
+  (void)state;
+  host_run(db, "PRAGMA page_size = 65536; PRAGMA journal_mode = wal; PRAGMA synchronous = off;"
+               "CREATE TABLE t AS SELECT 1 AS x; SELECT msg_enqueue('t', 1)");
+  host_run(reader, "BEGIN; SELECT * FROM t");
+  write_mebibytes(db, 80);
+  assert_int_equal(host_int(db, "SELECT count(*)" LARGE_WAL), 0);
+  write_mebibytes(db, 22);
+  assert_true(host_int(db, "SELECT instr(advice, 'read transaction')" LARGE_WAL));
+  assert_in_range(host_int(db, "SELECT value + 0" LARGE_WAL), 102, 130);
+
+  /* A checkpoint by the first of these calls would end the warning. */
+  host_run(reader, "COMMIT");
+  for (int i = 0; i < 2; i++)
+    assert_int_equal(host_int(db, "SELECT count(advice)" LARGE_WAL), 1);
+  for (int i = 0; i < 2; i++) { /* The first write checkpoints, and the second resets the log. */
+    write_mebibytes(db, 1);
+    assert_string_equal(host_text(db, "SELECT count(*) || count(advice)" LARGE_WAL), "10");
+  }
+  host_run(db, "PRAGMA wal_checkpoint(TRUNCATE)");
+  assert_int_equal(host_int(db, "SELECT count(*)" LARGE_WAL), 0);
+  host_close(reader);
+  host_close(db);
+}
+
 static void a_wait_is_rounded_up_by_at_most_a_quarter(void **state) {
   (void)state;
   for (int64_t ms = 0; ms < INT64_C(5000000000); ms += 1 + ms / 100)
@@ -54,6 +88,7 @@ int main(void) {
   const struct CMUnitTest tests[] = {
       cmocka_unit_test(racing_samplers_count_each_message_once),
       cmocka_unit_test(a_locked_file_delays_the_monitor),
+      cmocka_unit_test(the_doctor_warns_of_a_large_wal_until_it_is_reused),
       cmocka_unit_test(a_wait_is_rounded_up_by_at_most_a_quarter),
   };
   return cmocka_run_group_tests(tests, NULL, NULL);
