@@ -1,14 +1,26 @@
 #include "ext/vtab/restart.h"
 
 #include <stdlib.h>
+#include <string.h>
 
 #include "base/patience.h"
 #include "ext/connection/state.h"
 
 enum {
-  RESTARTS_MAX = 45,    /* SQLite allows 50, and may need some itself. */
+  DEFAULT_RETRIES = 50, /* SQLite starts a statement again this often, unless built otherwise. */
   RESTART_GAP_MS = 1000 /* After a longer gap, it is another statement that begins. */
 };
+
+/* A tenth of the retries is left to SQLite, which needs them when the schema really changes. */
+static int allowed_restarts(void) {
+  static const char name[] = "MAX_SCHEMA_RETRY=";
+  int retries = DEFAULT_RETRIES;
+  const char *option;
+  for (int i = 0; (option = sqlite3_compileoption_get(i)); i++)
+    if (strncmp(option, name, sizeof name - 1) == 0)
+      retries = (int)strtol(option + sizeof name - 1, NULL, 10);
+  return retries - 1 - retries / 10;
+}
 
 /* A restart ends the read transaction only if nothing else keeps it open. */
 static bool can_restart(sqlite3 *db, const char *schema) {
@@ -43,12 +55,13 @@ int msg_lock_or_restart(msg_connection *c, msg_opened *o, bool *restarts, msg_er
   if (r.count == 0 || now_ms - r.last_ms > RESTART_GAP_MS)
     r = (struct msg_restarts){.first_ms = now_ms};
   const int64_t waited_ms = now_ms - r.first_ms, left_ms = timeout_ms(c, o) - waited_ms;
-  if (left_ms <= 0 || r.count == RESTARTS_MAX)
+  const int restarts_left = allowed_restarts() - r.count;
+  if (left_ms <= 0 || restarts_left <= 0)
     return rc;
 
   /* In WAL mode, the other writer's commit ends this wait. With a rollback journal, that commit
    * needs the restart, so the first waits are short and the others share the rest of the time. */
-  const int64_t share_ms = left_ms / (RESTARTS_MAX - r.count);
+  const int64_t share_ms = left_ms / restarts_left;
   msg_patience backoff = msg_patience_of(1 + (waited_ms < share_ms ? waited_ms : share_ms));
   while ((rc = msg_patience_wait(&backoff, msg_nested_interrupted(c), "write", err)) == MSG_OK) {
     rc = msg_session_lock(o->session, err);

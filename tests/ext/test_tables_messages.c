@@ -543,8 +543,24 @@ static void an_empty_file_has_no_messages(void **state) {
 
 #define TEST(f) HOST_TEST(f, &db)
 
+/* With too many restarts, SQLite would end the wait early and report SQLITE_SCHEMA. */
+static void an_insert_that_reads_a_locked_file_ends_as_busy(void **state) {
+  const char *path = host_path();
+  sqlite3 *sender = host_open(path), *writer = host_plain(path, SQLITE_OPEN_READWRITE);
+  (void)state;
+  host_run(sender,
+           "CREATE TABLE orders AS SELECT 1 AS id; PRAGMA busy_timeout = 0;"
+           "SELECT msg_open('local', '{\"busy_timeout_ms\": 400}'); SELECT msg_send('t', 0)");
+  host_run(writer, "BEGIN IMMEDIATE");
+  host_fails(sender, SQLITE_BUSY, "msg: BUSY",
+             "INSERT INTO msg_messages(topic, value) SELECT 't', id FROM orders");
+  host_close(writer);
+  host_close(sender);
+}
+
 int main(void) {
   const struct CMUnitTest tests[] = {
+      TEST(an_insert_that_reads_a_locked_file_ends_as_busy),
       TEST(the_plan_says_what_the_store_does),
       TEST(insert_sends_with_the_defaults_of_a_send),
       TEST(insert_sets_every_column_that_a_send_can),
