@@ -44,7 +44,7 @@ int msg_worker_record_commit(msg_connection *c, const msg_opened *o, msg_err *er
   char body[48];
   (void)snprintf(body, sizeof body, "%lld %lld", (long long)(known.to == last ? known.from : last),
                  (long long)last + 1);
-  msg_named_record record = {KIND, NAME, body, MSG_RECORD_ANY};
+  msg_named_record record = {KIND, NAME, body, MSG_RECORD_ANY_QUIETLY};
   return o->session->ops->records.put(o->session, &record, err);
 }
 

@@ -22,8 +22,13 @@
 typedef struct msg_session msg_session;
 
 /* A stored version is positive and random, so it does not recur when a record is removed and
- * created again. These two values can be expected instead of a stored version. */
-enum { MSG_RECORD_ABSENT = 0, MSG_RECORD_ANY = -1 };
+ * created again. These values can be expected instead of a stored version. */
+enum {
+  MSG_RECORD_ABSENT = 0,
+  MSG_RECORD_ANY = -1,
+  /* For `put` only: as MSG_RECORD_ANY, but nobody waits for the record, so no waiter is woken. */
+  MSG_RECORD_ANY_QUIETLY = -2
+};
 
 typedef struct msg_named_record {
   const char *kind, *name, *body;

@@ -50,6 +50,9 @@ static void writes_compare_versions(void **state) {
   LISTED("a= ", .kind = "lock");
   OK(ops->remove(k->s, "lock", "a", MSG_RECORD_ANY, &k->err));
   LISTED("", .kind = "lock");
+  OK(put(k, &(msg_named_record){"lock", "a", "created", MSG_RECORD_ANY_QUIETLY}));
+  OK(put(k, &(msg_named_record){"lock", "a", "replaced", MSG_RECORD_ANY_QUIETLY}));
+  LISTED("a=replaced ", .kind = "lock");
   assert_true(llabs(ops->now_ms(k->s) - msg_clock_now_ms()) < 60000);
 }
 

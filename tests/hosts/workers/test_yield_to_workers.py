@@ -1,6 +1,8 @@
 """Busy workers do not pause for each other, and still notice every commit of an application."""
 # test-labels: local-only
 
+import os
+
 import support
 from support import HOUR_MS, clock
 
@@ -46,6 +48,21 @@ class Workers(support.Case):
         self.start()
         self.assertEqual(self.pausing(), [False] * 3)
         self.assertEqual(self.pausing(ACK_BY_FUNCTION), [False] * 3)
+
+    def test_the_record_of_a_commit_wakes_nobody_and_scans_no_schema(self) -> None:
+        self.start()
+        worker, statements, signals = self.workers[0], [], 0
+        worker.rows("PRAGMA wal_autocheckpoint = 0")
+        worker.con.set_trace_callback(statements.append)
+        for _ in range(10):
+            os.utime(self.path, (0, 0))  # A signal to the waiters sets the file's time.
+            self.settle(worker)
+            signals += os.path.getmtime(self.path) != 0
+        writes = sum("INSERT INTO" in sql and "msg_store_record" in sql for sql in statements)
+        scans = sum("sqlite_schema" in sql for sql in statements)
+        self.assertEqual((writes, signals, scans), (10, 0, 0))
+        worker.enqueue("t")
+        self.assertNotEqual(os.path.getmtime(self.path), 0)
 
     def test_all_workers_notice_one_commit_of_an_application(self):
         self.start()

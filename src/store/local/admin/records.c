@@ -41,8 +41,10 @@ typedef struct request {
   bool changed;
 } request;
 
+/* The query scans the application's whole schema, so the parsed schema is asked first. */
 static int table_exists(msg_local_session *s, bool *exists, msg_err *err) {
-  return msg_local_has_row(s, SQL_EXISTS, exists, err);
+  int rc = msg_local_has_table(s, "msg_store_record", exists, err);
+  return rc != MSG_OK || *exists ? rc : msg_local_has_row(s, SQL_EXISTS, exists, err);
 }
 
 /* The caller returns *stmt with msg_local_done, also after a failure. */
@@ -111,7 +113,10 @@ static int write_records(msg_local_session *s, void *arg, msg_err *err) {
 }
 
 static int write_one(msg_session *base, request *r, msg_err *err) {
-  int rc = msg_local_write((msg_local_session *)base, r->range.kind, true, write_records, r, err);
+  msg_local_session *s = (msg_local_session *)base;
+  int rc = r->expected == MSG_RECORD_ANY_QUIETLY
+               ? msg_local_quiet_write(s, r->range.kind, true, write_records, r, err)
+               : msg_local_write(s, r->range.kind, true, write_records, r, err);
   return rc == MSG_OK && !r->changed ? msg_record_conflict(r->range.kind, r->range.from, err) : rc;
 }
 

@@ -17,7 +17,7 @@
 static bson_t *record_filter(const char *kind, const char *name, int64_t version) {
   char *id = bson_strdup_printf("%s/%s", kind, name);
   bson_t *filter = BCON_NEW("_id", BCON_UTF8(id));
-  if (version != MSG_RECORD_ANY)
+  if (version > MSG_RECORD_ANY)
     BSON_APPEND_INT64(filter, "version", version);
   bson_free(id);
   return filter;
@@ -155,7 +155,7 @@ static int write_record(msg_mongo_session *s, const msg_named_record *r, int64_t
     ok = written || msg_mongo_is_duplicate(&error, &reply);
   } else if (r->body) {
     bson_t *change = set_body(r->body, version);
-    bool upserts = r->version == MSG_RECORD_ANY;
+    bool upserts = r->version <= MSG_RECORD_ANY;
     msg_mongo_statement update = {doc, change, upserts ? MSG_MONGO_UPSERT : MSG_MONGO_WRITE_ONE,
                                   NULL};
     ok = change_record(&u, s->queue->records, update, &written, &reply, &error);
