@@ -175,7 +175,8 @@ static int tell_large_wal(const struct examination *x) {
                 msg_wal_read_index(x->c->db, written_schema(x), &wal) &&
                 wal.needed_bytes <= LARGE_BYTES;
   snprintf(text, sizeof text, "%lld MiB%s", (long long)(bytes / MIB),
-           reused ? ", which SQLite reuses: PRAGMA wal_checkpoint(TRUNCATE) frees the space" : "");
+           reused ? ", which SQLite reuses: to shrink it, run PRAGMA wal_checkpoint(TRUNCATE)"
+                  : "");
   return tell(x, "large WAL", text,
               reused ? NULL
                      : "the WAL grows while no checkpoint can finish, usually because a connection "

@@ -102,6 +102,24 @@ class Advice(Queue):
         self.follow(backlog("paused"), "it*")
         self.assertTrue(self.n.claim(TOPIC))
 
+    def grow_the_wal(self, checkpoints: bool) -> None:
+        self.n.rows("PRAGMA journal_mode = wal")
+        self.n.rows("PRAGMA synchronous = off")
+        self.n.rows(f"PRAGMA wal_autocheckpoint = {1000 if checkpoints else 0}")
+        self.n.rows("CREATE TABLE large AS SELECT zeroblob(101 << 20)")
+
+    @local_only
+    @follows("Then run PRAGMA wal_checkpoint")
+    def test_a_growing_wal(self) -> None:
+        self.grow_the_wal(checkpoints=False)
+        self.follow(doctor("large WAL"))
+
+    @local_only
+    @follows("to shrink it, run PRAGMA wal_checkpoint")
+    def test_a_reused_wal(self) -> None:
+        self.grow_the_wal(checkpoints=True)
+        self.follow("SELECT value FROM msg_doctor WHERE item = 'large WAL'")
+
     @follows("too, run SELECT msg_pause_topic(")
     def test_a_topic_that_a_pause_has_missed(self) -> None:
         self.policy("mail.*", max_claimed=2)
