@@ -201,19 +201,6 @@ int msg_coerce_check_unit(const char *name, const msg_value *given, msg_err *err
                      unit);
 }
 
-bool msg_coerce_is_date(const msg_value *v) {
-  if (v->type != MSG_TEXT)
-    return false;
-  const char *text = after_spaces(v->p), *mark = text + strspn(text, DIGITS);
-  char *end = NULL;
-  int64_t ms = 0;
-  msg_real_parse(text, &end);
-  if (!*after_spaces(end))
-    return false;
-  return (mark > text && *mark && strchr("-/.", *mark)) || parse_time(text, &ms) ||
-         msg_strcasecmp(text, "now") == 0;
-}
-
 void msg_coerce_bool(msg_value *v) {
   if (v->type == MSG_TEXT && v->n == 4 && msg_strcasecmp(v->p, "true") == 0)
     *v = msg_value_int(1);

@@ -20,10 +20,6 @@ const char *msg_coerce_hint(const char *name, const msg_value *v);
  *  Errors: MSG_INVALID if the number looks like seconds, a spreadsheet's date or YYYYMMDD. */
 int msg_coerce_check_unit(const char *name, const msg_value *given, msg_err *err);
 
-/** Tells whether the value is text that looks like a date, such as '2030-01-31' or '31.01.2030'.
- *  Text that spells a number is not a date. */
-bool msg_coerce_is_date(const msg_value *v);
-
 /** As msg_coerce_int for a plain number; 'true' and 'false' in any case become 1 and 0. */
 void msg_coerce_bool(msg_value *v);
 

@@ -1,4 +1,4 @@
-"""A time column that is compared with a date in text fails, instead of matching all rows or none."""
+"""A time column that is compared with text that is not a number fails, instead of matching all rows or none."""
 
 import datetime
 
@@ -47,9 +47,25 @@ class TimeBounds(support.Case):
                         self.assertIn("msg: INVALID", self.assertFails(REFUSAL, self.n.rows, sql, "2030-01-31"))
         self.assertEqual(len(self.n.claims("mail")), 1)
 
-    def test_a_delete_changes_nothing_for_any_spelling_of_a_date(self):
+    def test_every_time_column_refuses_other_text_also_in_a_list(self):
+        for table, columns in TIMES.items():
+            for column in columns:
+                for term, text in ("< ?", ""), ("BETWEEN ? AND 9e15", "7d"), ("= ?", "7d"), ("IN (1, '2', ?)", ""):
+                    with self.subTest(table=table, column=column, term=term):
+                        self.assertFails(REFUSAL, self.n.rows, f"SELECT * FROM {table} WHERE {column} {term}", text)
+        self.assertEqual(len(self.n.claims("mail")), 1)
+
+    def test_a_list_of_numbers_finds_each_row_once(self):
+        for table, column in ("msg_jobs", "timestamp"), ("msg_locks", "since"), ("msg_runs", "sent_at"):
+            times = self.n.column(f"SELECT {column} FROM {table}")
+            sql = f"SELECT {column} FROM {table} WHERE {column} IN (1, NULL, ?, ?)"
+            self.assertCountEqual(self.n.column(sql, str(times[0]), times[-1]), times)
+            self.assertEqual(self.n.rows(f"SELECT * FROM {table} WHERE {column} = ?", None), [])
+
+    def test_a_delete_changes_nothing_for_any_text(self):
         now = datetime.datetime.now(datetime.UTC)
         dates = [str(now), now.isoformat(), "20300131T0800", " 2030-01", "31.01.2030", "1/31/2030", "now"]
+        dates += ["7d", "-7 days", "yesterday", "", " ", "inf", "nan", "0x10", "1e", "1,000"]
         for table, column in ("msg_jobs", "timestamp"), ("msg_runs", "finished_at"), ("msg_locks", "since"):
             before = self.n.rows(f"SELECT * FROM {table}")
             for date in dates:
