@@ -31,6 +31,18 @@ class LocalToLocal(move.Moves, support.Case):
         self.assertEqual((summary["left"], there.claims("*")), (0, []))
         self.assertEqual(there.column("SELECT name FROM msg_schedules"), ["due"])
 
+    def test_the_bridge_passes_the_jobs_that_a_policy_holds_back(self):
+        db, there = self.side("old", "shop"), self.side("new", "till")
+        for topic, count in ("paused", 1000), ("full", 1000), ("slow", 1000), ("limited", 2), ("mail", 3):
+            db.rows("INSERT INTO msg_jobs(topic) SELECT ? FROM json_each(?)", topic, str([0] * count))
+        db.rows("INSERT INTO msg_policies(topic, max_claimed, rate_per_s) "
+                "VALUES ('full', 1, NULL), ('slow', NULL, 0.0001), ('limited', 5, NULL)")
+        db.rows("SELECT msg_pause_topic('paus*')")
+        db.claim("full", support.HOUR_MS)
+        db.claim("slow", support.HOUR_MS)
+        self.mover().run(".read '%s'\n" % move.BRIDGE)
+        self.assertEqual(there.rows("SELECT topic, ready FROM msg_topics"), [("limited", 2), ("mail", 3)])
+
 
 if __name__ == "__main__":
     support.main()
