@@ -13,6 +13,9 @@ for script in "$source_dir"/sql/examples/*.sql; do
 done
 ((n >= 8)) || fail "only $n examples"
 
+"$SQLITE3" outbox_trigger/outbox_trigger.db 'CREATE TABLE old(x); ALTER TABLE old RENAME TO renamed' ||
+  fail "the example's triggers block a migration in a tool without the extension"
+
 for expected in "$here"/expected/*.out; do
   name=$(basename "$expected" .out)
   [[ -e $source_dir/sql/examples/$name.sql ]] || fail "$name.out belongs to no example"
