@@ -263,7 +263,7 @@ static int add_topic(topic_list *l, const char *name, int64_t depth, flow_state 
 }
 
 static int add_count(void *list, const msg_count *count) {
-  return add_topic(list, count->name, count->depth, (flow_state){0});
+  return add_topic(list, count->name, count->depth - count->marked, (flow_state){0});
 }
 
 static int add_record(void *list, const msg_named_record *record, msg_err *err) {

@@ -12,6 +12,7 @@
 
 enum { STALLED_MS = 60000, STALLED_LOCK_MS = 600000 };
 static const char UNKNOWN_TASK[] = "unknown_task", UNKNOWN[] = "unknown";
+static const char NO_RECIPIENT[] = "no_recipient";
 
 typedef struct finding {
   msg_str text, advice;
@@ -160,6 +161,23 @@ static const char *unknown_task(const msg_evidence *e, finding *f) {
   return UNKNOWN_TASK;
 }
 
+static void append_absent(const msg_evidence *e, msg_str *text, const char *start) {
+  long long jobs = e->absent.jobs;
+  msg_str_appendf(text, "%s %lld %s for the recipient '%s'%s not known to be running", start, jobs,
+                  jobs == 1 ? "job waits" : "jobs wait", e->absent.recipient.s,
+                  e->absent.has_others ? " or for others, which are" : ", which is");
+}
+
+static const char *no_recipient(const msg_evidence *e, finding *f) {
+  if (e->absent.jobs == 0 || e->absent.has_other_backlog || e->mostly_failed)
+    return NULL;
+  append_absent(e, &f->text, "At least");
+  f->stalled = e->absent.oldest_age_ms >= STALLED_MS;
+  msg_str_appendf(&f->advice, "start a worker with the sender_id '%s', or cancel its jobs",
+                  e->absent.recipient.s);
+  return NO_RECIPIENT;
+}
+
 static const char *failing(const msg_evidence *e, finding *f) {
   long long waiting = e->failed, runs = e->runs.all, lost = e->runs.lost;
   if (e->mostly_failed)
@@ -250,7 +268,7 @@ static const char *stale_claim(const msg_evidence *e, finding *f) {
 static const char *limited(const msg_evidence *e, finding *f) {
   long long most = e->policy->max_claimed;
   double rate = e->policy->rate_per_s;
-  if (most > 0 && e->count.claimed >= most) {
+  if (most > 0 && e->count.claimed - e->count.locked >= most) {
     msg_str_appendf(&f->text, "It is at the limit max_claimed = %lld of the policy '%s'", most,
                     e->policy_name);
     append_pace(e, &f->text);
@@ -317,14 +335,17 @@ static int diagnose(void *arg, const msg_evidence *e) {
   const receiver *to = arg;
   finding f = {0};
   const char *cause;
-  if (!(cause = paused(e, &f)) && !(cause = unknown_task(e, &f)) && !(cause = unclaimed(e, &f)) &&
+  if (!(cause = paused(e, &f)) && !(cause = unknown_task(e, &f)) &&
+      !(cause = no_recipient(e, &f)) && !(cause = unclaimed(e, &f)) &&
       !(cause = stale_claim(e, &f)) && !(cause = failing(e, &f)) && !(cause = limited(e, &f)))
     cause = slow(e, &f);
   if (e->first.group)
     append_first_of_group(&e->first, &f.text);
   if (cause != UNKNOWN_TASK && e->unknown_tasks.jobs > 0)
     append_unknown_tasks(e, &f.text, "; also, at least");
-  if (e->policy->high_water > 0 && e->count.depth >= e->policy->high_water)
+  if (cause != NO_RECIPIENT && e->absent.jobs > 0)
+    append_absent(e, &f.text, "; also, at least");
+  if (e->policy->high_water > 0 && e->count.depth - e->count.marked >= e->policy->high_water)
     msg_str_appendf(&f.text, "; it is also full, at high_water = %lld",
                     (long long)e->policy->high_water);
   msg_str_append(&f.text, ".");

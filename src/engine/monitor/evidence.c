@@ -52,13 +52,24 @@ static msg_filter filter_of(enum msg_state state) {
   filter.unused = ~(MSG_FIELD_BIT(TOPIC) | MSG_FIELD_BIT(STATE) | MSG_FIELD_BIT(ATTEMPTS) |
                     MSG_FIELD_BIT(REASON) | MSG_FIELD_BIT(TIMESTAMP) | MSG_FIELD_BIT(ID) |
                     MSG_FIELD_BIT(DELIVER_AT) | MSG_FIELD_BIT(GROUP) | MSG_FIELD_BIT(TOKEN) |
-                    MSG_TERM_OF_CLAIM);
+                    MSG_FIELD_BIT(RECIPIENTS) | MSG_TERM_OF_CLAIM);
   return filter;
+}
+
+static const msg_participant *find_node(const survey *s, const char *name) {
+  for (size_t i = 0; i < s->node_count; i++)
+    if (strcmp(s->nodes[i].node, name) == 0)
+      return &s->nodes[i];
+  return NULL;
+}
+
+static int64_t due_for_ms(const survey *s, const msg_message *job) {
+  return s->now_ms -
+         (job->deliver_at_ms > job->timestamp_ms ? job->deliver_at_ms : job->timestamp_ms);
 }
 
 /* ---- topics ---- */
 
-/* The caller sorts the topics afterwards. */
 static int add_topic(void *arg, const msg_count *count) {
   survey *s = arg;
   msg_evidence e = {.count = *count,
@@ -68,7 +79,7 @@ static int add_topic(void *arg, const msg_count *count) {
   if (!e.count.name ||
       msg_grow(&s->topics.at, &s->topics.cap, s->topics.n + 1, sizeof *s->topics.at) != MSG_OK)
     return MSG_NOMEM;
-  s->topics.at[s->topics.n++] = (msg_subject){.e = e};
+  s->topics.at[s->topics.n++] = (msg_subject){.e = e, .survey = s};
   return MSG_OK;
 }
 
@@ -201,7 +212,33 @@ static int note_delayed(msg_subject *t, const msg_message *job) {
   return count_reason(&t->delayed, job);
 }
 
+static bool lacks_recipient(const survey *s, const msg_message *job) {
+  for (size_t i = 0; i < job->recipient_count; i++) {
+    const msg_participant *node = find_node(s, job->recipients[i]);
+    if (node && node->alive)
+      return false;
+  }
+  return job->recipient_count > 0;
+}
+
+static void note_absent(msg_evidence *e, const msg_message *job, int64_t age_ms) {
+  const msg_shown name = msg_show(job->recipients[0]);
+  if (job->recipient_count > 1 ||
+      (e->absent.jobs > 0 && strcmp(name.s, e->absent.recipient.s) != 0))
+    e->absent.has_others = true;
+  e->absent.jobs++;
+  if (age_ms > e->absent.oldest_age_ms) {
+    e->absent.oldest_age_ms = age_ms;
+    e->absent.recipient = name;
+  }
+}
+
 static int note_ready(msg_subject *t, const msg_message *job) {
+  int64_t age_ms = due_for_ms(t->survey, job);
+  if (age_ms >= OVERDUE_MS && lacks_recipient(t->survey, job))
+    note_absent(&t->e, job, age_ms);
+  else if (age_ms >= OVERDUE_MS)
+    t->e.absent.has_other_backlog = true;
   return count_reason(&t->ready, job);
 }
 
@@ -359,13 +396,6 @@ static int note_participant(void *arg, const msg_participant *node) {
   return MSG_OK;
 }
 
-static const msg_participant *find_node(const survey *s, const char *name) {
-  for (size_t i = 0; i < s->node_count; i++)
-    if (strcmp(s->nodes[i].node, name) == 0)
-      return &s->nodes[i];
-  return NULL;
-}
-
 static void note_stale(msg_evidence *e, const claim *c, const msg_message *job, int64_t age_ms,
                        int64_t now_ms) {
   if (e->stale.jobs < MSG_STALE_IDS_MAX)
@@ -386,23 +416,17 @@ static int add_claim(void *arg, const msg_message *job) {
       msg_grow(&s->claims, &s->claim_cap, s->claim_count + 1, sizeof c) != MSG_OK)
     return MSG_NOMEM;
   s->claims[s->claim_count++] = c;
-  if (s->only_topic && strcmp(s->only_topic, c.topic) != 0)
+  msg_subject *topic = msg_subjects_find(&s->topics, c.topic);
+  if (!topic)
     return MSG_OK;
-  /* The counts leave out a job that a Java node has marked as processed but still locks. */
-  if (!msg_subjects_find(&s->topics, c.topic)) {
-    if (add_topic(s, &(msg_count){.name = (char *)c.topic}) != MSG_OK)
-      return MSG_NOMEM;
-    msg_subjects_sort(&s->topics);
-  }
-  msg_evidence *e = &msg_subjects_find(&s->topics, c.topic)->e;
+  msg_evidence *e = &topic->e;
   const msg_participant *owner = find_node(s, c.owner);
   bool is_lock = !job->token[0], is_dead = owner && !owner->alive;
   /* A script may claim in one process and acknowledge in another, so it gets some time. */
   bool has_left = !is_lock && s->now_ms - job->since_ms >= STALE_MS && !owner;
   e->claims++;
   e->claims_of_dead_nodes += is_dead || has_left;
-  int64_t age_ms =
-      s->now_ms - (job->deliver_at_ms > job->timestamp_ms ? job->deliver_at_ms : job->timestamp_ms);
+  int64_t age_ms = due_for_ms(s, job);
   if ((is_lock || is_dead) && age_ms >= STALE_MS && job->until_ms - s->now_ms >= STALE_MS)
     note_stale(e, &c, job, age_ms, s->now_ms);
   return MSG_OK;

@@ -6,6 +6,7 @@
 #ifndef MSG_ENGINE_MONITOR_EVIDENCE_H
 #define MSG_ENGINE_MONITOR_EVIDENCE_H
 
+#include "base/str.h"
 #include "store/policy_set.h"
 #include "store/store.h"
 
@@ -28,6 +29,13 @@ typedef struct msg_evidence {
     int64_t oldest_age_ms; /* The first of these was sent so long ago. */
     bool dominate;         /* They are the only backlog, or the larger part of it. */
   } unknown_tasks;
+  struct {
+    int64_t jobs;        /* At least this many overdue jobs have no recipient that is alive. */
+    msg_shown recipient; /* This field and the next describe the oldest of them. */
+    int64_t oldest_age_ms;
+    bool has_others;        /* These jobs have more than one recipient among them. */
+    bool has_other_backlog; /* Another ready job is overdue too. */
+  } absent;
   /* A claim is stale if its job has been due for a minute, if it lasts for another minute, and if
    * it belongs to a dead node or is a Java node's lock. Such a lock does not tell when it began. */
   struct {

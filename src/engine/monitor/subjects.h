@@ -15,6 +15,7 @@ typedef struct msg_reasons {
 
 typedef struct msg_subject {
   msg_evidence e;
+  const struct survey *survey;
   msg_reasons delayed, ready; /* These count the first jobs in each of the two states. */
   msg_reasons hidden;         /* This counts the unknown tasks behind the first delayed jobs. */
   msg_message follower;       /* This is the oldest job that nothing but its group holds back. */

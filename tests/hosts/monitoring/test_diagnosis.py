@@ -71,6 +71,21 @@ class Causes(Queue):
         found = self.n.rows("SELECT item, advice IS NULL FROM msg_doctor WHERE item IN ('backlog', 'stalled topic')")
         self.assertEqual(found, [("backlog", 1)] * 3 + [("stalled topic", 0)])
 
+    def test_an_absent_recipient_is_named(self) -> None:
+        self.add("a", 1, recipient="till")
+        self.check("a", "no_recipient", r"^At least 1 job waits for the recipient 'till', which is not .*running\.$")
+        self.serve("a")
+        self.n.enqueue("a")
+        self.check("a", "no_recipient", "'till'")
+        advice = self.n.one("SELECT advice FROM msg_doctor WHERE item = 'stalled topic'")
+        self.assertIn("sender_id 'till'", advice)
+        self.add("a", 1, recipient="desk")
+        self.check("a", "no_recipient", "2 jobs wait for the recipient 'till' or for others")
+        self.db("till")
+        self.check("a", "unknown", "; also, at least 1 job waits for the recipient 'desk'")
+        self.db("desk")
+        self.assertNotIn("recipient", self.n.one("SELECT explanation FROM msg_backlogs"))
+
     def test_samples_give_the_rates(self) -> None:
         for topic in "growing", "draining", "failing", "left":
             self.add(topic, 7)

@@ -130,6 +130,18 @@ static void limits_keep_priorities(void **state) {
   assert_string_equal(host_text(a, CLAIM_FOUR), "6,7");
 }
 
+static void old_jobs_of_absent_recipients(void **state) {
+  (void)state;
+  host_run(a, "INSERT INTO msg_jobs(topic, recipients, timestamp, deliver_at)"
+              " SELECT 'direct', json_array(value), '2020-01-01', '2020-01-01'"
+              " FROM json_each(json_array('till', 'desk'))");
+  assert_string_equal(host_text(a, "SELECT cause FROM msg_backlogs WHERE topic = 'direct'"),
+                      "no_recipient");
+  host_fails(a, SQLITE_ERROR, "'7d'", "DELETE FROM msg_jobs WHERE timestamp < '7d'");
+  host_fails(a, SQLITE_ERROR, "'7d'", "DELETE FROM msg_locks WHERE since IN (1, '2', '7d')");
+  assert_int_equal(host_int(a, "SELECT msg_purge('direct')"), 2);
+}
+
 static atomic_bool stopping;
 static atomic_int errors;
 
@@ -203,6 +215,7 @@ int main(void) {
       cmocka_unit_test(schedules_and_named_locks),
       cmocka_unit_test(policies_retries_and_the_report),
       cmocka_unit_test(limits_keep_priorities),
+      cmocka_unit_test(old_jobs_of_absent_recipients),
       cmocka_unit_test(workers_writer_relay_and_monitor_at_once),
   };
   use_mongodb();

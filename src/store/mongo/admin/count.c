@@ -1,4 +1,5 @@
 /* count.c - how much there is: topics, queues. */
+#include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
 
@@ -9,6 +10,7 @@
 #include "store/mongo/catalog/place_pipe.h"
 #include "store/mongo/catalog/place_topics.h"
 #include "store/mongo/catalog/queue.h"
+#include "store/mongo/client/clock.h"
 #include "store/mongo/client/fail.h"
 #include "store/mongo/client/pool.h"
 #include "store/mongo/client/run.h"
@@ -80,6 +82,34 @@ void msg_mongo_count_append_state(bson_t *set) {
   bson_destroy(&now);
 }
 
+/* Replaces "st" for the jobs that msg_mongo_locks_apply shows as claimed. Such a job is "marked" if
+ * it would otherwise count as finished, and else "locked". */
+static void add_lock_stage(const msg_mongo_session *s, msg_mongo_pipe *pipe,
+                           const msg_mongo_locks *locks) {
+  bson_t ids = BSON_INITIALIZER;
+  char key[24];
+  for (size_t i = 0; i < locks->n; i++) {
+    snprintf(key, sizeof key, "%zu", i);
+    msg_mongo_append_oid(&ids, key, &locks->at[i].id);
+  }
+  /* MongoDB hashes the list for $indexOfArray, but would search it for $in. */
+  bson_t *has_lock = s->store->plain
+                         ? BCON_NEW("$in", "[", "$_id", BCON_ARRAY(&ids), "]")
+                         : BCON_NEW("$gte", "[", "{", "$indexOfArray", "[", BCON_ARRAY(&ids),
+                                    "$_id", "]", "}", BCON_INT32(0), "]");
+  bson_t *applies =
+      BCON_NEW("$and", "[", "$exclusive", BCON_DOCUMENT(has_lock), "{", "$ne", "[", "$st",
+               "claimed", "]", "}", "{", "$ne", "[", "$st", "dead", "]", "}", "]");
+  bson_t *set = BCON_NEW("st", "{", "$cond", "[", BCON_DOCUMENT(applies), "{", "$cond", "[", "{",
+                         "$in", "[", "$st", "[", "processed", "expired", "]", "]", "}", "marked",
+                         "locked", "]", "}", "$st", "]", "}");
+  msg_mongo_pipe_add(pipe, "$addFields", set);
+  bson_destroy(set);
+  bson_destroy(applies);
+  bson_destroy(has_lock);
+  bson_destroy(&ids);
+}
+
 /* The token of the lease that it is claimed by, or null. */
 static void append_lease(bson_t *out) {
   BCON_APPEND(out, "$cond", "[", "{", "$and", "[", "{", "$eq", "[", BCON_UTF8("$sq.state"),
@@ -109,8 +139,8 @@ static void append_rough(bson_t *group, const bson_t *key) {
 }
 
 static void append_group(bson_t *group) {
-  static const char *const states[] = {"ready",   "broadcast", "delayed",
-                                       "claimed", "blocked",   "dead"};
+  static const char *const states[] = {"ready",   "broadcast", "delayed", "claimed",
+                                       "blocked", "dead",      "locked",  "marked"};
   BCON_APPEND(group, "_id", BCON_UTF8("$_id.k"), "oldest", "{", "$min", BCON_UTF8("$oldest"), "}",
               "claimed_since", "{", "$min", BCON_UTF8("$claimed_since"), "}");
   for (size_t i = 0; i < sizeof states / sizeof states[0]; i++)
@@ -118,8 +148,8 @@ static void append_group(bson_t *group) {
 }
 
 int msg_mongo_count_by(msg_mongo_session *s, msg_mongo_use *u, const msg_mongo_places *places,
-                       const bson_t *filter, const bson_t *key, msg_mongo_row_fn row, void *arg,
-                       msg_err *err) {
+                       const bson_t *filter, const msg_mongo_locks *locks, const bson_t *key,
+                       msg_mongo_row_fn row, void *arg, msg_err *err) {
   if (places->n == 0)
     return MSG_OK;
   bson_t there = BSON_INITIALIZER;
@@ -136,6 +166,8 @@ int msg_mongo_count_by(msg_mongo_session *s, msg_mongo_use *u, const msg_mongo_p
   msg_mongo_append_unacked(&lookup, &unacked, s, "_id.lease");
   msg_mongo_pipe_begin(&pipe, places, &there, NULL);
   msg_mongo_pipe_add(&pipe, "$addFields", &set);
+  if (locks && locks->n > 0)
+    add_lock_stage(s, &pipe, locks);
   msg_mongo_pipe_add(&pipe, "$group", &rough);
   msg_mongo_pipe_add(&pipe, "$lookup", &lookup);
   msg_mongo_pipe_add(&pipe, "$match", &unacked);
@@ -162,7 +194,13 @@ static int run_count(msg_mongo_session *s, msg_mongo_use *u, const msg_mongo_pla
     BCON_APPEND(&name, "$ifNull", "[", BCON_UTF8("$topic"), BCON_UTF8("$name"), "]");
   else
     BCON_APPEND(&name, "$literal", BCON_NULL);
-  int rc = msg_mongo_count_by(s, u, places, &filter, &name, row, arg, err);
+  msg_mongo_locks locks = {0};
+  int rc = places->n
+               ? msg_mongo_locks_read(u, places, NULL, msg_mongo_now_ms(s->store), &locks, err)
+               : MSG_OK;
+  if (rc == MSG_OK || rc == MSG_AUTH) /* A user who may not read the locks still gets the counts. */
+    rc = msg_mongo_count_by(s, u, places, &filter, &locks, &name, row, arg, err);
+  msg_mongo_locks_clear(&locks);
   bson_destroy(&filter);
   bson_destroy(&name);
   return rc;
@@ -177,6 +215,9 @@ void msg_mongo_count_read(const bson_t *doc, msg_count *out) {
                      .broadcasts = msg_mongo_get_int(doc, "broadcast", 0),
                      .oldest_ms = msg_mongo_get_int(doc, "oldest", 0),
                      .claimed_since_ms = msg_mongo_get_int(doc, "claimed_since", 0)};
+  out->marked = msg_mongo_get_int(doc, "marked", 0);
+  out->locked = msg_mongo_get_int(doc, "locked", 0) + out->marked;
+  out->claimed += out->locked;
   out->ready += out->broadcasts;
   out->depth = out->ready + out->delayed + out->claimed + out->blocked;
 }
@@ -184,35 +225,32 @@ void msg_mongo_count_read(const bson_t *doc, msg_count *out) {
 /* ---- who listens ---- */
 
 struct audience {
-  msg_texts alive; /* nodes */
   msg_texts nodes; /* who listens, and to what */
   msg_texts patterns;
-  msg_texts people; /* all participants */
+  msg_texts people; /* All participants, which only the count of queues loads. */
 };
 
 static void audience_clear(struct audience *a) {
   msg_texts_clear(&a->people);
-  msg_texts_clear(&a->alive);
   msg_texts_clear(&a->nodes);
   msg_texts_clear(&a->patterns);
 }
 
 static int note_person(void *arg, const msg_participant *p) {
   struct audience *a = arg;
-  int rc = msg_texts_add(&a->people, p->node);
-  return rc == MSG_OK && p->alive ? msg_texts_add(&a->alive, p->node) : rc;
+  return msg_texts_add(&a->people, p->node);
 }
 
 static int note_listener(void *arg, const msg_listener *row) {
   struct audience *a = arg;
-  if (!msg_texts_have(&a->alive, row->node))
+  if (!row->alive)
     return MSG_OK;
   int rc = msg_texts_add(&a->nodes, row->node);
   return rc == MSG_OK ? msg_texts_add(&a->patterns, row->pattern) : rc;
 }
 
-static int audience_load(msg_mongo_session *s, struct audience *a, msg_err *err) {
-  int rc = msg_mongo_presence_list(&s->base, note_person, a, err);
+static int audience_load(msg_mongo_session *s, bool with_people, struct audience *a, msg_err *err) {
+  int rc = with_people ? msg_mongo_presence_list(&s->base, note_person, a, err) : MSG_OK;
   if (rc == MSG_OK)
     rc = msg_mongo_listeners(&s->base, note_listener, a, err);
   return rc == MSG_NOMEM ? msg_err_nomem(err) : rc;
@@ -262,7 +300,7 @@ int msg_mongo_topics(msg_session *base, const char *topic, msg_count_fn fn, void
   if (topic && !msg_utf8_valid(topic, strlen(topic)))
     return MSG_OK;
   msg_mongo_seen_flush(s);
-  int rc = audience_load(s, &audience, err);
+  int rc = audience_load(s, false, &audience, err);
   if (rc == MSG_OK)
     rc = msg_mongo_take_for_call(s, "count", &u, err);
   if (rc == MSG_OK) {
@@ -325,7 +363,7 @@ static int census_load(struct census *all, msg_err *err) {
     msg_mongo_session on;
     rc = msg_mongo_session_on(all->s, all->names.at[i], &on, err);
     if (rc == MSG_OK)
-      rc = audience_load(&on, &all->audiences[i], err);
+      rc = audience_load(&on, true, &all->audiences[i], err);
   }
   return rc;
 }

@@ -4,12 +4,13 @@
 
 #include "store/mongo/catalog/place.h"
 #include "store/mongo/client/run.h"
+#include "store/mongo/lifecycle/locks.h"
 
 /** Count the messages that match `filter` (NULL means all), grouped and sorted by the expression
- *  `key`. Each row has its key in _id. */
+ *  `key`. Each row has its key in _id. The jobs under `locks`, which may be NULL, are claimed. */
 int msg_mongo_count_by(msg_mongo_session *s, msg_mongo_use *u, const msg_mongo_places *places,
-                       const bson_t *filter, const bson_t *key, msg_mongo_row_fn row, void *arg,
-                       msg_err *err);
+                       const bson_t *filter, const msg_mongo_locks *locks, const bson_t *key,
+                       msg_mongo_row_fn row, void *arg, msg_err *err);
 /** Read the numbers of such a row. */
 void msg_mongo_count_read(const bson_t *doc, msg_count *out);
 /** Append the computed field "st", the message's state, to the document of an $addFields. */

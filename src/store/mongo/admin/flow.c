@@ -73,7 +73,7 @@ int msg_mongo_flow_senders(msg_session *base, const char *topic, msg_sender_fn f
   scope c;
   int rc = scope_open(&c, base, topic, err);
   if (rc == MSG_OK)
-    rc = msg_mongo_count_by(c.s, &c.u, &c.places, c.filter, key, list_sender, &l, err);
+    rc = msg_mongo_count_by(c.s, &c.u, &c.places, c.filter, NULL, key, list_sender, &l, err);
   scope_close(&c);
   bson_destroy(key);
   return rc;
@@ -133,7 +133,7 @@ int msg_mongo_flow_claimed(msg_session *base, const char *const *topics, size_t 
   BCON_APPEND(c.filter, "sq.state", BCON_UTF8("claimed"), "sq.until", "{", "$gt",
               BCON_DATE_TIME(msg_mongo_now_ms(c.s->store) - CLOCK_MARGIN_MS), "}");
   if (rc == MSG_OK)
-    rc = msg_mongo_count_by(c.s, &c.u, &c.places, c.filter, key, copy_count, &count, err);
+    rc = msg_mongo_count_by(c.s, &c.u, &c.places, c.filter, NULL, key, copy_count, &count, err);
   scope_close(&c);
   bson_destroy(key);
   return rc;
