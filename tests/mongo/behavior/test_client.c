@@ -12,6 +12,7 @@
 #include "base/clock.h"
 #include "base/mem.h"
 #include "store/mongo/client/cluster.h"
+#include "store/mongo/client/fail.h"
 #include "store/mongo/client/pool.h"
 #include "store/mongo/client/pool_bounded.h"
 #include "store/mongo/client/updates.h"
@@ -323,6 +324,44 @@ static void large_jobs_arrive_whole(void **state) {
   host_close(db);
 }
 
+static void a_job_under_a_java_lock_counts_as_claimed(void **state) {
+  char uri[URI_MAX];
+  msg_mongo_use u;
+  bson_oid_t id;
+  (void)state;
+  uri_of(NULL, uri);
+  sqlite3 *db = host_open_static(":memory:");
+  host_run(db, "SELECT msg_open('%s'), msg_enqueue('locked', 1)", uri);
+  bson_oid_init_from_string(&id, host_text(db, "SELECT msg_enqueue('locked', 2)"));
+  msg_mongo_store *store = open_store(NULL);
+  assert_int_equal(msg_mongo_take(store, "test", &u, NULL), MSG_OK);
+  mongoc_collection_t *locks = msg_mongo_collection(&u, "msg_lck");
+  bson_t *lock = BCON_NEW("_id", BCON_OID(&id), "lock_id", "java");
+  assert_true(mongoc_collection_insert_one(locks, lock, NULL, NULL, NULL));
+  assert_string_equal(
+      host_text(db, "SELECT ready || ',' || claimed FROM msg_topics WHERE topic = 'locked'"),
+      "1,1");
+  bson_destroy(lock);
+  mongoc_collection_destroy(locks);
+  msg_mongo_give(&u);
+  close_store(store);
+  host_close(db);
+}
+
+static void a_refused_announcement_names_read_only(void **state) {
+  enum { UNAUTHORIZED = 13 };
+  bson_error_t error;
+  msg_err err = MSG_ERR_INIT;
+  (void)state;
+  msg_mongo_store *store = open_store(NULL);
+  bson_set_error(&error, MONGOC_ERROR_SERVER, UNAUTHORIZED, "{ update: 1 }");
+  assert_int_equal(msg_mongo_fail(store, "announce", &error, NULL, &err), MSG_AUTH);
+  assert_int_equal(err.native, UNAUTHORIZED);
+  assert_non_null(strstr(err.text, "read_only"));
+  assert_null(strchr(err.text, '{'));
+  close_store(store);
+}
+
 static void the_hosts_log_handler_stays(void **state) {
   not_on_windows("msg.dll shares no libmongoc with its host");
   (void)state;
@@ -344,6 +383,8 @@ int main(void) {
       cmocka_unit_test(a_time_limit_stays_within_its_range),
       cmocka_unit_test(large_jobs_arrive_whole),
       cmocka_unit_test(large_updates_are_split_and_report_their_errors),
+      cmocka_unit_test(a_job_under_a_java_lock_counts_as_claimed),
+      cmocka_unit_test(a_refused_announcement_names_read_only),
       cmocka_unit_test(the_hosts_log_handler_stays),
   };
   mongod_uri(); /* This skips the tests if there is no server. */

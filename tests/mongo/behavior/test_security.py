@@ -12,6 +12,7 @@ from harness import HOUR_MS, Background, OwnServer, clock, main, mongod, support
 import certificates  # The harness puts its folder on the path.
 
 USER, PASSWORD = "shop", "s3cret"
+WARNINGS = "SELECT * FROM msg_doctor WHERE advice NOT NULL"
 
 
 @support.fresh_database
@@ -40,14 +41,14 @@ class Rights(OwnServer):
     def release_database(self, name):
         """It goes with the server; our own user may not."""
 
-    def open(self, node, **options):
+    def open(self, node, announce=True, **options):
         db = self.db(load=False)
         db.con.enable_load_extension(True)
         db.con.load_extension(os.environ["MSG_SO"])
         os.environ["SHOP"] = "mongodb://%s:%s@%s/%s?replicaSet=rs0" % (
             USER, PASSWORD, self.cluster.nodes[0].name, self.database)
         self.addCleanup(os.environ.pop, "SHOP", None)
-        db.one("SELECT msg_open('env:SHOP', ?)", json.dumps({"sender_id": node, **options}))
+        db.one("SELECT msg_open('env:SHOP', ?, ?)", json.dumps({"sender_id": node, **options}), announce)
         return db
 
     def test_a_late_reply_to_a_login_is_no_wrong_password(self):
@@ -181,8 +182,52 @@ class Rights(OwnServer):
         self.assertNotIn(PASSWORD, "\n".join(shown))
 
     def test_the_doctor_says_what_it_may_not_see(self):
-        doctor = dict(self.open("a").rows("SELECT item, advice FROM msg_doctor"))
-        self.assertIn("clusterMonitor", json.dumps(doctor))
+        db = self.open("a")
+        db.enqueue("work")
+        self.assertIn("clusterMonitor", db.one("SELECT value FROM msg_doctor WHERE item = 'default write concern'"))
+        self.assertEqual(db.rows(WARNINGS), [])
+
+    def test_the_role_read_is_enough_for_a_read_only_node(self):
+        for layout in "standard", "dual", "multi":
+            with self.subTest(layout):
+                self.admin.run(self.database, {"updateUser": USER, "roles": ["readWrite"]})
+                writer = self.open(layout, layout=layout, queue=layout)
+                keep_history(writer)
+                done, running = writer.enqueue("work"), writer.enqueue("work", part_of="set")
+                writer.rows("SELECT msg_ack(id, token), msg_sample(), msg_listen('news') FROM msg_claim('work')")
+                writer.claim("work", HOUR_MS)
+                writer.close()
+                self.admin.run(self.database, {"updateUser": USER, "roles": ["read"]})
+                db = self.open(None, layout=layout, queue=layout, read_only=True)
+                tables = set(db.column("SELECT name FROM msg_help WHERE kind = 'table'"))
+                for table in sorted(tables - {"msg_await", "msg_claim", "msg_request", "msg_answers", "msg_queue"}):
+                    db.rows(f"SELECT * FROM {table}")
+                support.read_views(db)
+                self.assertEqual(db.rows("SELECT topic, claimed FROM msg_topics"), [("work", 1)])
+                states = [db.one("SELECT msg_status(?) ->> 'state'", job) for job in (done, running)]
+                self.assertEqual(states, ["done", "claimed"])
+                self.assertIn('topic="work",state="claimed"} 1', db.one("SELECT msg_metrics()"))
+                self.assertNotIn("not readable", db.one("SELECT msg_report()"))
+                self.assertEqual(db.rows(WARNINGS), [])
+                db.close()
+
+    def test_a_user_who_may_not_write_is_told_about_read_only(self):
+        self.admin.run(self.database, {"updateUser": USER, "roles": ["read"]})
+        for layout in "standard", "dual", "multi":
+            errors = [self.assertFails("msg: AUTH", lambda: self.open("a", layout=layout))]
+            for sql in "SELECT msg_enqueue('t', 1)", "SELECT * FROM msg_claim('t')", "SELECT msg_await('t', 0)":
+                db = self.open(None, announce=False, layout=layout)
+                errors.append(self.assertFails("msg: AUTH", db.rows, sql))
+            for error in errors:
+                self.assertIn("the setting read_only", error)
+                self.assertNotIn("{", error)
+
+    def test_the_counts_do_not_need_the_locks(self):
+        self.open("operator").enqueue("work")
+        self.allow_only_messages_and()
+        locks = {"resource": {"db": self.database, "collection": "msg_lck"}, "actions": ["find"]}
+        self.admin.run(self.database, {"revokePrivilegesFromRole": "narrow", "privileges": [locks]})
+        self.assertEqual(self.open("a").rows("SELECT topic, ready FROM msg_topics"), [("work", 1)])
 
 
 @unittest.skipUnless(shutil.which("openssl"), "no openssl to make certificates with")

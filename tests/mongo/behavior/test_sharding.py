@@ -416,7 +416,7 @@ class OtherSetUps(Case):
         if administer(buildInfo=1)["versionArray"] >= [8, 0, 10]:
             self.assertEqual(unprivileged, rows)
         else:
-            self.assertIn("clusterMonitor", unprivileged["unknown"])
+            self.assertEqual(unprivileged, {"unknown without the role clusterMonitor": None})
 
 
 class Contract(unittest.TestCase):

@@ -201,9 +201,7 @@ static int tell_concern(const struct telling *t) {
   if (!t->s->store->replicated)
     return report(t, "default write concern", "w: 1 (standalone)", NULL);
   if (!ok && error.code == 13) /* Unauthorized */
-    return report(t, "default write concern", "unknown",
-                  "this user may not see it: give it the role clusterMonitor, or look by "
-                  "getDefaultRWConcern that w is 'majority'");
+    return report(t, "default write concern", "unknown without the role clusterMonitor", NULL);
   if (!ok)
     return tell_failure(t, "default write concern", &error);
   return report(t, "default write concern", text,

@@ -113,9 +113,7 @@ int msg_mongo_shard_keys_describe(msg_mongo_session *s, msg_mongo_use *u, msg_de
     rc = describe_keys(&r, u, query_catalog(u), err);
   msg_mongo_places_clear(&r.places);
   if (rc == MSG_AUTH || rc == MSG_BACKEND)
-    return fn(arg, ITEM, "unknown",
-              "this user may not see it: give it the role clusterMonitor, or check with "
-              "sh.status() that it is " SUPPORTED);
+    return fn(arg, ITEM, "unknown without the role clusterMonitor", NULL);
   if (rc != MSG_NOTFOUND)
     return rc;
   return r.rows > 0 ? MSG_OK : fn(arg, ITEM, "none: the queue is not sharded", NULL);
