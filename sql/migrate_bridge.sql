@@ -70,17 +70,21 @@ COMMIT;
 -- empty id makes it wait and sweep even if nothing is ready. The list is read first, or its snapshot would be too old to write on.
 DROP TABLE IF EXISTS temp.migrate_with_steps;
 CREATE TEMP TABLE migrate_with_steps AS SELECT id FROM msg_steps UNION SELECT id FROM msg_signals;
+DROP TABLE IF EXISTS temp.migrate_movable;
+CREATE TEMP TABLE migrate_movable AS
+  SELECT id, topic, priority, deliver_at, seq FROM msg_jobs
+  WHERE node = 'old' AND state = 'ready' AND part_of IS NULL AND wait_for IS NULL AND id NOT IN migrate_with_steps
+    AND (recipients IS NULL OR 'old' IN (SELECT value FROM json_each(recipients)));
 -- Jobs that the claim cannot take must not fill the list. Paused topics are left out, and those with a limit come last, in turns.
+DROP TABLE IF EXISTS temp.migrate_topic;
+CREATE TEMP TABLE migrate_topic AS SELECT DISTINCT topic, 0 AS limited FROM migrate_movable;
+BEGIN IMMEDIATE;
+DELETE FROM migrate_topic WHERE msg_policy(topic, 'paused', 'old');
+UPDATE migrate_topic SET limited = msg_policy(topic, 'max_claimed', 'old') OR msg_policy(topic, 'rate_per_s', 'old');
+COMMIT;
 DROP TABLE IF EXISTS temp.migrate_ready;
 CREATE TEMP TABLE migrate_ready AS
-  WITH ready AS MATERIALIZED (
-    SELECT id, topic, priority, deliver_at, seq FROM msg_jobs
-    WHERE node = 'old' AND state = 'ready' AND part_of IS NULL AND wait_for IS NULL AND id NOT IN migrate_with_steps
-      AND (recipients IS NULL OR 'old' IN (SELECT value FROM json_each(recipients)))),
-  unpaused AS MATERIALIZED (
-    SELECT topic, msg_policy(topic, 'max_claimed', 'old') OR msg_policy(topic, 'rate_per_s', 'old') AS limited
-    FROM (SELECT DISTINCT topic FROM ready) WHERE NOT msg_policy(topic, 'paused', 'old'))
-  SELECT id FROM ready JOIN unpaused USING (topic)
+  SELECT id FROM migrate_movable JOIN migrate_topic USING (topic)
   ORDER BY iif(limited, row_number() OVER (PARTITION BY topic ORDER BY priority, deliver_at, seq), 0), priority, deliver_at, seq
   LIMIT 900;
 DROP TABLE IF EXISTS temp.migrate_taken;
