@@ -117,6 +117,14 @@ def results_in_slow_motion(*calls):
 class EitherKey:
     """The tests that hold for both supported shard keys."""
 
+    def test_jobs_under_java_locks_count_as_claimed(self):
+        db = self.node()
+        self.addCleanup(cluster.admin.delete, self.database, "msg_lck", {})
+        for topic in LEFT, RIGHT:
+            db.enqueue(topic)
+            cluster.admin.insert(self.database, "msg_lck", {"_id": oid(db.enqueue(topic)), "lock_id": "java"})
+        self.assertEqual(db.rows("SELECT topic, ready, claimed FROM msg_topics"), [(LEFT, 1, 1), (RIGHT, 1, 1)])
+
     def test_a_waiter_hears_of_writes_to_either_shard(self):
         sender, receiver = self.remote(), self.node(poll_pause_ms=20)
         for topic in LEFT, RIGHT:

@@ -225,34 +225,37 @@ void msg_mongo_count_read(const bson_t *doc, msg_count *out) {
 /* ---- who listens ---- */
 
 struct audience {
+  msg_texts alive; /* nodes */
   msg_texts nodes; /* who listens, and to what */
   msg_texts patterns;
-  msg_texts people; /* All participants, which only the count of queues loads. */
+  msg_texts people; /* all participants */
 };
 
 static void audience_clear(struct audience *a) {
   msg_texts_clear(&a->people);
+  msg_texts_clear(&a->alive);
   msg_texts_clear(&a->nodes);
   msg_texts_clear(&a->patterns);
 }
 
 static int note_person(void *arg, const msg_participant *p) {
   struct audience *a = arg;
-  return msg_texts_add(&a->people, p->node);
+  int rc = msg_texts_add(&a->people, p->node);
+  return rc == MSG_OK && p->alive ? msg_texts_add(&a->alive, p->node) : rc;
 }
 
 static int note_listener(void *arg, const msg_listener *row) {
   struct audience *a = arg;
-  if (!row->alive)
-    return MSG_OK;
   int rc = msg_texts_add(&a->nodes, row->node);
   return rc == MSG_OK ? msg_texts_add(&a->patterns, row->pattern) : rc;
 }
 
-static int audience_load(msg_mongo_session *s, bool with_people, struct audience *a, msg_err *err) {
-  int rc = with_people ? msg_mongo_presence_list(&s->base, note_person, a, err) : MSG_OK;
-  if (rc == MSG_OK)
-    rc = msg_mongo_listeners(&s->base, note_listener, a, err);
+/* Without `needs_people`, the participants are read only to tell which listeners are alive. */
+static int audience_load(msg_mongo_session *s, bool needs_people, struct audience *a,
+                         msg_err *err) {
+  int rc = msg_mongo_listeners(&s->base, note_listener, a, err);
+  if (rc == MSG_OK && (needs_people || a->nodes.n > 0))
+    rc = msg_mongo_presence_list(&s->base, note_person, a, err);
   return rc == MSG_NOMEM ? msg_err_nomem(err) : rc;
 }
 
@@ -264,7 +267,7 @@ static int64_t audience_of(const struct audience *a, const char *topic) {
     for (size_t j = 0; j < i && listens && !counted; j++)
       counted = strcmp(a->nodes.at[j], a->nodes.at[i]) == 0 &&
                 (!topic || msg_pattern_match_text(a->patterns.at[j], topic));
-    n += listens && !counted;
+    n += listens && !counted && msg_texts_have(&a->alive, a->nodes.at[i]);
   }
   return n;
 }
