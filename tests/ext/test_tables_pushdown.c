@@ -438,15 +438,18 @@ static int by_text(const void *a, const void *b) {
   return strcmp(*(char *const *)a, *(char *const *)b);
 }
 
-static void run(sqlite3_stmt *stmt, struct rows *out, bool ordered) {
+/* Returns false if the table has refused to compare a time with text that is not a number. */
+static bool run(sqlite3_stmt *stmt, struct rows *out, bool ordered) {
   int rc;
   while ((rc = sqlite3_step(stmt)) == SQLITE_ROW)
     add_row(out, stmt);
-  if (rc != SQLITE_DONE)
-    fail_msg("%s: %s", sqlite3_expanded_sql(stmt), sqlite3_errmsg(sqlite3_db_handle(stmt)));
+  const char *error = sqlite3_errmsg(sqlite3_db_handle(stmt));
+  if (rc != SQLITE_DONE && !strstr(error, "a time column is compared with the text"))
+    fail_msg("%s: %s", sqlite3_expanded_sql(stmt), error);
   sqlite3_reset(stmt);
   if (!ordered && out->n)
     qsort(out->at, (size_t)out->n, sizeof *out->at, by_text);
+  return rc == SQLITE_DONE;
 }
 
 static void rows_free(struct rows *r) {
@@ -465,14 +468,15 @@ static void print_plan(sqlite3 *db, sqlite3_stmt *of) {
   sqlite3_free(sql);
 }
 
-static void compare(sqlite3 *db, sqlite3_stmt *a, sqlite3_stmt *b, bool ordered) {
+/* Returns false if the table has refused the statement. */
+static bool compare(sqlite3 *db, sqlite3_stmt *a, sqlite3_stmt *b, bool ordered) {
   struct rows x = {0}, y = {0};
-  run(a, &x, ordered);
-  run(b, &y, ordered);
+  bool has_run = run(a, &x, ordered);
+  assert_true(run(b, &y, ordered));
   bool same = x.n == y.n;
   for (int i = 0; same && i < x.n; i++)
     same = strcmp(x.at[i], y.at[i]) == 0;
-  if (!same) {
+  if (has_run && !same) {
     char *sql = sqlite3_expanded_sql(a);
     print_plan(db, a);
     for (int i = 0; i < x.n || i < y.n; i++)
@@ -482,11 +486,12 @@ static void compare(sqlite3 *db, sqlite3_stmt *a, sqlite3_stmt *b, bool ordered)
   }
   rows_free(&x);
   rows_free(&y);
+  return has_run;
 }
 
 /* How much was left to the store, so that the test does not pass by pushing nothing. */
 struct coverage {
-  int terms, lists, limits, orders;
+  int terms, lists, limits, orders, runs, refusals;
 };
 
 static void look_at_plan(sqlite3 *db, sqlite3_stmt *stmt, struct coverage *c) {
@@ -533,7 +538,8 @@ static void same_rows_as_a_full_scan(void **state) {
     look_at_plan(db, a, &c);
     for (int run_ = 0; run_ < (q.parameters ? RUNS : 1); run_++) {
       bind(a, b, q.parameters, values);
-      compare(db, a, b, q.ordered);
+      c.runs++;
+      c.refusals += !compare(db, a, b, q.ordered);
     }
     sqlite3_finalize(a);
     sqlite3_finalize(b);
@@ -541,6 +547,8 @@ static void same_rows_as_a_full_scan(void **state) {
   sqlite3_finalize(values);
   print_message("plans with terms %d, lists %d, limit %d, order %d\n", c.terms, c.lists, c.limits,
                 c.orders);
+  print_message("%d of %d runs refused\n", c.refusals, c.runs);
+  assert_true(c.refusals < c.runs / 5);
   assert_true(c.terms > QUERIES / 2 && c.lists > 50 && c.limits > 20 && c.orders > 100);
   host_close(db);
 }

@@ -11,10 +11,13 @@ from support import HOUR_MS, clock
 
 SEED, QUERIES = map(int, os.environ.get("MSG_PUSHDOWN", "1 300").split())
 TEXTS = ["id", "topic", "state", "sender", "owner", "key", '"group"', "reason", "part_of", "wait_for"]
-NUMBERS = ["seq", "exclusive", "priority", "attempts", "timestamp", "deliver_at", "delete_at", "since", "until"]
+TIMES = ["timestamp", "deliver_at", "delete_at", "since", "until"]
+NUMBERS = ["seq", "exclusive", "priority", "attempts", *TIMES]
 HIDDEN = ["part_of", "wait_for", "on_failure", "ttl_ms", "recipient", "max_attempts", "delete_after_processing_ms"]
 ORDERS = ["id", "seq", "timestamp, seq", "deliver_at, seq", "attempts, seq", *["priority, deliver_at, seq"] * 3]
 ODD_VALUES = ["NULL", "''", "5", "'5'", "0.5", "-1", "x'61'", "'$a'", "9223372036854775807", "CAST(x'ff' AS TEXT)"]
+# Times refuse text that is not a number, so these have blobs in its place.
+ODD_TIMES = ["NULL", "x''", "5", "'5'", "0.5", "-1", "x'61'", "' 5e20 '", "9223372036854775807", "x'ff'"]
 NAMES = ["a", "A", "5", "05", "$a", "\u0100", "it's"]
 TOPICS = ["mail", "mail.eu", "5"]
 
@@ -84,11 +87,13 @@ class Pushdown(support.Case):
     def term(self):
         pick = self.random.choice
         column = pick([*TEXTS, *NUMBERS, "state", "state", "topic", "value"])
-        values = [pick(self.values[column] if self.random.random() < 0.9 else ODD_VALUES) for _ in range(3)]
+        odd = ODD_TIMES if column in TIMES else ODD_VALUES
+        values = [pick(self.values[column] if self.random.random() < 0.9 else odd) for _ in range(3)]
         if self.random.random() < 0.3:
             values = [f"(SELECT {value})" for value in values]  # The plan does not know such a value.
         forms = ["= {}", "= {}", "IN ({}, {}, {})", "IN ({}, {})", "<> {}", "< {}", "<= {}", "> {}", ">= {}"]
-        forms += ["BETWEEN {} AND {}", "IS NULL", "NOT NULL", "COLLATE NOCASE <> {}", "GLOB 'mai*'"]
+        forms += ["BETWEEN {} AND {}", "IS NULL", "NOT NULL", "COLLATE NOCASE <> {}"]
+        forms += ["GLOB '1*'" if column in TIMES else "GLOB 'mai*'"]
         return f"{column} {pick(forms).format(*values)}"
 
     def query(self):
