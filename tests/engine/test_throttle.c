@@ -180,10 +180,41 @@ static void a_slow_claim_returns_before_its_leases_end(void **state) {
   rig_close(&r);
 }
 
+static bool has_record(peer *p, const char *topic) {
+  char *body = NULL;
+  int64_t version;
+  assert_int_equal(
+      p->session->ops->records.get(p->session, "throttle", topic, &body, &version, NULL), MSG_OK);
+  msg_free(body);
+  return version != MSG_RECORD_ABSENT;
+}
+
+static void a_new_record_removes_those_of_full_buckets(void **state) {
+  rig r;
+  peer a;
+  rig_open(&r, RIG_KIND(state));
+  peer_open(&r, &a, "a");
+  set_policy(&a, "t.fast.*", "rate_per_s=1");
+  set_policy(&a, "t.slow", "rate_per_s=0.0001");
+  add(&a, "t.fast.old", "1");
+  add(&a, "t.slow", "22");
+  assert_string_equal(claim(&a, 9, NULL), "12");
+  msg_clock_shift(120000);
+  add(&a, "t.fast.recent", "3");
+  add(&a, "t.fast.new", "4");
+  assert_string_equal(claim(&a, 9, NULL), "34");
+  assert_false(has_record(&a, "t.fast.old"));
+  assert_true(has_record(&a, "t.slow"));
+  assert_true(has_record(&a, "t.fast.recent"));
+  msg_clock_shift(0);
+  rig_close(&r);
+}
+
 int main(void) {
   const struct CMUnitTest tests[] = {
       RIG_TEST(priority_decides_within_the_limits, file),
       RIG_TEST(equal_priorities_take_even_turns, memory),
+      RIG_TEST(a_new_record_removes_those_of_full_buckets, file),
       RIG_TEST(a_lost_race_starts_the_choice_again, file),
       RIG_TEST(a_waiting_transaction_finds_a_due_job, memory),
       RIG_TEST(committed_jobs_survive_a_later_failure, file),

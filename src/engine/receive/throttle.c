@@ -16,6 +16,8 @@ enum {
   POLICY_POLL_MS = MSG_POLICIES_REFRESH_MS / 4,
   CONTENTION_MS = 1000, /* A claim competes for the record this long before it finds nothing. */
   REFUND_TRIES = 3,
+  IDLE_MS = 60000,     /* A record stays at least this long after its last use. */
+  PAGE_RECORDS = 8,    /* A new record checks this many others. */
   LOST_RACES_MAX = 16, /* A claim that has lost this often takes a job of any priority. */
 };
 
@@ -117,6 +119,43 @@ static int write_record(topic_claim *c, msg_session *session, double spent, msg_
   return rc;
 }
 
+/* A page of records, of which `names` has those that no longer limit anything. */
+typedef struct record_page {
+  const msg_policies *policies;
+  int64_t now_ms, versions[PAGE_RECORDS];
+  msg_texts names;
+  unsigned listed;
+} record_page;
+
+static int note_idle(void *arg, const msg_named_record *record, msg_err *err) {
+  record_page *page = arg;
+  double rate = msg_policies_find(page->policies, record->name)->rate_per_s;
+  double idle_ms = (double)page->now_ms - (double)msg_fields_int(record->body, "at", 0);
+  page->listed++;
+  if (idle_ms < IDLE_MS || (rate > 0 && rate * idle_ms < 1000) ||
+      msg_fields_int(record->body, "locked_until", 0) > page->now_ms)
+    return MSG_OK;
+  page->versions[page->names.n] = record->version;
+  return msg_texts_add(&page->names, record->name) == MSG_OK ? MSG_OK : msg_err_nomem(err);
+}
+
+/* The policy of a pattern can limit ever new topics. A missing record means a full bucket, so a
+ * topic that needs a new record first removes a few others whose buckets are full again. */
+static int remove_idle_records(const topic_claim *c, msg_session *session, msg_err *err) {
+  static atomic_uint position; /* The next page begins after so many records. */
+  if (c->version != MSG_RECORD_ABSENT)
+    return MSG_OK;
+  const msg_record_range range = {.kind = KIND, .skip = position, .limit = PAGE_RECORDS};
+  record_page page = {.policies = c->t->policies, .now_ms = session->ops->records.now_ms(session)};
+  int rc = MSG_STORE(c->t->use, session, records.list, &range, note_idle, &page, err);
+  position = page.listed < PAGE_RECORDS ? 0 : (unsigned)(range.skip + page.listed - page.names.n);
+  for (size_t i = 0; (rc == MSG_OK || rc == MSG_LOCKED) && i < page.names.n; i++)
+    rc = MSG_STORE(c->t->use, session, records.remove, KIND, page.names.at[i], page.versions[i],
+                   err);
+  msg_texts_clear(&page.names);
+  return rc == MSG_LOCKED || rc == MSG_AUTH ? MSG_OK : rc;
+}
+
 /* Errors: MSG_LOCKED, without a text, while another worker is claiming. */
 static int read_allowance(topic_claim *c, msg_session *session, msg_err *err) {
   const msg_topic_policy *p = c->policy;
@@ -152,7 +191,8 @@ static int claim_in_transaction(msg_session *session, void *arg, msg_err *err) {
   int rc = read_allowance(c, session, err);
   if (rc == MSG_OK && c->query.count > 0)
     rc = msg_retry_claim(t->use, t->policies, session, &c->query, t->out, err);
-  if (rc == MSG_OK && t->out->n > c->before && c->policy->rate_per_s > 0)
+  if (rc == MSG_OK && t->out->n > c->before && c->policy->rate_per_s > 0 &&
+      (rc = remove_idle_records(c, session, err)) == MSG_OK)
     rc = write_record(c, session, (double)(t->out->n - c->before), err);
   return rc;
 }
@@ -167,7 +207,8 @@ static int claim_with_reservation(topic_claim *c, msg_session *session, msg_err 
   int rc;
   for (;;) {
     rc = read_allowance(c, session, err);
-    if (rc == MSG_OK && c->query.count > 0) {
+    if (rc == MSG_OK && c->query.count > 0 &&
+        (rc = remove_idle_records(c, session, err)) == MSG_OK) {
       if (locks) /* The timeout bounds both this write and the claim. */
         c->locked_until_ms =
             session->ops->records.now_ms(session) + 2 * t->use->actor.settings->write_timeout_ms;
