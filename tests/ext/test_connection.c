@@ -135,6 +135,22 @@ static void a_closed_connection_leaves_no_participant(void **state) {
   host_close(a);
 }
 
+static void a_failed_withdrawal_is_repeated(void **state) {
+  (void)state;
+  const char *path = host_path();
+  sqlite3 *a = host_open_node(path, "a"), *b = host_open(path);
+  host_run(b, "SELECT msg_listen('news')");
+  host_run(a, "BEGIN IMMEDIATE");
+  host_close(b);
+  host_run(a, "COMMIT");
+  assert_int_equal(host_int(a, "SELECT count(*) FROM msg_participants WHERE NOT alive"), 1);
+  assert_int_equal(host_int(a, "SELECT missed FROM msg_listeners"), 0);
+  host_run(a, "SELECT msg_enqueue('t', 1)");
+  assert_string_equal(host_text(a, "SELECT group_concat(node) FROM msg_participants"), "a");
+  assert_int_equal(host_int(a, "SELECT count(*) FROM msg_listeners"), 0);
+  host_close(a);
+}
+
 static void opening_again_is_the_same_node(void **state) {
   (void)state;
   sqlite3 *db = host_open(host_path());
@@ -338,6 +354,7 @@ int main(void) {
       cmocka_unit_test(close_refused_and_tried_again),
       cmocka_unit_test(zombies_end),
       cmocka_unit_test(a_closed_connection_leaves_no_participant),
+      cmocka_unit_test(a_failed_withdrawal_is_repeated),
       cmocka_unit_test(opening_again_is_the_same_node),
       cmocka_unit_test(last_insert_rowid_is_the_hosts),
       cmocka_unit_test(the_first_verb_makes_the_temp_tables),

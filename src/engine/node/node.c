@@ -5,6 +5,7 @@
 #include "base/process.h"
 #include "base/str.h"
 #include "engine/node/node_int.h"
+#include "store/closed_nodes.h"
 
 static msg_node *nodes; /* guarded by the registry's lock */
 
@@ -201,6 +202,8 @@ void msg_node_close(msg_node *node) {
     msg_cond_wait_until(node->idle, node->mtx, MSG_NEVER);
   int attached = node->attached;
   msg_mutex_unlock(node->mtx);
+  if (node->automatic && node->may_be_listed)
+    msg_closed_nodes_add(node->id);
   msg_cursor_detach(node->cursor, attached);
   free_node(node);
 }

@@ -62,6 +62,7 @@ struct msg_node {
 
   /* shared: atomic */
   atomic_bool shut;
+  atomic_bool may_be_listed; /* It has announced itself, and no withdrawal is known to be final. */
   /* The node has seen `policies` while they were fresh. Until then it never falls back on them. */
   atomic_bool has_policies;
   atomic_uint empty_wakes; /* Local claims were woken this often since one last got a job. */

@@ -3,7 +3,6 @@
 #include "base/process.h"
 #include "engine/node/follow.h"
 #include "engine/node/node_int.h"
-#include "store/health.h"
 
 msg_participant msg_node_participant(const msg_node *node) {
   static char implementation[] = "sqlite-msg";
@@ -27,6 +26,8 @@ int msg_node_announce(msg_node *node, msg_call *call, msg_err *err) {
     return rc;
   msg_participant me = msg_node_participant(node);
   rc = MSG_STORE(&u, msg_call_looks(call), membership.presence_put, &me, err);
+  if (rc != MSG_BUSY) /* After another failure, the row may have been written. */
+    node->may_be_listed = true;
   if (rc == MSG_OK && msg_store_has(node->store, MSG_CAP_TEND))
     msg_cursor_rouse(node->cursor, &u.policy->settings, msg_follow);
   msg_use_end(&u);
@@ -38,9 +39,12 @@ int msg_node_withdraw(msg_node *node, msg_call *call, msg_err *err) {
   if (rc != MSG_OK)
     return rc;
   msg_cursor_leaves(node->cursor);
-  if ((rc = msg_health_require(node->store, err)) != MSG_OK)
-    return rc; /* The announcement expires by itself, so no close waits through an outage. */
   msg_node_count(node, MSG_STAT_STORE_CALLS, 1);
-  rc = call->session->ops->membership.presence_withdraw(call->session, node->id, false, err);
-  return rc == MSG_NOTFOUND ? MSG_OK : rc;
+  msg_session *session = call->session;
+  rc = session->ops->membership.presence_withdraw(session, node->id, false, err);
+  if (rc != MSG_OK && rc != MSG_NOTFOUND)
+    return rc;
+  node->may_be_listed = /* The host can still roll the withdrawal back. */
+      msg_session_is_local(session) && session->ops->transaction.blocks_writers(session);
+  return MSG_OK;
 }

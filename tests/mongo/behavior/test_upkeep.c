@@ -5,6 +5,7 @@
 #include <unistd.h>
 
 #include "base/clock.h"
+#include "store/closed_nodes.h"
 #include "store/mongo/format/driver.h"
 #include "support/child.h"
 #include "support/host.h"
@@ -48,7 +49,23 @@ static void lanes_are_dropped_and_indexes_return(void **state) {
   host_close(db);
 }
 
+static void a_heartbeat_withdraws_a_closed_node(void **state) {
+  (void)state;
+  char database[64], uri[1200];
+  (void)snprintf(database, sizeof database, "closed_%ld", (long)getpid());
+  mongod_database(database, NULL, uri, sizeof uri);
+  sqlite3 *closed = open_node(uri);
+  const char *node = host_text(closed, "SELECT node FROM msg_participants");
+  sqlite3 *db = open_node(uri);
+  msg_closed_nodes_add(node);
+  assert_eventually(host_int(db, "SELECT count(*) FROM msg_participants") == 1);
+  assert_int_equal(host_int(db, "SELECT alive FROM msg_participants"), 1);
+  host_close(closed);
+  host_close(db);
+}
+
 int main(void) {
-  const struct CMUnitTest tests[] = {cmocka_unit_test(lanes_are_dropped_and_indexes_return)};
+  const struct CMUnitTest tests[] = {cmocka_unit_test(lanes_are_dropped_and_indexes_return),
+                                     cmocka_unit_test(a_heartbeat_withdraws_a_closed_node)};
   return cmocka_run_group_tests(tests, NULL, NULL);
 }

@@ -108,6 +108,22 @@ class Outage(OutageCase):
         db.close()  # A close does not ask, because each connection of a stopping worker would wait.
         self.assertEqual(len(self.find(collection="msg_participants")), 1)
 
+    def test_nodes_that_close_during_an_outage_stop_their_heartbeats(self):
+        often = {"registry_update_interval_s": 1}
+        db, unnamed, named = self.db("stays", often), self.db(None, often), self.db("named", often)
+        unnamed.rows("SELECT msg_listen('news')")
+        self.stall("find", namespace=f"{self.database}.msg_keys")
+        self.assertIn("UNAVAILABLE", error_of(locked, db, "SELECT msg_enqueue('t', 2)", (), "COMMIT"))
+        self.assertTrue(knows_outage(db))
+        unnamed.close()
+        named.close()
+        self.fail_point("off")
+        until(lambda: not self.find({"sq.automatic": True}, "msg_participants"))
+        until(lambda: not error_of(db.rows, "SELECT msg_ping()"))
+        self.assertEqual(db.column("SELECT node FROM msg_listeners WHERE pattern = 'news'"), [])
+        clock.advance(3_600_000)
+        until(lambda: [each["_id"] for each in self.find(collection="msg_participants")] == ["stays"])
+
     def test_a_sql_handler_without_writes_runs_once(self):
         db, failures = self.db(), []
         db.con.create_function("charge", 0, lambda: failures.append(self.stall("update")))

@@ -69,6 +69,12 @@ typedef struct msg_local_session {
     int64_t swept_at_ms;
     int64_t numbered, numbered_at_ms; /* So many runs got a number in that millisecond. */
   } history;
+  struct msg_local_search {          /* These belong to lifecycle/ended.c. */
+    char position[MSG_NODE_MAX + 1]; /* The next search begins below this name. */
+    int64_t at_ms;                   /* The time of the last search. */
+    unsigned closed_nodes;           /* The value of msg_closed_nodes_count() at that time. */
+    bool repeats;                    /* The last search has found nodes, so there may be more. */
+  } search;
   struct msg_local_subscriptions { /* These belong to delivery/subscriptions.c. */
     msg_subscriptions *set;
     int64_t checksum, read_ms;

@@ -7,6 +7,7 @@
 #include "base/mem.h"
 #include "store/local/db/reading.h"
 #include "store/local/lifecycle/counters.h"
+#include "store/local/lifecycle/ended.h"
 #include "store/matches.h"
 
 /* Node ?2 of queue ?1 has taken the broadcast m. */
@@ -17,6 +18,7 @@
 /* The match of one subscription, which is compiled when it is first needed. */
 typedef struct filter {
   bool loaded;
+  bool ended; /* Its node is unnamed and has ended, so it wants nothing. */
   msg_matches *matches;
   const msg_match *match;
 } filter;
@@ -27,6 +29,8 @@ static int load_filter(msg_local_session *s, const msg_local_listener *l, filter
   const char *what = s->what;
   int rc = msg_matches_read(&s->base, l->node, &f->matches, err);
   s->what = what;
+  if (rc == MSG_OK)
+    rc = msg_local_node_has_ended(s, l->node, &f->ended, err);
   f->match = msg_matches_find(f->matches, l->node, l->pattern);
   f->loaded = true;
   return rc;
@@ -36,8 +40,8 @@ static int is_wanted(msg_local_session *s, const filter *f, int64_t seq, bool *w
                      msg_err *err) {
   static const char sql[] =
       "SELECT " MSG_LOCAL_FREE_COLUMNS " FROM @.msg_store_message AS m WHERE seq = ?1";
-  *wanted = true;
-  if (!f->match)
+  *wanted = !f->ended;
+  if (f->ended || !f->match)
     return MSG_OK;
   sqlite3_stmt *stmt = NULL;
   msg_message m = MSG_MESSAGE_INIT;
@@ -205,11 +209,13 @@ static int add_untaken(msg_local_session *s, const msg_local_listener *l, bool b
   sqlite3_stmt *stmt = NULL;
   filter f = {0};
   int rc = load_filter(s, l, &f, err);
-  if (rc == MSG_OK)
+  if (f.ended)
+    lag->missed = 0;
+  else if (rc == MSG_OK)
     rc = msg_local_bound(s, (backlog ? sql : sql_expired)[f.match != NULL], &stmt, err,
                          backlog && exact ? "ttiit" : "ttii", s->queue, l->node, l->start,
                          msg_clock_now_ms(), l->pattern);
-  while (rc == MSG_OK && (rc = msg_local_row(s, stmt, err)) == MSG_OK) {
+  while (rc == MSG_OK && stmt && (rc = msg_local_row(s, stmt, err)) == MSG_OK) {
     const char *topic = (const char *)sqlite3_column_text(stmt, 0);
     if (!topic) {
       rc = msg_err_nomem(err);

@@ -6,6 +6,7 @@
 #include "base/process.h"
 #include "store/local/db/reading.h"
 #include "store/local/lifecycle/counters.h"
+#include "store/local/lifecycle/ended.h"
 #include "store/local/lifecycle/lag.h"
 #include "store/local/lifecycle/lapsed.h"
 #include "store/local/lifecycle/lease.h"
@@ -405,6 +406,8 @@ int msg_local_sweep(msg_local_session *s, int64_t now_ms, bool force, bool *back
     rc = sweep_now(s, now_ms, force, backlog, err);
   if (rc == MSG_OK && !nothing)
     rc = msg_local_runs_sweep(s, now_ms, err);
+  if (rc == MSG_OK && !nothing)
+    rc = msg_local_ended_sweep(s, now_ms, err);
   if (rc != MSG_OK && s->vanished) {
     s->vanished = false;
     rc = MSG_OK;

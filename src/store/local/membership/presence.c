@@ -4,10 +4,11 @@
 
 #include "base/clock.h"
 #include "base/mem.h"
-#include "base/process.h"
 #include "base/str.h"
+#include "store/closed_nodes.h"
 #include "store/local/db/reading.h"
 #include "store/local/db/reset.h"
+#include "store/local/lifecycle/ended.h"
 
 static const char sql_put[] =
     "INSERT INTO @.msg_store_node(queue, node, host, pid, process, implementation, layout,"
@@ -26,21 +27,23 @@ static const char sql_one[] =
 static const char sql_withdraw[] = "DELETE FROM @.msg_store_node WHERE queue = ?1 AND node = ?2";
 
 /* Its process decides where that can be known, else its last sign of life. */
-static bool is_alive(const msg_local_session *s, const char *process, int64_t last_seen_ms,
-                     int64_t now_ms) {
-  switch (msg_process_liveness(process)) {
+static bool is_alive(const msg_local_session *s, const msg_participant *p, int64_t now_ms) {
+  switch (msg_participant_liveness(p->node, p->process, p->automatic)) {
   case MSG_ALIVE: return true;
   case MSG_DEAD: return false;
   case MSG_UNKNOWN: break;
   }
-  return msg_clock_add(last_seen_ms, s->participant_timeout_ms) >= now_ms;
+  return msg_clock_add(p->last_seen_ms, s->participant_timeout_ms) >= now_ms;
 }
 
 /* ---- participants ---- */
 
+/* Each new row may remove several old ones, so the rows of ended nodes cannot accumulate. */
 static int put_work(msg_local_session *s, void *arg, msg_err *err) {
   const msg_participant *p = arg;
   int rc = msg_local_restore_version_row(s, err);
+  if (rc == MSG_OK)
+    rc = msg_local_ended_remove(s, p->node, err);
   if (rc != MSG_OK)
     return rc;
   return msg_local_exec(s, sql_put, NULL, err, "tttitttiii", s->queue, p->node,
@@ -101,7 +104,7 @@ static int people_add(msg_local_session *s, struct people *l, sqlite3_stmt *stmt
   p->last_seen_ms = sqlite3_column_int64(stmt, 8);
   if (nomem)
     return msg_err_nomem(err);
-  p->alive = is_alive(s, p->process, p->last_seen_ms, now_ms);
+  p->alive = is_alive(s, p, now_ms);
   return MSG_OK;
 }
 
@@ -168,11 +171,13 @@ static int leaving_look(msg_local_session *s, struct leaving *l, msg_err *err) {
   int rc = msg_local_bound(s, sql_one, &stmt, err, "tt", s->queue, l->node);
   l->found = false;
   if (rc == MSG_OK && (rc = msg_local_row(s, stmt, err)) == MSG_OK) {
-    const char *process = (const char *)sqlite3_column_text(stmt, 0);
+    const msg_participant p = {.node = (char *)l->node,
+                               .process = (char *)sqlite3_column_text(stmt, 0),
+                               .last_seen_ms = sqlite3_column_int64(stmt, 1),
+                               .automatic = sqlite3_column_int(stmt, 2) != 0};
     l->found = true;
-    l->alive =
-        is_alive(s, process ? process : "", sqlite3_column_int64(stmt, 1), msg_clock_now_ms());
-    l->automatic = sqlite3_column_int(stmt, 2) != 0;
+    l->alive = is_alive(s, &p, msg_clock_now_ms());
+    l->automatic = p.automatic;
   }
   msg_local_done(s, stmt);
   return rc == MSG_NOTFOUND ? MSG_OK : rc;

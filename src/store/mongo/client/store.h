@@ -43,6 +43,7 @@ typedef struct msg_mongo_queue {
   _Atomic int64_t run_indexes_due_ms; /* Monotonic: when to check the indexes of runs again. */
   atomic_bool uses_sets;              /* This process has seen a sign of members or waiting jobs. */
   atomic_uint announcements;          /* This process has announced so many nodes. */
+  atomic_uint closed_nodes;           /* A heartbeat has dealt with so many closed nodes. */
   atomic_uint sets_checked_at;        /* `announcements` had this value at the last detection. */
   atomic_bool writes_signals;         /* The user has proved the right to store signals. */
   atomic_bool changes_records;        /* A commit has proved that the user may write records. */

@@ -8,6 +8,8 @@
 #include "base/mem.h"
 #include "base/process.h"
 #include "base/str.h"
+#include "store/closed_nodes.h"
+#include "store/health.h"
 #include "store/mongo/client/clock.h"
 #include "store/mongo/client/pool.h"
 #include "store/mongo/client/run.h"
@@ -268,12 +270,16 @@ static int no_participant(const char *node, msg_err *err) {
                      msg_show(node).s);
 }
 
+static void stop_heartbeats(msg_mongo_session *s, const char *node, bool automatic) {
+  msg_mongo_own_drop(s->store, s->queue, node);
+  if (automatic)
+    msg_mongo_heard_drop(s->store, s->queue, node);
+}
+
 static int remove_node(msg_mongo_session *s, msg_mongo_use *u, const char *node,
                        const msg_participant *p, msg_err *err) {
   int64_t gone = 0;
-  msg_mongo_own_drop(s->store, s->queue, node); /* before: or a heartbeat brings it back */
-  if (p && p->automatic)
-    msg_mongo_heard_drop(s->store, s->queue, node);
+  stop_heartbeats(s, node, p && p->automatic); /* A later heartbeat would bring it back. */
   int rc = delete_one(s, u, node, &gone, err);
   if (rc == MSG_OK && p)
     rc = msg_mongo_lane_leave(s, u, node,
@@ -283,9 +289,6 @@ static int remove_node(msg_mongo_session *s, msg_mongo_use *u, const char *node,
 
 static int withdraw(msg_mongo_session *s, msg_mongo_use *u, const char *node, bool only_dead,
                     msg_err *err) {
-  msg_participant own = {.process = (char *)msg_process_self()};
-  if (!only_dead && msg_mongo_own_find(s->store, s->queue, node, &own.automatic))
-    return remove_node(s, u, node, &own, err);
   msg_mongo_people people;
   int rc = msg_mongo_people_load(s, u, &people, err);
   const msg_participant *p = rc == MSG_OK ? msg_mongo_people_find(&people, node) : NULL;
@@ -299,13 +302,36 @@ static int withdraw(msg_mongo_session *s, msg_mongo_use *u, const char *node, bo
   return rc;
 }
 
+int msg_mongo_withdraw_closed(msg_mongo_session *s, msg_mongo_use *u, msg_err *err) {
+  const unsigned count = msg_closed_nodes_count();
+  if (s->queue->closed_nodes == count)
+    return MSG_OK;
+  msg_mongo_people people;
+  int rc = msg_mongo_people_load(s, u, &people, err);
+  for (size_t i = 0; (rc == MSG_OK || rc == MSG_NOTFOUND) && i < people.n; i++) {
+    const msg_participant *p = &people.at[i];
+    if (msg_closed_nodes_have(p->node, p->process, p->automatic))
+      rc = remove_node(s, u, p->node, p, err);
+  }
+  msg_mongo_people_clear(&people);
+  if (rc != MSG_OK && rc != MSG_NOTFOUND)
+    return rc;
+  s->queue->closed_nodes = count;
+  return MSG_OK;
+}
+
+/* No close waits through an outage. The node's heartbeats end in any case. */
 int msg_mongo_presence_withdraw(msg_session *base, const char *node, bool only_dead, msg_err *err) {
   msg_mongo_session *s = (msg_mongo_session *)base;
   msg_mongo_use u;
-  int rc = msg_mongo_take_bounded(s, "withdraw", &u, err);
-  if (rc != MSG_OK)
+  msg_participant own = {.process = (char *)msg_process_self()};
+  const bool is_own = !only_dead && msg_mongo_own_find(s->store, s->queue, node, &own.automatic);
+  if (is_own)
+    stop_heartbeats(s, node, own.automatic);
+  int rc = only_dead ? MSG_OK : msg_health_require(base->store, err);
+  if (rc != MSG_OK || (rc = msg_mongo_take_bounded(s, "withdraw", &u, err)) != MSG_OK)
     return rc;
-  rc = withdraw(s, &u, node, only_dead, err);
+  rc = is_own ? remove_node(s, &u, node, &own, err) : withdraw(s, &u, node, only_dead, err);
   msg_mongo_give(&u);
   if (rc == MSG_OK && !only_dead) /* who has the id next shall not be handed the same */
     msg_mongo_seen_flush(s);

@@ -17,6 +17,8 @@ void msg_mongo_presence_tell(msg_mongo_session *s, const char *node, const char 
 /** The own nodes live on, and those long dead are removed. Then the implementation
  *  check of what the others say. */
 int msg_mongo_heartbeat(msg_mongo_session *s, msg_mongo_use *u, msg_err *err);
+/** Repeat the withdrawals of this process's unnamed nodes that have failed (closed_nodes.h). */
+int msg_mongo_withdraw_closed(msg_mongo_session *s, msg_mongo_use *u, msg_err *err);
 /** How often, by the settings of the process's nodes. */
 int64_t msg_mongo_beat_ms(const msg_mongo_session *s);
 

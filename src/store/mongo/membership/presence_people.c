@@ -4,7 +4,7 @@
 
 #include "base/clock.h"
 #include "base/mem.h"
-#include "base/process.h"
+#include "store/closed_nodes.h"
 #include "store/mongo/catalog/queue.h"
 #include "store/mongo/client/clock.h"
 #include "store/mongo/client/run.h"
@@ -13,8 +13,9 @@
 
 /* By its process where that can be seen, else by its last sign of life. */
 bool msg_mongo_is_alive(const msg_mongo_session *s, const bson_t *doc) {
-  const char *process = msg_mongo_get_text(doc, "sq.process");
-  switch (msg_process_liveness(process ? process : "")) {
+  switch (msg_participant_liveness(msg_mongo_get_text(doc, "_id"),
+                                   msg_mongo_get_text(doc, "sq.process"),
+                                   msg_mongo_get_int(doc, "sq.automatic", 0) != 0)) {
   case MSG_ALIVE: return true;
   case MSG_DEAD: return false;
   case MSG_UNKNOWN: break;

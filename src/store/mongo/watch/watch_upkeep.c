@@ -156,7 +156,9 @@ static void look_for_groups(msg_mongo_upkeep *k) {
 static void beat(msg_mongo_upkeep *k, bool claims) {
   msg_mongo_use u;
   if (msg_mongo_take(k->session->store, "announce", &u, NULL) == MSG_OK) {
-    if (msg_mongo_heartbeat(k->session, &u, NULL) == MSG_OK && msg_clock_mono_ms() >= k->beat_ms)
+    if (msg_mongo_heartbeat(k->session, &u, NULL) == MSG_OK &&
+        msg_mongo_withdraw_closed(k->session, &u, NULL) == MSG_OK &&
+        msg_clock_mono_ms() >= k->beat_ms)
       msg_mongo_indexes_repair(k->session, &u, &k->repair_turn);
   }
   msg_mongo_give(&u);

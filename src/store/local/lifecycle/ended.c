@@ -1,0 +1,129 @@
+#include "store/local/lifecycle/ended.h"
+
+#include <stdio.h>
+#include <string.h>
+
+#include "base/clock.h"
+#include "store/closed_nodes.h"
+#include "store/local/db/reading.h"
+
+/* One search reads, removes, and asks the system in vain about at most so many participants. */
+enum { READ_MAX = 64, REMOVED_MAX = 16, KEPT_MAX = 16 };
+enum { SEARCH_PAUSE_MS = 10000 };
+
+#define NODES "SELECT node, process, automatic FROM @.msg_store_node WHERE queue = ?1 AND node "
+
+/* Returns MSG_UNKNOWN for a node that stays without a question to the system. That includes all
+ * nodes in memory, which the child of a fork continues although their rows name the parent. */
+static enum msg_liveness liveness_of(const msg_local_session *s, sqlite3_stmt *row) {
+  const char *node = (const char *)sqlite3_column_text(row, 0);
+  const char *process = (const char *)sqlite3_column_text(row, 1);
+  if (!s->store->path[0] || !node || !process || !sqlite3_column_int(row, 2))
+    return MSG_UNKNOWN;
+  if (strcmp(process, msg_process_self()) != 0)
+    return msg_process_liveness(process);
+  return msg_closed_nodes_have(node, process, true) ? MSG_DEAD : MSG_UNKNOWN;
+}
+
+int msg_local_node_has_ended(msg_local_session *s, const char *node, bool *ended, msg_err *err) {
+  sqlite3_stmt *stmt = NULL;
+  int rc = msg_local_bound(s, NODES "= ?2", &stmt, err, "tt", s->queue, node);
+  if (rc == MSG_OK)
+    rc = msg_local_row(s, stmt, err);
+  *ended = rc == MSG_OK && liveness_of(s, stmt) == MSG_DEAD;
+  msg_local_done(s, stmt);
+  return rc == MSG_NOTFOUND ? MSG_OK : rc;
+}
+
+static int add_unless_claiming(msg_local_session *s, const char *node, msg_texts *nodes,
+                               msg_err *err) {
+  static const char sql[] =
+      "SELECT 1 FROM @.msg_store_claim WHERE seq >= ?2 AND seq < 0 AND owner = ?1";
+  sqlite3_stmt *stmt = NULL;
+  int64_t claims = 0;
+  int rc = msg_local_bound(s, sql, &stmt, err, "ti", node, INT64_MIN);
+  if (rc == MSG_OK)
+    rc = msg_local_number(s, stmt, &claims, err);
+  if (rc == MSG_OK && !claims && msg_texts_add(nodes, node) != MSG_OK)
+    rc = msg_err_nomem(err);
+  return rc;
+}
+
+/* Reads downward from the session's position, and then from the last name. The cost of a search
+ * does not depend on the number of participants, of which an older version may have left many. */
+static int find_ended(msg_local_session *s, msg_texts *nodes, struct msg_local_search *next,
+                      msg_err *err) {
+  static const char sql[] = "SELECT * FROM (" NODES "< ?2 ORDER BY node DESC LIMIT ?3) UNION ALL "
+                            "SELECT * FROM (" NODES ">= ?2 ORDER BY node DESC LIMIT ?3)";
+  sqlite3_stmt *stmt = NULL;
+  int rc =
+      msg_local_bound(s, sql, &stmt, err, "tti", s->queue, s->search.position, (int64_t)READ_MAX);
+  size_t known = 0;
+  for (int i = 0; rc == MSG_OK && i < READ_MAX && (rc = msg_local_row(s, stmt, err)) == MSG_OK;
+       i++) {
+    const enum msg_liveness state = liveness_of(s, stmt);
+    const char *node = (const char *)sqlite3_column_text(stmt, 0);
+    snprintf(next->position, sizeof next->position, "%s", node ? node : "");
+    if (state == MSG_DEAD)
+      rc = add_unless_claiming(s, node, nodes, err);
+    known += state != MSG_UNKNOWN;
+    if (nodes->n == REMOVED_MAX || known - nodes->n == KEPT_MAX)
+      break;
+  }
+  msg_local_done(s, stmt);
+  return rc == MSG_NOTFOUND ? MSG_OK : rc;
+}
+
+/* A named node may have taken over an id since the search. The participant goes last, so that a
+ * failure leaves no listener without one. */
+static int remove_nodes(msg_local_session *s, void *arg, msg_err *err) {
+  static const char sql[] = "DELETE FROM @.msg_store_node WHERE queue = ?1 AND node = ?2";
+  const msg_texts *nodes = arg;
+  int rc = MSG_OK;
+  for (size_t i = 0; rc == MSG_OK && i < nodes->n; i++) {
+    bool ended;
+    rc = msg_local_node_has_ended(s, nodes->at[i], &ended, err);
+    if (ended && (rc = msg_local_forget_node(s, nodes->at[i], err)) == MSG_OK)
+      rc = msg_local_exec(s, sql, NULL, err, "tt", s->queue, nodes->at[i]);
+  }
+  return rc;
+}
+
+/* The host's busy handler must not wait for this write either. */
+static int try_remove_nodes(msg_local_session *s, void *nodes, msg_err *err) {
+  const bool tries_only = s->tries_only, try_failed = s->try_failed;
+  s->tries_only = true;
+  int rc = msg_local_try_write(s, "sweep", true, remove_nodes, nodes, err);
+  s->tries_only = tries_only;
+  s->try_failed = try_failed;
+  return rc;
+}
+
+static int search(msg_local_session *s, int64_t now_ms, msg_local_work remove, msg_err *err) {
+  struct msg_local_search next = {.at_ms = now_ms, .closed_nodes = msg_closed_nodes_count()};
+  msg_texts nodes = {0};
+  int rc = find_ended(s, &nodes, &next, err);
+  if (rc == MSG_OK && nodes.n > 0)
+    rc = remove(s, &nodes, err);
+  next.repeats = rc == MSG_OK && nodes.n > 0;
+  if (rc != MSG_BUSY)
+    s->search = next;
+  msg_texts_clear(&nodes);
+  return rc == MSG_AUTH ? MSG_OK : rc;
+}
+
+int msg_local_ended_remove(msg_local_session *s, const char *node, msg_err *err) {
+  snprintf(s->search.position, sizeof s->search.position, "%s", node);
+  return search(s, msg_clock_now_ms(), remove_nodes, err);
+}
+
+int msg_local_ended_sweep(msg_local_session *s, int64_t now_ms, msg_err *err) {
+  struct msg_local_search *last = &s->search;
+  if (!last->at_ms) /* A short connection that does not announce its node has to stay cheap. */
+    *last = (struct msg_local_search){.at_ms = now_ms, .closed_nodes = msg_closed_nodes_count()};
+  const bool is_recent = now_ms >= last->at_ms && now_ms - last->at_ms < SEARCH_PAUSE_MS;
+  if (is_recent && !last->repeats && last->closed_nodes == msg_closed_nodes_count())
+    return MSG_OK;
+  int rc = search(s, now_ms, try_remove_nodes, err);
+  return rc == MSG_BUSY ? MSG_OK : rc;
+}
