@@ -4,7 +4,7 @@
 import json
 import time
 
-from harness import HOUR_MS, LAYOUT, OwnServer, clock, golden, home, java_message, main, support, until
+from harness import HOUR_MS, LAYOUT, OwnServer, clock, golden, home, java_message, long, main, support, until
 from intercept import intercepted
 from released.build import released_worker
 from stepped import SteppedWorker
@@ -114,24 +114,24 @@ class Copying(EventCase):
         rival.result()
         self.assert_each_has(events, "event_id")
         attempts = self.profile({"command.find": home(TOPIC), "command.startTransaction": True})
-        first, *retries = (attempt["nreturned"] for attempt in attempts)
-        self.assertEqual((first, set(retries)), (50, {1}))
+        self.assertEqual([attempt["nreturned"] for attempt in attempts], [50, 1])
 
     def test_a_locked_collection_does_not_fail_a_claim(self):
         self.enterContext(clock.paused())  # Only the claims copy.
-        [event] = self.from_java("a")
+        [event] = self.from_java("a", timestamp=long(clock.now_ms() + 600000))  # A slow test does not age it.
         lock_timeout = {"errorCode": 24, "namespace": f"{self.database}.{home('billing')}"}
         self.fail_point("alwaysOn", failCommands=["insert"], **lock_timeout)
         self.copy()
         self.assertEqual(len(self.unflagged()), 1)
-        finding = "SELECT value FROM msg_doctor WHERE item = 'blocked copy of events'"
-        clock.advance(5000)
-        self.assertIn(event, self.n.one(finding))
-        self.assertIsNone(self.db(None, {"queue": "other"}).one(finding))
+        finding = "SELECT item FROM msg_doctor WHERE value LIKE '%without its jobs is ' || ? || '%'"
+        self.assertEqual(self.n.column(finding, event), ["events without jobs"])
+        clock.advance(605000)
+        self.assertEqual(self.n.column(finding, event), ["blocked copy of events"])
+        self.assertIsNone(self.db(None, {"queue": "other"}).one(finding, ""))
         self.fail_point("off")
         self.copy()
         self.assert_each_has(["a"])
-        self.assertIsNone(self.n.one(finding))
+        self.assertIsNone(self.n.one(finding, ""))
 
     def test_a_process_has_one_copier_however_slow_it_is(self):
         first, second = self.db(None, {"write_timeout_ms": 60000}), self.db()
@@ -166,7 +166,20 @@ class Copying(EventCase):
         self.assertTrue(raced)
         self.assert_each_has(["raced"])
 
-    def test_a_killed_copier_does_not_block_its_rivals(self):
+    def has_orphan(self):
+        """Tells whether a transaction has lost its connection, and has been idle for long enough to be ended."""
+        pipeline = [{"$currentOp": {"idleConnections": True, "idleSessions": True}}]
+        reply = self.admin.run("admin", {"aggregate": 1, "pipeline": pipeline, "cursor": {"batchSize": 10000}})
+        running = reply["cursor"]["firstBatch"]
+        connections = {op.get("connectionId") for op in running if op["type"] != "idleSession"}
+        return any(
+            op["connectionId"] not in connections and op["transaction"]["timeInactiveMicros"] >= 200000
+            for op in running
+            if op["type"] == "idleSession"
+        )
+
+    def test_a_killed_copier_holds_up_its_events_for_two_passes(self):
+        self.enterContext(clock.paused())  # Only the claims copy, and only their passes end transactions.
         worker = self.worker()
         self.from_java("a", "b")
         before = self.entered()
@@ -175,10 +188,12 @@ class Copying(EventCase):
         until(lambda: self.entered() > before)
         worker.kill()
         self.fail_point("off")
-        self.assertEqual(self.jobs("billing"), [])
+        until(self.has_orphan)
+        # The first pass takes the transaction for a live rival's. The second skips the same event, and ends it.
+        for is_open in True, False:
+            self.copy()
+            self.assertEqual((self.jobs("billing"), self.has_orphan()), ([], is_open))
         self.copy()
-        self.copy()  # This pass meets the same event again, and ends the transaction.
-        self.copy_all()
         self.assert_each_has(["a", "b"])
 
     def test_the_search_reads_no_other_document_and_restores_its_index(self):
