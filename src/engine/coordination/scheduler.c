@@ -245,6 +245,8 @@ int msg_scheduler_run(const msg_wait *wait, msg_err *err) {
 }
 
 void msg_scheduler_note_jobs(const msg_wait *wait, const msg_list *jobs) {
+  if (!msg_store_has(wait->use->node->store, MSG_CAP_SERVER))
+    return;
   for (size_t i = 0; i < jobs->n && !wait->use->node->scheduler.copies; i++)
     if (msg_job_event_topic(&jobs->at[i]))
       expect_claim(wait->use, msg_clock_mono_ms() + REFRESH_MS);
