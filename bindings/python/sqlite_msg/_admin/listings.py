@@ -90,11 +90,11 @@ def _jobs_of_event(db: Database, which: Filter, id: str, cut: int | None) -> lis
 
 def _ids_named(db: Database, which: Filter) -> list[str]:
     """Look for an id among the jobs first, because an old dead letter would come after all newer runs."""
+    if id := whole_id(which.search):
+        return [id] if job(db, id) else []
     part = id_part(which.search or "")
     if part is None:
         return []
-    if len(part) == 24:
-        return [part] if job(db, part) else []
     page = read_page(scan_jobs(db, which, None, "attempts"), 50, seconds=SEARCH_S / 2)
     return [row["id"] for row in page.rows if row["id"].endswith(part)]
 

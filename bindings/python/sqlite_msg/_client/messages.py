@@ -22,10 +22,7 @@ _encode = json.JSONEncoder(ensure_ascii=False, allow_nan=False).encode
 
 def enqueue(db: Host, topic: str, value: Payload, **options: object) -> str:
     """Add a job for one worker and return its id. Like an INSERT, it needs a commit."""
-    if not enqueue_hooks:
-        return _write(db, "msg_enqueue", topic, value, options)
-    with in_hooks(enqueue_hooks, topic, options):
-        return _write(db, "msg_enqueue", topic, value, options)
+    return _write(db, "msg_enqueue", topic, value, options, enqueue_hooks)
 
 
 async def enqueue_async(db: AwaitableHost, topic: str, value: Payload, **options: object) -> str:
@@ -58,10 +55,7 @@ def send(db: Host, topic: str, value: Payload, **options: object) -> str:
 
     With the option `group`, each subscriber handles that group's events one at a time and in order.
     """
-    if not send_hooks:
-        return _write(db, "msg_send", topic, value, options)
-    with in_hooks(send_hooks, topic, options):
-        return _write(db, "msg_send", topic, value, options)
+    return _write(db, "msg_send", topic, value, options, send_hooks)
 
 
 async def send_async(db: AwaitableHost, topic: str, value: Payload, **options: object) -> str:
@@ -123,7 +117,12 @@ def in_hooks(registered: Hooks, topic: str, options: dict[str, object]) -> Itera
     hooks.leave(None)
 
 
-def _write(host: Host, function: str, address: str, value: Payload, options: dict[str, object]) -> str:
+def _write(
+    host: Host, function: str, address: str, value: Payload, options: dict[str, object], hooks: Hooks | None = None
+) -> str:
+    if hooks:
+        with in_hooks(hooks, address, options):
+            return _write(host, function, address, value, options)
     placeholder, parameter = _bind(value)
     encoded = encode_options(options) if options else None
 

@@ -328,8 +328,7 @@ static int look_in_order(struct looking *l, msg_err *err) {
   msg_texts_sort_unique(&l->listed);
   if (rc != MSG_OK || l->listed.n == known)
     return rc;
-  while (l->got.n > before)
-    msg_message_clear(&l->got.at[--l->got.n]);
+  msg_list_truncate(&l->got, before);
   return look_at(l, err);
 }
 
@@ -353,8 +352,8 @@ static int look_for_unnamed(struct looking *l, size_t before, bool *more, msg_er
     return MSG_OK;
   int rc = msg_mongo_look_unnamed(l->s, l->u, err);
   *more = rc == MSG_OK && msg_mongo_is_unnamed(l->s);
-  while (*more && l->got.n > before)
-    msg_message_clear(&l->got.at[--l->got.n]);
+  if (*more)
+    msg_list_truncate(&l->got, before);
   return rc;
 }
 
