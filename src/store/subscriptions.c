@@ -39,7 +39,7 @@ static int compare_names(const void *a, const void *b) {
 }
 
 static int check_unreadable(const msg_unit *unit, msg_err *err) {
-  const msg_message *event = unit ? msg_subscriptions_unmatched(NULL, unit) : NULL;
+  const msg_message *event = unit ? msg_unit_first_grouped_event(unit) : NULL;
   if (!event)
     return MSG_OK;
   return msg_err_set(err, MSG_AUTH,

@@ -30,9 +30,12 @@ void msg_subscriptions_release(msg_subscriptions *set);
 /** Tells whether a broadcast on the topic makes a job. Unless `only` is NULL, it is an entry of
  *  set->names, and no other name counts. */
 bool msg_subscriptions_match(const msg_subscriptions *set, const char *only, const char *topic);
-/** Returns the unit's first grouped event that matches nothing in the set, or NULL. With the empty
- *  set, that is its first grouped event. */
+/** Returns the unit's first grouped event that matches nothing in the set, or NULL. */
 const msg_message *msg_subscriptions_unmatched(const msg_subscriptions *set, const msg_unit *unit);
+/** Returns the unit's first grouped event, or NULL if it has none. */
+static inline const msg_message *msg_unit_first_grouped_event(const msg_unit *unit) {
+  return msg_subscriptions_unmatched(NULL, unit);
+}
 
 /* The jobs for some events. They borrow from those events and from the set of subscriptions. */
 typedef struct msg_fanout {

@@ -190,6 +190,22 @@ class HeldEvents(Base):
             self.n.claim("idle")
             self.await_jobs(self.n, events[2:-1])
 
+    def test_a_random_pass_reaches_events_that_both_ends_hide(self):
+        """A pass gives up before it gets past 20 held events, whether it begins at the oldest or at the newest."""
+        oldest, free, newest = (
+            self.from_java(count, timestamp=long(clock.now_ms() - age_ms))
+            for count, age_ms in ((20, 2 * HOUR_MS), (200, HOUR_MS), (20, 0))
+        )
+
+        def copies_some():
+            clock.shared.elapse(1000)
+            self.n.claim("idle")
+            return self.copied(self.n)
+
+        with self.holding(oldest + newest), clock.paused():
+            self.assertLessEqual(set(until(copies_some)), set(free))
+        self.await_jobs(self.n, oldest + free + newest)
+
     def test_the_doctor_of_another_process_warns_if_it_lasts(self):
         doctor = self.worker(None, {"read_only": True})
         [event] = self.from_java(timestamp=long(clock.now_ms() + 600000))

@@ -517,9 +517,8 @@ static int put_all(msg_local_session *s, void *arg, msg_err *err) {
 static int put_without_subscriptions(msg_local_session *s, struct batch *b, msg_err *err) {
   const msg_unit unit = {.puts = b->items, .put_count = b->n};
   msg_subscriptions *none = NULL;
-  int rc = msg_subscriptions_unmatched(NULL, &unit)
-               ? msg_subscriptions_load(&s->base, &unit, &none, err)
-               : MSG_OK;
+  int rc = msg_unit_first_grouped_event(&unit) ? msg_subscriptions_load(&s->base, &unit, &none, err)
+                                               : MSG_OK;
   msg_subscriptions_release(none);
   return rc == MSG_OK ? put_all(s, b, err) : rc;
 }

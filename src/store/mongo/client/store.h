@@ -50,8 +50,8 @@ typedef struct msg_mongo_queue {
   atomic_bool uses_steps;             /* This process has written or read a step. */
   _Atomic int64_t large_jobs_until_ms; /* Until this monotonic time, runs are taken to be large. */
   _Atomic int64_t copy_due_ms;         /* Events are copied next at this monotonic time. */
-  _Atomic uint64_t held_event;         /* The last pass first skipped the id with this hash. */
-  atomic_uint copy_detours;            /* So many passes have begun behind the oldest events. */
+  _Atomic uint64_t first_skipped;      /* The last pass first skipped the id with this hash. */
+  atomic_uint fallback_passes;         /* So many passes have begun behind the oldest events. */
   /* shared: guarded by the store's mtx */
   struct msg_mongo_subscriptions { /* These belong to producer/subscriptions.c. */
     struct msg_subscriptions *set;

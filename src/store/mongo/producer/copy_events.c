@@ -31,11 +31,13 @@ typedef struct pass {
   int64_t before_ms; /* Unless this is 0, the pass leaves out later events. */
   size_t flagged;    /* This counts the events that the pass has flagged, or marked for a name. */
   bool unfinished;   /* The time has ended before the events did. */
+  /* Only a fallback pass sets these two. Any other begins at the oldest event. */
   bool newest_first;
-  size_t rotation;   /* The pass begins this far into the events that it has read. */
-  int conflicts;     /* The events of the last read have met this many. */
-  bool has_given_up; /* Conflicts have kept the pass from trying all events. */
-  uint64_t held;     /* This is the hash of the first id that the pass has skipped, or 0. */
+  size_t rotation; /* The pass begins this far into the events that it has read. */
+  /* The remaining members record the contention that the pass has met. */
+  int conflicts;          /* The events of the last read have met this many. */
+  bool has_given_up;      /* Conflicts have kept the pass from trying all events. */
+  uint64_t first_skipped; /* This is the hash of the first id that the pass has skipped, or 0. */
 } pass;
 
 /* --- one transaction ------------------------------------------------------------------------- */
@@ -152,30 +154,44 @@ done:
   return rc;
 }
 
-/* --- one pass -------------------------------------------------------------------------------- */
+/* --- contended events ------------------------------------------------------------------------ */
 
-/* Does what copy_batch does, but skips the contended events. A rival usually has the oldest event,
- * so the first split is behind that one. A single event thus gets a second attempt. */
-static int copy_uncontended(pass *p, msg_put *events, size_t *n, bool is_part, msg_err *err) {
+/* Calls copy_batch and counts a conflict. A pass that has given up leaves the events untried. */
+static int try_batch(pass *p, msg_put *events, size_t *n, msg_err *err) {
   p->has_given_up = p->has_given_up || p->conflicts >= CONFLICTS_MAX;
-  if (*n == 0 || p->has_given_up)
-    return MSG_OK;
-  int rc = copy_batch(p, events, n, err);
+  const int rc = *n == 0 || p->has_given_up ? MSG_OK : copy_batch(p, events, n, err);
+  p->conflicts += msg_mongo_is_conflict(rc, err);
+  return rc;
+}
+
+/* Halves a part of a batch after each conflict, and skips an event that has a conflict alone. */
+static int bisect(pass *p, msg_put *events, size_t n, msg_err *err) {
+  int rc = try_batch(p, events, &n, err);
   if (!msg_mongo_is_conflict(rc, err))
     return rc;
-  p->conflicts++;
-  if (is_part && *n == 1) {
-    p->held = p->held ? p->held : msg_oid_hash(&events->message->id);
+  if (n == 1) {
+    p->first_skipped = p->first_skipped ? p->first_skipped : msg_oid_hash(&events->message->id);
     return MSG_OK;
   }
-  size_t head = is_part ? *n / 2 : 1, tail = *n - head;
-  rc = copy_uncontended(p, events, &head, true, err);
-  /* A new rival at the head of a backlog is probably copying it, and gets until the next pass. */
-  if (!is_part && *n >= BACKLOG && p->held == msg_oid_hash(&events->message->id) &&
-      p->held != p->s->queue->held_event)
-    p->has_given_up = true;
-  return rc == MSG_OK ? copy_uncontended(p, events + head, &tail, true, err) : rc;
+  rc = bisect(p, events, n / 2, err);
+  return rc == MSG_OK ? bisect(p, events + n / 2, n - n / 2, err) : rc;
 }
+
+/* Does what copy_batch does, but skips the contended events. A rival usually has the oldest event,
+ * so after a conflict that one is tried alone. A batch of one event thus gets a second attempt. */
+static int copy_uncontended(pass *p, msg_put *events, size_t *n, msg_err *err) {
+  int rc = try_batch(p, events, n, err);
+  if (!msg_mongo_is_conflict(rc, err) || (rc = bisect(p, events, 1, err)) != MSG_OK)
+    return rc;
+  /* A new rival at the head of a backlog is probably copying it, and gets until the next pass. */
+  const bool has_new_rival = p->first_skipped == msg_oid_hash(&events->message->id) &&
+                             p->first_skipped != p->s->queue->first_skipped;
+  if (has_new_rival && *n >= BACKLOG)
+    p->has_given_up = true;
+  return bisect(p, events + 1, *n - 1, err);
+}
+
+/* --- one pass -------------------------------------------------------------------------------- */
 
 static void report_refusal(const pass *p, const msg_err *why) {
   msg_err warning;
@@ -196,10 +212,11 @@ static int copy_list(pass *p, const msg_list *list, msg_err *err) {
   int rc = MSG_OK;
   for (size_t at = 0, most = list->n, refusals = 0; rc == MSG_OK && at < list->n;) {
     size_t n = BSON_MIN(most, list->n - at);
-    rc = copy_uncontended(p, events + at, &n, false, err);
+    rc = copy_uncontended(p, events + at, &n, err);
     most = rc == MSG_OK ? 2 * n : 1;
     at += rc == MSG_OK || n == 1 ? n : 0;
-    const bool only_skips = p->held && p->flagged == 0; /* The next pass would get no further. */
+    /* A pass that has only skipped events goes on, because the next one would get no further. */
+    const bool only_skips = p->first_skipped && p->flagged == 0;
     if (rc == MSG_OK && at < list->n && !only_skips && msg_clock_mono_ms() >= p->end_ms) {
       p->unfinished = true;
       break;
@@ -253,18 +270,21 @@ static int run_pass(pass *p, msg_err *err) {
 }
 
 /* A rival that copies soon moves on to other events, and the passes keep their order meanwhile. An
- * event that two passes have skipped may belong to a dead process. If there are too many such
- * events to get past them, a second pass begins at the newest event or at a random one. */
-static int run_pass_with_detour(pass *p, msg_err *err) {
+ * event that two passes have skipped may belong to a dead process, whose transaction is then ended
+ * for the next pass. If there are too many such events to get past them, a fallback pass begins
+ * alternately at the newest event and at a random one. */
+static int run_pass_with_fallback(pass *p, msg_err *err) {
   msg_mongo_queue *queue = p->s->queue;
   int rc = run_pass(p, err);
-  if (atomic_exchange(&queue->held_event, p->held) != p->held || !p->held || rc != MSG_OK)
+  const uint64_t skipped_before = atomic_exchange(&queue->first_skipped, p->first_skipped);
+  const bool is_skipped_again = p->first_skipped && p->first_skipped == skipped_before;
+  if (rc != MSG_OK || !is_skipped_again)
     return rc;
   msg_mongo_leftovers_end(p->s->store);
   if (!p->has_given_up)
     return MSG_OK;
   const msg_oid random = msg_oid_new();
-  p->newest_first = queue->copy_detours++ % 2 == 0;
+  p->newest_first = queue->fallback_passes++ % 2 == 0;
   p->rotation = (size_t)(msg_oid_hash(&random) >> 40);
   p->has_given_up = false;
   p->only = NULL;
@@ -280,7 +300,7 @@ void msg_mongo_copy_events_now(msg_mongo_session *s) {
   for (bool goes_on = true; goes_on;) {
     pass p = start;
     goes_on = msg_mongo_subscriptions_acquire(s, &p.set, &ignored) == MSG_OK && p.set &&
-              run_pass_with_detour(&p, &ignored) == MSG_OK && p.has_given_up &&
+              run_pass_with_fallback(&p, &ignored) == MSG_OK && p.has_given_up &&
               msg_clock_mono_ms() < until_ms;
     msg_subscriptions_release(p.set);
     if (goes_on)
@@ -301,7 +321,7 @@ int msg_mongo_copy_events(msg_session *base, int64_t *due_ms, msg_err *err) {
   if (now_ms >= was_due_ms &&
       atomic_compare_exchange_strong(shared_due_ms, &was_due_ms, MSG_NEVER)) {
     p.end_ms = now_ms + PASS_MS;
-    rc = run_pass_with_detour(&p, err);
+    rc = run_pass_with_fallback(&p, err);
     /* The short pause lets a worker handle some jobs while it copies a backlog. */
     const bool goes_on = p.unfinished || (p.has_given_up && p.flagged > 0);
     *shared_due_ms = msg_clock_mono_ms() + (goes_on ? PASS_MS / 5 : MSG_MONGO_SUBSCRIPTIONS_MS);

@@ -84,7 +84,7 @@ static int explain_refusal(int rc, const msg_unit *unit, const msg_fanout *jobs,
 }
 
 int msg_mongo_check_grouped_events(msg_mongo_session *s, const msg_unit *unit, msg_err *err) {
-  if (!msg_subscriptions_unmatched(NULL, unit))
+  if (!msg_unit_first_grouped_event(unit))
     return MSG_OK;
   msg_subscriptions *set = NULL;
   msg_fanout jobs = {0};
