@@ -180,6 +180,22 @@ class Servers(test_django.Project):
         wal = "DATABASES['default']['OPTIONS']['init_command'] = 'PRAGMA journal_mode = wal'"
         self.python("-m", "on_the_bus", "Bus", *["Local"] * (self.target == "local"), CHANGE_SETTINGS=wal)
 
+    def test_a_django_test_never_runs_the_jobs_of_the_real_queue(self):
+        with closing(msg.Tasks(self.folder / "shop.db", self.target).connect()) as db:
+            with db:
+                msg.enqueue(db, "billing", "real")
+            in_file = "DATABASES['default']['TEST'] = {'NAME': 'test_shop.db'}"
+            for change, *classes in (
+                (in_file, "InAFile", "FromTheSettings"),
+                (in_file, "WithoutDatabase"),
+                (in_file, "InATransaction"),
+                ("", "InMemory"),
+            ):
+                names = [f"with_subscribers.{name}" for name in classes]
+                self.assertIn("Ran 2 tests", self.manage("test", "--parallel=2", *names, CHANGE_SETTINGS=change))
+            self.assertEqual(column(db, "SELECT value || attempts FROM msg_jobs"), ["real0"])
+        self.assertTrue((self.folder / "own.db").exists())
+
     def test_django_without_the_application_is_told_to_add_it(self):
         code = "import django, django.db, sqlite_msg; django.setup(); sqlite_msg.send(django.db.connection, 't', 1)"
         output = self.python("-c", code, fails=True, CHANGE_SETTINGS="INSTALLED_APPS = []")

@@ -33,8 +33,9 @@ AnyEngine: TypeAlias = "Engine | AsyncEngine"
 _ASYNCIO = "sqlalchemy.ext.asyncio"
 _NOT_LOADED = ("no such function: msg_", "no such table: msg_jobs")
 
-# The application sqlite_msg.django sets this, because it is a higher layer and knows the rules of Django's connections.
+# The application sqlite_msg.django sets these, because it is a higher layer and knows the rules of Django's databases.
 lend_django: Callable[[Any], AbstractContextManager[sqlite3.Connection]] | None = None
+locate_django_queue: Callable[[str, str | None], tuple[str, str | None]] | None = None
 
 
 def lent(host: PlainHost) -> AbstractContextManager[sqlite3.Connection]:

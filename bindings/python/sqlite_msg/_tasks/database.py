@@ -5,6 +5,7 @@ import sqlite3
 from collections.abc import Callable
 from typing import Any, TypeVar
 
+from .._client import hosts
 from .._client.connection import _load, _opened, store_and_queue
 from .running import WorkerConnection
 
@@ -36,7 +37,12 @@ class Database:
 
     def connect(self) -> sqlite3.Connection:
         """Open a new connection to the file, with the extension loaded and a busy timeout of 30 s."""
-        return self._prepared(sqlite3.connect(self.path, timeout=30))
+        return self._prepared(sqlite3.connect(self._location()[0], timeout=30))
+
+    def _location(self) -> tuple[str, str | None]:
+        """Return the path and the target to use, which a Django test replaces with those of its test database."""
+        locate = hosts.locate_django_queue
+        return locate(self.path, self.target) if locate else (self.path, self.target)
 
     def _stored_signal(self, name: str, value: object) -> object:
         return value
@@ -46,7 +52,7 @@ class Database:
         return status["result"]
 
     def _connect_worker(self) -> WorkerConnection:
-        return self._prepared(WorkerConnection(self.path))
+        return self._prepared(WorkerConnection(self._location()[0]))
 
     def _prepared(self, db: Connection) -> Connection:
         try:
@@ -61,16 +67,17 @@ class Database:
 
 def open_queue(tasks: Database, db: sqlite3.Connection, announce: bool = True) -> None:
     """Open the tasks' queue on `db`. Refuse a connection whose jobs no worker would see."""
+    path, target = tasks._location()
     if id(db) not in _opened:
         settings = dict(tasks._settings)
         if getattr(db, "in_transaction", False):
             settings.pop("journal_mode", None)  # It cannot change now. The workers will set it.
-        _load(db, tasks.target, settings, announce)
+        _load(db, target, settings, announce)
     store, queue = store_and_queue(db)
-    target = tasks.target or os.environ.get("MSG_TARGET") or "local"
+    target = target or os.environ.get("MSG_TARGET") or "local"
     own_queue = tasks._settings.get("queue", "msg")
-    if target == "local" and store != tasks.path and not _is_same_file(store, tasks.path):
-        found, wanted = store if is_file(store) else "MongoDB", tasks.path
+    if target == "local" and store != path and not _is_same_file(store, path):
+        found, wanted = store if is_file(store) else "MongoDB", path
     elif target.startswith("mongodb") and is_file(store):
         found, wanted = store, "MongoDB"
     elif queue != own_queue and ("queue" in tasks._settings or "MSG_OPTIONS" not in os.environ):

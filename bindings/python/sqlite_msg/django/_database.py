@@ -12,9 +12,43 @@ from django.core.exceptions import ImproperlyConfigured
 from django.db import connections
 
 from .._client.connection import load, target_of
-from ._private_names import atomic_depth, is_testing
+from ._private_names import atomic_depth, is_in_test_case, is_testing
 
 Connection = Any  # This is Django's DatabaseWrapper, whose `connection` is the sqlite3.Connection.
+
+_real_files: dict[str, str] = {}  # The key is the alias.
+
+
+def note_real_files() -> None:
+    """Remember the databases' files, because the test runner overwrites their names in the settings."""
+    for alias, settings in connections.settings.items():
+        _real_files.setdefault(alias, os.path.realpath(str(settings["NAME"])))
+
+
+def locate_queue(path: str, target: str | None) -> tuple[str, str | None]:
+    """Return the path and the target for a Tasks object. In a test, one on a database's file gets its test queue."""
+    if not is_testing():
+        return path, target
+    file = os.path.realpath(path)
+    for alias, real_file in _real_files.items():
+        settings = connections.settings[alias]
+        if file == real_file and connections[alias].vendor == "sqlite":
+            return _test_file(connections[alias]), "local"
+        if file in (os.path.realpath(str(name)) for name in (settings["NAME"], settings["TEST"]["NAME"]) if name):
+            return path, target or "local"  # The object has its path from the settings of the tests.
+    return path, target
+
+
+def _test_file(connection: Connection) -> str:
+    """Return the file of the test database, provided that other connections can work in it."""
+    if connection.is_in_memory_db() or not _is_test_database(connection) or is_in_test_case(connection):
+        alias = connection.alias
+        raise ImproperlyConfigured(
+            f"A test cannot use a Tasks object in the real database {alias!r}, and that object cannot reach this "
+            f"test's database. Set DATABASES[{alias!r}]['TEST']['NAME'] to a file, derive the test from "
+            f"TransactionTestCase instead of TestCase, and list {alias!r} in its `databases`."
+        )
+    return os.path.abspath(connection.settings_dict["NAME"])
 
 
 def prepare(connection: Connection, **_: object) -> None:

@@ -40,6 +40,11 @@ def atomic_depth(connection: Any) -> int:
     return len(require(_DJANGO, connection, "atomic_blocks"))
 
 
+def is_in_test_case(connection: Any) -> bool:
+    """Tell whether a TestCase holds the connection in a transaction that never commits."""
+    return any(require(_DJANGO, block, "_from_testcase") for block in require(_DJANGO, connection, "atomic_blocks"))
+
+
 def follow_block(connection: Any, is_test: bool) -> Callable[[], bool]:
     """Return a function that tells whether the current atomic block has escaped a rollback.
 

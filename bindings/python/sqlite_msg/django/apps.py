@@ -9,9 +9,9 @@ from django.db.backends.signals import connection_created
 
 from .._client import hosts
 from .._supervise.signals import emulate_default_signals
-from ._database import close_inherited, lend, prepare
+from ._database import close_inherited, lend, locate_queue, note_real_files, prepare
 
-hosts.lend_django = lend
+hosts.lend_django, hosts.locate_django_queue = lend, locate_queue
 
 if sys.argv[1:2] == ["msg_worker"]:  # Django imports this module before the project's models.
     emulate_default_signals()
@@ -22,6 +22,7 @@ class SqliteMsgConfig(AppConfig):
     label = "sqlite_msg"
 
     def ready(self) -> None:
+        note_real_files()
         connection_created.connect(prepare)
         request_started.connect(close_inherited)
         for connection in connections.all(initialized_only=True):
