@@ -21,7 +21,7 @@ const WITHOUT_HISTORY = "SELECT value FROM json_each(?) WHERE msg_policy(value, 
 const KEEP_HISTORY = "INSERT OR IGNORE INTO msg_policies(topic, keep_ms) SELECT value, '7d' FROM json_each(?)";
 const SUBSCRIBE = `INSERT OR IGNORE INTO msg_subscriptions(name, topic)
   SELECT value ->> 'name', value ->> 'topic' FROM json_each(?) EXCEPT SELECT name, topic FROM msg_subscriptions`;
-const MATCHES = "SELECT msg_topic_matches(?, ?) AS matches";
+const SKIP_REASON = "SELECT msg_skip_reason(?, ?, ?) AS reason";
 const UNSUBSCRIBE = `DELETE FROM msg_subscriptions
   WHERE (name, topic) IN (SELECT value ->> 'name', value ->> 'topic' FROM json_each(?))`;
 
@@ -187,13 +187,8 @@ function defineSubscriber(pattern, options, handler) {
   const { name, formerPatterns: former = [], ...others } = { ...options };
   checkName(name, "defineSubscriber() needs the option name, which is the topic of the subscriber's jobs.");
   const formerPatterns = [former].flat();
-  for (const each of formerPatterns) {
-    if (typeof each !== "string") {
-      throw new TypeError(`formerPatterns of subscriber '${name}' must be a topic or pattern, or an array of them.`);
-    }
-    if (patterns.includes(each)) {
-      throw new TypeError(`Subscriber '${name}' has '${each}' as a current and as a former pattern. Remove one.`);
-    }
+  if (formerPatterns.some((each) => typeof each !== "string")) {
+    throw new TypeError(`formerPatterns of subscriber '${name}' must be a topic or pattern, or an array of them.`);
   }
   return defineService(name, others, handler, { patterns, formerPatterns });
 }
@@ -208,21 +203,16 @@ function defineSubscriber(pattern, options, handler) {
  */
 function skippingFormerEvents(db, name, { handler, patterns = [], formerPatterns = [] }) {
   if (formerPatterns.length === 0) return handler;
-  /** @type {(some: readonly string[], topic: string) => boolean} */
-  const matches = (some, topic) => some.some((each) => query(db, MATCHES, each, topic)[0].matches);
-  for (const each of formerPatterns) {
-    try {
-      matches([each], name);
-    } catch (cause) {
-      throw new TypeError(`Subscriber '${name}' cannot have the former pattern '${each}'. ${cause}`, { cause });
-    }
+  const lists = [JSON.stringify(patterns), JSON.stringify(formerPatterns)];
+  /** @param {string | null} topic */
+  const skipReason = (topic) => query(db, SKIP_REASON, topic, ...lists)[0].reason;
+  try {
+    skipReason(null);
+  } catch (cause) {
+    throw new TypeError(`Subscriber '${name}' cannot have the former patterns ${lists[1]}. ${cause}`, { cause });
   }
   /** @param {Job} job */
-  const run = (job) => {
-    const topic = events.get(job)?.topic;
-    if (!topic || !matches(formerPatterns, topic) || matches(patterns, topic)) return handler(job);
-    return `Skipped, because only a former pattern matches '${topic}'.`;
-  };
+  const run = (job) => skipReason(events.get(job)?.topic ?? null) ?? handler(job);
   return isAsyncFunction(handler) ? async (job) => run(job) : run;
 }
 

@@ -100,6 +100,7 @@ int msg_run_pause_topic(msg_invocation *in, msg_err *err);
 int msg_run_listen(msg_invocation *in, msg_err *err);
 int msg_run_unlisten(msg_invocation *in, msg_err *err);
 int msg_run_topic_matches(msg_invocation *in, msg_err *err);
+int msg_run_skip_reason(msg_invocation *in, msg_err *err);
 int msg_run_pause(msg_invocation *in, msg_err *err);
 int msg_run_resume(msg_invocation *in, msg_err *err);
 int msg_run_purge(msg_invocation *in, msg_err *err);

@@ -56,6 +56,7 @@ static const char *const STATEMENTS[] = {
     "SELECT msg_unlisten('news')",
     "SELECT msg_pause('news')",
     "SELECT msg_topic_matches('/^n/', 'news')",
+    "SELECT msg_skip_reason('news', '[\"a\"]', '[\"/^n/\"]')",
     "SELECT msg_duplicate_of('work', '{\"key\": 1}')",
     "SELECT msg_resume('news')",
     "SELECT msg_purge('news')",

@@ -539,9 +539,9 @@ for (const kind of ["sync", "async"]) {
 
 test("wrong former patterns are refused, and none is deleted unless the new ones are stored", async () => {
   const define = (pattern, formerPatterns) => msg.defineSubscriber(pattern, { name: topic, formerPatterns }, () => {});
-  assert.throws(() => define(["a", "b"], "b"), /'b' as a current and as a former pattern/);
+  assert.throws(() => new msg.Worker(db, [define(["a", "b"], "b")]), /former pattern 'b' is also a current one/);
   assert.throws(() => define("a", [7]), /formerPatterns of subscriber/);
-  assert.throws(() => new msg.Worker(db, [define("a", ["*", "/(/"])]), /former pattern '\/\(\/'.*INVALID/);
+  assert.throws(() => new msg.Worker(db, [define("a", ["*", "/(/"])]), /former patterns.*INVALID.*\/\(\//);
   assert.throws(() => msg.defineResponder("a", { formerPatterns: "b" }, () => {}), /not an option/);
   await new msg.Worker(db, [define("old")], { idleMs: 0 }).run();
   await assert.rejects(new msg.Worker(db, [define("/(/", "old")], { idleMs: 0 }).run(), /msg: INVALID/);

@@ -1,5 +1,6 @@
 """Responders and subscribers: tasks whose jobs are calls or copies of events, and whose argument is a Message."""
 
+import json
 import logging
 import re
 import sqlite3
@@ -67,10 +68,7 @@ class Subscriber(Receiver):
     former_patterns: Sequence[str] = ()
 
     def _receive(self, job: Job) -> object:
-        _, topic = job._attempt.event
-        if topic and _matches(self.former_patterns, topic) and not _matches(self.patterns, topic):
-            return f"Skipped, because only a former pattern matches '{topic}'."
-        return super()._receive(job)
+        return _skip_reason(job._attempt.event[1], self.patterns, self.former_patterns) or super()._receive(job)
 
     def _message_of(self, job: Job) -> Message:
         event_id, event_topic = job._attempt.event
@@ -96,22 +94,19 @@ def checked_patterns(name: str, current: object, former: object) -> tuple[list[s
     if not patterns or not all(isinstance(each, str) for each in patterns):
         raise TypeError(f"The subscriber {name!r} needs a topic, a pattern or a list of them, not {current!r}.")
     former_patterns: list[Any] = list(former) if isinstance(former, list | tuple) else [former]
-    for each in former_patterns:
-        problem = f"The subscriber {name!r} cannot have the former pattern {each!r}"
-        if not isinstance(each, str):
-            raise TypeError(f"{problem}. Give former_patterns a topic, a pattern or a list of them.")
-        if each in patterns:
-            raise ValueError(f"{problem}, which is also a current one. Remove it from one of the lists.")
-        try:
-            with suppress(sqlite3.NotSupportedError):  # A Python that cannot load the extension may still import this.
-                _matches([each], "topic")
-        except sqlite3.OperationalError as error:
-            raise ValueError(f"{problem}: {error}") from None
+    problem = f"The subscriber {name!r} cannot have the former patterns {former!r}"
+    if not all(isinstance(each, str) for each in former_patterns):
+        raise TypeError(f"{problem}. Give former_patterns a topic, a pattern or a list of them.")
+    try:
+        with suppress(sqlite3.NotSupportedError):  # A Python that cannot load the extension may still import this.
+            _skip_reason(None, patterns, former_patterns)
+    except sqlite3.OperationalError as error:
+        raise ValueError(f"{problem}: {error}") from None
     return patterns, former_patterns
 
 
-def _matches(patterns: Sequence[str], topic: str) -> bool:
-    return any(ask_engine("SELECT msg_topic_matches(?, ?)", pattern, topic) for pattern in patterns)
+def _skip_reason(topic: str | None, patterns: Sequence[str], former: Sequence[str]) -> object:
+    return former and ask_engine("SELECT msg_skip_reason(?, ?, ?)", topic, json.dumps(patterns), json.dumps(former))
 
 
 def subscribe(db: sqlite3.Connection, rows: Sequence[tuple[str, str]]) -> None:
