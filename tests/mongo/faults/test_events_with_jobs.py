@@ -149,6 +149,15 @@ class GroupedEvents(PublishCase):
         self.assertRegex(error, "16 MB.*has a group.*msg_pending")
         self.assert_each_has(small)
 
+    def test_only_the_delivery_confirms_that_an_event_has_no_subscription(self):
+        with clock.paused():
+            self.commit(self.n, 1, 1, group=7)
+            self.commands.clear()
+            for _ in range(5):
+                self.commit(self.n, 1, 1, group=7)
+            reads = [c for c in self.commands if c.name == "find" and b"subscription" in c.body]
+        self.assertEqual(len(reads), 5)
+
     def test_the_first_subscription_of_another_process_gets_the_next_event(self):
         self.names, subscriber = ["service0"], self.worker()
         self.n.enqueue("service0")  # This creates the indexes before the clock stops.

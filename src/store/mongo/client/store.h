@@ -49,6 +49,7 @@ typedef struct msg_mongo_queue {
   atomic_bool reads_receipts;         /* A probe has proved that the user may read the receipts. */
   atomic_bool uses_steps;             /* This process has written or read a step. */
   _Atomic int64_t large_jobs_until_ms; /* Until this monotonic time, runs are taken to be large. */
+  _Atomic int64_t group_check_due_ms;  /* Monotonic: when a grouped event's check asks again. */
   _Atomic int64_t copy_due_ms;         /* Events are copied next at this monotonic time. */
   _Atomic uint64_t first_skipped;      /* The last pass first skipped the id with this hash. */
   atomic_uint fallback_passes;         /* So many passes have begun behind the oldest events. */

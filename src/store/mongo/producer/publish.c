@@ -2,6 +2,7 @@
 
 #include <string.h>
 
+#include "base/clock.h"
 #include "base/str.h"
 #include "store/mongo/client/events.h"
 #include "store/mongo/lifecycle/compensation.h"
@@ -25,15 +26,16 @@ static bool has_events(const msg_unit *unit) {
   return false;
 }
 
-/* A unit without events reads nothing. Nobody copies a grouped event later, so the server has to
- * confirm that it matches no subscription. The process's copy could be too old or unreadable. */
-static int subscriptions_for(msg_mongo_session *s, const msg_unit *unit, msg_subscriptions **out,
-                             msg_err *err) {
+/* A unit without events reads nothing. Nobody copies a grouped event later, so with `confirms`
+ * the server is asked if one matches no subscription. The process's copy could be too old, or
+ * empty because the user may not read the subscriptions. */
+static int subscriptions_for(msg_mongo_session *s, const msg_unit *unit, bool confirms,
+                             msg_subscriptions **out, msg_err *err) {
   if (!has_events(unit))
     return MSG_OK;
   if (!changes_subscriptions(unit)) {
     int rc = msg_mongo_subscriptions_acquire(s, out, err);
-    if (rc != MSG_OK || !msg_subscriptions_unmatched(*out, unit))
+    if (rc != MSG_OK || !confirms || !msg_subscriptions_unmatched(*out, unit))
       return rc;
     msg_subscriptions_release(*out);
   }
@@ -88,7 +90,13 @@ int msg_mongo_check_grouped_events(msg_mongo_session *s, const msg_unit *unit, m
     return MSG_OK;
   msg_subscriptions *set = NULL;
   msg_fanout jobs = {0};
-  int rc = subscriptions_for(s, unit, &set, err);
+  /* The delivery confirms the subscriptions. This check may hold the write lock, so it asks only
+   * once a second, to learn whether the user may read them. */
+  const int64_t now_ms = msg_clock_mono_ms();
+  const bool confirms = now_ms >= s->queue->group_check_due_ms;
+  int rc = subscriptions_for(s, unit, confirms, &set, err);
+  if (rc == MSG_OK && confirms)
+    s->queue->group_check_due_ms = now_ms + MSG_MONGO_SUBSCRIPTIONS_MS;
   if (rc == MSG_OK && (rc = make_jobs(set, unit, GROUPED_EVENTS, &jobs, err)) == MSG_OK)
     rc = msg_mongo_prepare_jobs(s, &jobs, err);
   rc = explain_refusal(rc, unit, &jobs, err);
@@ -105,7 +113,7 @@ int msg_mongo_publish(msg_mongo_session *s, const msg_actor *actor, msg_unit *un
                       msg_mongo_unit_fn write_unit, msg_err *err) {
   msg_subscriptions *set = NULL;
   msg_fanout jobs = {0};
-  int refusal = MSG_OK, rc = subscriptions_for(s, unit, &set, err);
+  int refusal = MSG_OK, rc = subscriptions_for(s, unit, true, &set, err);
   if (rc != MSG_OK)
     return rc;
   if ((rc = make_jobs(set, unit, ALL_EVENTS, &jobs, err)) == MSG_OK)
