@@ -48,7 +48,7 @@ def _test_file(connection: Connection) -> str:
             f"test's database. Set DATABASES[{alias!r}]['TEST']['NAME'] to a file, derive the test from "
             f"TransactionTestCase instead of TestCase, and list {alias!r} in its `databases`."
         )
-    return os.path.abspath(connection.settings_dict["NAME"])
+    return os.path.abspath(str(connection.settings_dict["NAME"]))
 
 
 def prepare(connection: Connection, **_: object) -> None:
