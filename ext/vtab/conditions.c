@@ -135,8 +135,8 @@ int msg_conditions_compile(msg_connection *c, const char *plan, sqlite3_value **
     t.collation = rest;
     if (msg_grow(&out->at, &out->cap, out->n + 1, sizeof *out->at) != MSG_OK)
       return msg_err_nomem(err);
-    bool bounds_time = t.field < MSG_FIELD_COUNT && (MSG_TERM_TIMES >> t.field & 1) &&
-                       (t.op == OP_IN || msg_is_bound(t.op));
+    bool bounds_time =
+        t.field < MSG_FIELD_COUNT && (MSG_TERM_TIMES >> t.field & 1) && msg_is_bound(t.op);
     if (bounds_time && msg_time_bounds_check(argv, 1, err) != MSG_OK)
       return err->rc;
     if (has_operand(t.op))

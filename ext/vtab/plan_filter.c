@@ -206,7 +206,7 @@ static int term(struct scan *s, const char *word, size_t n, sqlite3_value *v, ms
   while (t.op > MSG_TERM_IN && !is_word(word + length, n - length, msg_plan_operators[t.op]))
     t.op--;
   bool is_time = t.field < MSG_FIELD_COUNT && (MSG_TERM_TIMES >> t.field & 1);
-  bool is_bound = t.op == MSG_TERM_IN || (t.op >= MSG_TERM_LT && t.op <= MSG_TERM_GE);
+  bool is_bound = t.op >= MSG_TERM_LT && t.op <= MSG_TERM_GE;
   int rc = is_time && is_bound ? msg_time_bounds_check(&v, 1, err) : MSG_OK;
   if (rc == MSG_OK && t.op < MSG_TERM_IS_NULL)
     rc = word[length] == '[' ? add_list(&t, v, err) : add_value(&t, v);

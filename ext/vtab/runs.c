@@ -122,7 +122,7 @@ static int narrow(msg_run_filter *filter, msg_oid *id, enum condition condition,
     filter->outcome = msg_outcome_parse(v.type == MSG_TEXT ? v.p : NULL);
     return filter->outcome == MSG_OUTCOME_NONE ? MSG_NOTFOUND : MSG_OK;
   }
-  if ((rc = msg_time_bounds_check(&arg, 1, err)) != MSG_OK)
+  if (condition != AT && (rc = msg_time_bounds_check(&arg, 1, err)) != MSG_OK)
     return rc;
   int type = sqlite3_value_numeric_type(arg);
   if (type != SQLITE_INTEGER && type != SQLITE_FLOAT)

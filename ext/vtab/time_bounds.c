@@ -6,8 +6,7 @@ enum { ADDED_MAX = 255 }; /* Their count has to fit into the number of a plan. *
 
 bool msg_is_bound(int op) {
   return op == SQLITE_INDEX_CONSTRAINT_LT || op == SQLITE_INDEX_CONSTRAINT_LE ||
-         op == SQLITE_INDEX_CONSTRAINT_GT || op == SQLITE_INDEX_CONSTRAINT_GE ||
-         op == SQLITE_INDEX_CONSTRAINT_EQ;
+         op == SQLITE_INDEX_CONSTRAINT_GT || op == SQLITE_INDEX_CONSTRAINT_GE;
 }
 
 int msg_time_bounds_plan(sqlite3_index_info *info, uint64_t times) {
@@ -17,40 +16,24 @@ int msg_time_bounds_plan(sqlite3_index_info *info, uint64_t times) {
   for (int i = 0; i < info->nConstraint && added < ADDED_MAX; i++) {
     const struct sqlite3_index_constraint *term = &info->aConstraint[i];
     bool is_time = (unsigned)term->iColumn < 64 && (times >> (unsigned)term->iColumn & 1U);
-    if (is_time && term->usable && msg_is_bound(term->op) && !info->aConstraintUsage[i].argvIndex) {
+    if (is_time && term->usable && msg_is_bound(term->op) && !info->aConstraintUsage[i].argvIndex)
       info->aConstraintUsage[i].argvIndex = argc + ++added;
-      sqlite3_vtab_in(info, i, 1); /* SQLite would otherwise run xFilter for each value. */
-    }
   }
   return added;
 }
 
-static int check_value(sqlite3_value *value, msg_err *err) {
-  if (sqlite3_value_numeric_type(value) != SQLITE_TEXT)
-    return MSG_OK;
-  const char *text = (const char *)sqlite3_value_text(value);
-  if (!text)
-    return msg_err_nomem(err);
-  return msg_err_set(err, MSG_INVALID,
-                     "a time column is compared with the text '%s', but times are milliseconds "
-                     "since 1970: convert the date, as in 1000 * unixepoch('now', '-1 day') or "
-                     "1000 * unixepoch('2030-01-31')",
-                     msg_show(text).s);
-}
-
-/* An IN list arrives as a NULL, and sqlite3_vtab_in_first refuses every other NULL. */
-static int check_list(sqlite3_value *list, msg_err *err) {
-  sqlite3_value *value = NULL;
-  int rc = MSG_OK, step = sqlite3_vtab_in_first(list, &value);
-  while (step == SQLITE_OK && (rc = check_value(value, err)) == MSG_OK)
-    step = sqlite3_vtab_in_next(list, &value);
-  return step == SQLITE_NOMEM ? msg_err_nomem(err) : rc;
-}
-
 int msg_time_bounds_check(sqlite3_value **bounds, int count, msg_err *err) {
-  int rc = MSG_OK;
-  for (int i = 0; rc == MSG_OK && i < count; i++)
-    rc = sqlite3_value_type(bounds[i]) == SQLITE_NULL ? check_list(bounds[i], err)
-                                                      : check_value(bounds[i], err);
-  return rc;
+  for (int i = 0; i < count; i++) {
+    if (sqlite3_value_numeric_type(bounds[i]) != SQLITE_TEXT)
+      continue;
+    const char *text = (const char *)sqlite3_value_text(bounds[i]);
+    if (!text)
+      return msg_err_nomem(err);
+    return msg_err_set(err, MSG_INVALID,
+                       "a time column is compared with the text '%s', but times are milliseconds "
+                       "since 1970: convert the date, as in 1000 * unixepoch('now', '-1 day') or "
+                       "1000 * unixepoch('2030-01-31')",
+                       msg_show(text).s);
+  }
+  return MSG_OK;
 }

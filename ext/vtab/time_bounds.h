@@ -1,4 +1,4 @@
-/* time_bounds.h - refuses to compare a time column with text that is not a number.
+/* time_bounds.h - refuses <, <=, > and >= between a time column and text that is not a number.
  *
  * SQLite sorts every number before any text, so such a comparison matches all rows or none.
  * Converting the text would be no remedy, because SQLite also tests terms that we never see. */
@@ -16,11 +16,11 @@
  *  Returns their number. */
 int msg_time_bounds_plan(sqlite3_index_info *info, uint64_t times);
 
-/** Tells whether this SQLITE_INDEX_CONSTRAINT_* is <, <=, >, >= or =, which includes IN. */
+/** Tells whether this SQLITE_INDEX_CONSTRAINT_* is <, <=, > or >=. */
 bool msg_is_bound(int op);
 
-/** Checks values and IN lists that xFilter has received as bounds on times. A number in text becomes
- *  a number. Errors: MSG_INVALID, MSG_NOMEM. */
+/** Checks values that xFilter has received as bounds on times. A number in text becomes a number.
+ *  Errors: MSG_INVALID, MSG_NOMEM. */
 int msg_time_bounds_check(sqlite3_value **bounds, int count, msg_err *err);
 
 #endif

@@ -12,7 +12,6 @@
 #include "base/clock.h"
 #include "base/mem.h"
 #include "store/mongo/client/cluster.h"
-#include "store/mongo/client/fail.h"
 #include "store/mongo/client/pool.h"
 #include "store/mongo/client/pool_bounded.h"
 #include "store/mongo/client/updates.h"
@@ -348,20 +347,6 @@ static void a_job_under_a_java_lock_counts_as_claimed(void **state) {
   host_close(db);
 }
 
-static void a_refused_announcement_names_read_only(void **state) {
-  enum { UNAUTHORIZED = 13 };
-  bson_error_t error;
-  msg_err err = MSG_ERR_INIT;
-  (void)state;
-  msg_mongo_store *store = open_store(NULL);
-  bson_set_error(&error, MONGOC_ERROR_SERVER, UNAUTHORIZED, "{ update: 1 }");
-  assert_int_equal(msg_mongo_fail(store, "announce", &error, NULL, &err), MSG_AUTH);
-  assert_int_equal(err.native, UNAUTHORIZED);
-  assert_non_null(strstr(err.text, "read_only"));
-  assert_null(strchr(err.text, '{'));
-  close_store(store);
-}
-
 static void the_hosts_log_handler_stays(void **state) {
   not_on_windows("msg.dll shares no libmongoc with its host");
   (void)state;
@@ -384,7 +369,6 @@ int main(void) {
       cmocka_unit_test(large_jobs_arrive_whole),
       cmocka_unit_test(large_updates_are_split_and_report_their_errors),
       cmocka_unit_test(a_job_under_a_java_lock_counts_as_claimed),
-      cmocka_unit_test(a_refused_announcement_names_read_only),
       cmocka_unit_test(the_hosts_log_handler_stays),
   };
   mongod_uri(); /* This skips the tests if there is no server. */

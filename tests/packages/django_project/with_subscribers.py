@@ -2,7 +2,6 @@
 
 import sqlite_msg
 from django.conf import settings
-from django.core.exceptions import ImproperlyConfigured
 from django.db import connection
 from django.test import SimpleTestCase, TestCase, TransactionTestCase
 
@@ -30,9 +29,9 @@ class FromTheSettings(WithEvents):
 
 
 class WithoutDatabase(SimpleTestCase):
-    def test_tasks_on_the_real_file_are_refused(self):
-        for use in tasks.drain, tasks.connect:
-            self.assertRaisesRegex(ImproperlyConfigured, "real database 'default'", use)
+    def test_tasks_on_the_real_file_warn(self):
+        for use in tasks.drain, lambda: tasks.connect().close():
+            self.assertWarnsRegex(RuntimeWarning, "real database 'default'", use)
 
     def test_tasks_on_another_file_keep_it(self):
         sqlite_msg.Tasks("own.db", "local").drain()

@@ -3,6 +3,7 @@
 import os
 import re
 import sqlite3
+import warnings
 from collections.abc import Callable, Iterator
 from contextlib import AbstractContextManager, contextmanager, suppress
 from typing import Any
@@ -33,21 +34,25 @@ def locate_queue(path: str, target: str | None) -> tuple[str, str | None]:
     for alias, real_file in _real_files.items():
         settings = connections.settings[alias]
         if file == real_file and connections[alias].vendor == "sqlite":
-            return _test_file(connections[alias]), "local"
+            test_file = _test_file(connections[alias])
+            return (test_file, "local") if test_file else (path, target)
         if file in (os.path.realpath(str(name)) for name in (settings["NAME"], settings["TEST"]["NAME"]) if name):
             return path, target or "local"  # The object has its path from the settings of the tests.
     return path, target
 
 
-def _test_file(connection: Connection) -> str:
-    """Return the file of the test database, provided that other connections can work in it."""
+def _test_file(connection: Connection) -> str | None:
+    """Return the file of the test database, or warn and return None if other connections cannot work in it."""
     if connection.is_in_memory_db() or not _is_test_database(connection) or is_in_test_case(connection):
         alias = connection.alias
-        raise ImproperlyConfigured(
-            f"A test cannot use a Tasks object in the real database {alias!r}, and that object cannot reach this "
-            f"test's database. Set DATABASES[{alias!r}]['TEST']['NAME'] to a file, derive the test from "
-            f"TransactionTestCase instead of TestCase, and list {alias!r} in its `databases`."
+        warnings.warn(
+            f"A Tasks object is using the real database {alias!r}, because it cannot reach this test's database. "
+            f"Set DATABASES[{alias!r}]['TEST']['NAME'] to a file, derive the test from TransactionTestCase instead "
+            f"of TestCase, and list {alias!r} in its `databases`.",
+            RuntimeWarning,
+            stacklevel=1,
         )
+        return None
     return os.path.abspath(str(connection.settings_dict["NAME"]))
 
 

@@ -202,7 +202,7 @@ static int tell_concern(const struct telling *t) {
   bson_destroy(&reply);
   if (!t->s->store->replicated)
     return report(t, "default write concern", "w: 1 (standalone)", NULL);
-  if (!ok && error.code == 13) /* Unauthorized */
+  if (!ok && error.code == MSG_MONGO_UNAUTHORIZED)
     return report(t, "default write concern", "unknown without the role clusterMonitor", NULL);
   if (!ok)
     return tell_failure(t, "default write concern", &error);

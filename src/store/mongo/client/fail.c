@@ -9,7 +9,6 @@
 #include "store/mongo/client/pool_bounded.h"
 #include "store/mongo/client/store.h"
 
-#define UNAUTHORIZED        13
 #define DUPLICATE_KEY       11000
 #define TOO_LARGE_FOR_CACHE 388
 
@@ -93,7 +92,7 @@ static bool is_unconfirmed(const bson_error_t *error, const bson_t *reply) {
 
 static int rc_of_server(uint32_t code) {
   switch (code) {
-  case UNAUTHORIZED:
+  case MSG_MONGO_UNAUTHORIZED:
   case 18: return MSG_AUTH;
   case DUPLICATE_KEY: return MSG_EXISTS;
   case 10334: return MSG_TOOBIG; /* BSONObjectTooLarge */
@@ -146,16 +145,11 @@ int msg_mongo_fail(const msg_mongo_store *store, const char *what, const bson_er
     rc = MSG_UNAVAILABLE;
   if (strstr(error->message, "uthentication failed")) /* wrapped by the search for a server */
     rc = MSG_AUTH;
-  const char *cause = error->message;
-  if (is_of_server(error) && error->code == UNAUTHORIZED && strcmp(what, "announce") == 0) {
-    cause = "the user is not authorized to add a node to the queue";
-    advice = ": log in as a user with the role readWrite, or open the node with the setting "
-             "read_only, for which the role read is enough";
-  }
   msg_err own;
   err = err ? err : &own;
   msg_err_native(err, rc, is_of_server(error) ? MSG_DOMAIN_SERVER : MSG_DOMAIN_MONGOC,
-                 (int)error->code, "%s: %s (MongoDB at %s)%s", what, cause, store->hosts, advice);
+                 (int)error->code, "%s: %s (MongoDB at %s)%s", what, error->message, store->hosts,
+                 advice);
   err->retry = passing;
   if (rc == MSG_UNAVAILABLE)
     msg_health_note_error(&store->base, err);

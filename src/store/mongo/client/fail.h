@@ -4,6 +4,8 @@
 
 #include "store/mongo/client/store.h"
 
+enum { MSG_MONGO_UNAUTHORIZED = 13 }; /* The server's code for a user who lacks a right. */
+
 /* Codes of the server after which a new run may help. */
 enum {
   MSG_MONGO_WRITE_CONFLICT = 112,

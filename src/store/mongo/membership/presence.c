@@ -11,6 +11,7 @@
 #include "store/closed_nodes.h"
 #include "store/health.h"
 #include "store/mongo/client/clock.h"
+#include "store/mongo/client/fail.h"
 #include "store/mongo/client/pool.h"
 #include "store/mongo/client/run.h"
 #include "store/mongo/client/updates.h"
@@ -176,6 +177,12 @@ int msg_mongo_presence_put(msg_session *base, const msg_participant *p, msg_err 
     return rc;
   rc = put(s, &u, p, err);
   msg_mongo_give(&u);
+  if (rc == MSG_AUTH && err && err->native == MSG_MONGO_UNAUTHORIZED)
+    msg_err_native(err, rc, MSG_DOMAIN_SERVER, MSG_MONGO_UNAUTHORIZED,
+                   "announce: the user is not authorized to add a node to the queue (MongoDB at "
+                   "%s): log in as a user with the role readWrite, or open the node with the "
+                   "setting read_only, for which the role read is enough",
+                   s->store->hosts);
   s->queue->announcements++;
   if (rc == MSG_OK && strcmp(p->process, msg_process_self()) == 0)
     rc = msg_mongo_own_put(s, p, err);
