@@ -292,14 +292,27 @@ class Processes(Command):
 
 
 class FailingFile(Command):
-    def test_all_workers_stop_on_a_damaged_file(self):
+    def damage(self, name):
         self.enqueue("mails")
-        [page] = column(self.db, "SELECT rootpage FROM sqlite_schema WHERE name = 'msg_store_message_id'")
+        [page] = column(self.db, "SELECT rootpage FROM sqlite_schema WHERE name = ?", name) if name else [1]
         [size] = column(self.db, "PRAGMA page_size")
         self.db.close()
         with open(self.folder / "shop.db", "r+b") as file:
             file.seek((page - 1) * size)
             file.write(bytes(size))
+
+    def test_a_single_worker_stops_on_a_damaged_file(self):
+        self.damage("msg_store_message_id")
+        self.assertEqual(self.start("--processes", "1").wait(PATIENCE_S), 3, self.log())
+        self.assertEqual((self.folder / "sent").read_text().count("mail"), 1)
+
+    def test_damage_at_the_start_has_the_same_status(self):
+        self.damage(None)
+        self.assertEqual(self.start().wait(PATIENCE_S), 3, self.log())
+        self.assertIn("file is not a database", self.log())
+
+    def test_all_workers_stop_on_a_damaged_file(self):
+        self.damage("msg_store_message_id")
         self.assertEqual(self.start("--processes", "2").wait(PATIENCE_S), 3, self.log())
         self.assertIn("The database file is damaged", self.log())
         # The second process may get the job of the first before it is stopped.

@@ -194,7 +194,8 @@ class Cost(support.Case):
         for topics in 3, 12:
             limit(db, f"t{topics}.*", max_claimed=9)
             for i in range(topics):
-                add(db, f"t{topics}.{i}", 1, 1)
+                add(db, f"t{topics}.{i}", 1, 1, 1)
+                db.rows(CLAIM, f"t{topics}.{i}", 1)  # The first claim of a topic also looks for idle records.
             costs.append(cost(db, f"t{topics}.*"))
         self.assertEqual(costs[0], costs[1])
 

@@ -125,6 +125,27 @@ class Ended(support.Case):
             self.assertLessEqual(len(before - self.stored()), 16)
         self.assertEqual(self.stored(), kept)
 
+    def test_a_connection_for_each_send_removes_them_too(self) -> None:
+        def send(pause_ms: int) -> None:
+            clock.advance(pause_ms)
+            db = self.db()
+            db.send("other")
+            db.close()
+
+        worker, closed = self.worker(), self.db()
+        killed = self.listener(worker)
+        self.listener(closed)
+        self.copy(killed, "ended", 40)
+        worker.kill()
+        send(10_000)
+        send(0)
+        send(0)
+        self.assertEqual(len(self.stored()), 1)
+        send(0)
+        self.close_while_locked(closed)
+        send(0)
+        self.assertEqual(self.stored(), set())
+
     def test_a_removal_does_not_wait_for_the_lock(self) -> None:
         patient, worker = self.db("patient", timeout=HOUR_MS / 1000), self.worker()
         patient.rows("SELECT msg_listen('none')")

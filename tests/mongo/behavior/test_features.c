@@ -138,7 +138,7 @@ static void old_jobs_of_absent_recipients(void **state) {
   assert_string_equal(host_text(a, "SELECT cause FROM msg_backlogs WHERE topic = 'direct'"),
                       "no_recipient");
   host_fails(a, SQLITE_ERROR, "'7d'", "DELETE FROM msg_jobs WHERE timestamp < '7d'");
-  host_fails(a, SQLITE_ERROR, "'7d'", "DELETE FROM msg_locks WHERE since IN (1, '2', '7d')");
+  host_fails(a, SQLITE_ERROR, "'7d'", "DELETE FROM msg_locks WHERE since BETWEEN 1 AND '7d'");
   assert_int_equal(host_int(a, "SELECT msg_purge('direct')"), 2);
 }
 

@@ -124,6 +124,17 @@ class Outage(OutageCase):
         clock.advance(3_600_000)
         until(lambda: [each["_id"] for each in self.find(collection="msg_participants")] == ["stays"])
 
+    def test_the_next_connection_repeats_a_failed_withdrawal(self):
+        db = self.db(None)
+        db.rows("SELECT msg_listen('news')")
+        self.stall("find", namespace=f"{self.database}.msg_keys")
+        self.assertIn("UNAVAILABLE", error_of(locked, db, "SELECT msg_enqueue('t', 2)", (), "COMMIT"))
+        db.close()
+        self.fail_point("off")
+        self.assertEqual(len(self.find(collection="msg_participants")), 1)
+        self.db("next")
+        self.assertEqual([each["_id"] for each in self.find(collection="msg_participants")], ["next"])
+
     def test_a_sql_handler_without_writes_runs_once(self):
         db, failures = self.db(), []
         db.con.create_function("charge", 0, lambda: failures.append(self.stall("update")))

@@ -2,6 +2,7 @@
 
 import sqlite_msg
 from django.conf import settings
+from django.core.exceptions import ImproperlyConfigured
 from django.db import connection
 from django.test import SimpleTestCase, TestCase, TransactionTestCase
 
@@ -29,9 +30,9 @@ class FromTheSettings(WithEvents):
 
 
 class WithoutDatabase(SimpleTestCase):
-    def test_tasks_on_the_real_file_warn(self):
-        for use in tasks.drain, lambda: tasks.connect().close():
-            self.assertWarnsRegex(RuntimeWarning, "real database 'default'", use)
+    def test_tasks_on_the_real_file_warn_and_run_no_jobs(self):
+        self.assertWarnsRegex(RuntimeWarning, "real database 'default'", lambda: tasks.connect().close())
+        self.assertRaisesRegex(ImproperlyConfigured, "real database 'default'", tasks.drain)
 
     def test_tasks_on_another_file_keep_it(self):
         sqlite_msg.Tasks("own.db", "local").drain()

@@ -15,10 +15,11 @@ from .._supervise import reloading, startup
 from .._supervise.child import Child
 from .._supervise.logs import configure_logging
 from .._supervise.signals import exiting_on_signal
-from .._supervise.supervisor import supervise
+from .._supervise.supervisor import DAMAGED_STATUS, supervise
 from .._tasks.selection import topics_of
 from .._tasks.tasks import Tasks
 from .._tasks.worker import TaskWorker
+from .._work.endings import is_damage
 from . import UsageError, output
 
 _log = logging.getLogger("sqlite_msg")
@@ -68,7 +69,10 @@ def _supervise(arguments: argparse.Namespace) -> int:
         try:
             startup.declare_when_available(partial(_declare, tasks), arguments.burst)
         except sqlite3.Error as error:
-            raise UsageError(f"{tasks.path}: {error}") from error
+            if not is_damage(error):
+                raise UsageError(f"{tasks.path}: {error}") from error
+            output.note(f"{tasks.path}: {error}")
+            return DAMAGED_STATUS
         topics = only_topics or [topic for topic in tasks._tasks if _matches(pattern, topic)]
         names = ", ".join(tasks._tasks[topic].name for topic in topics)
         _log.info("Starting workers on %s for these tasks: %s", tasks.path, names or "none")

@@ -35,7 +35,7 @@ _NOT_LOADED = ("no such function: msg_", "no such table: msg_jobs")
 
 # The application sqlite_msg.django sets these, because it is a higher layer and knows the rules of Django's databases.
 lend_django: Callable[[Any], AbstractContextManager[sqlite3.Connection]] | None = None
-locate_django_queue: Callable[[str, str | None], tuple[str, str | None]] | None = None
+locate_django_queue: Callable[[str, str | None, bool], tuple[str, str | None]] | None = None
 
 
 def lent(host: PlainHost) -> AbstractContextManager[sqlite3.Connection]:

@@ -19,7 +19,7 @@ _BACKOFF_S = 0.25
 _BACKOFF_MAX_S = 30
 _BURST_STARTS = 3
 _LOGGING_S = 30  # At its end, the supervisor waits this long for the failures to be logged and mailed.
-_DAMAGED_STATUS = 3  # A service manager can tell from this exit status that a restart does not help.
+DAMAGED_STATUS = 3  # A service manager can tell from this exit status that a restart does not help.
 _DAMAGED = (
     "The database file is damaged, so the workers stop instead of repeating jobs that they cannot finish."
     " Check the file with PRAGMA integrity_check, and restore or recover it."
@@ -34,7 +34,7 @@ def supervise(work: Work, connect: Connect, processes: int, limits: Limits) -> i
         process that hangs or has ended.
     """
     slots = [_Slot(work, connect, limits) for _ in range(processes)]
-    signalled, is_damaged = threading.Event(), False
+    signalled, has_stopped = threading.Event(), False
     try:
         with on_shutdown_signal(signalled.set):
             while [slot for slot in slots if slot.step()]:
@@ -46,7 +46,7 @@ def supervise(work: Work, connect: Connect, processes: int, limits: Limits) -> i
                     for slot in slots:
                         slot.stop()
                     _log.info("Stopping after the running jobs. A second signal kills them.")
-                if not is_damaged and (is_damaged := any(slot.found_damage for slot in slots)):
+                if not has_stopped and (has_stopped := any(slot.found_damage for slot in slots)):
                     for slot in slots:
                         slot.stop()
             deadline = time.monotonic() + _LOGGING_S
@@ -56,7 +56,9 @@ def supervise(work: Work, connect: Connect, processes: int, limits: Limits) -> i
         for slot in slots:
             if slot.process:
                 slot.process.close()
-    return _DAMAGED_STATUS if is_damaged else int(any(slot.gave_up for slot in slots))
+    if any(slot.found_damage for slot in slots):
+        return DAMAGED_STATUS
+    return int(any(slot.gave_up for slot in slots))
 
 
 class _Slot:

@@ -39,10 +39,10 @@ class Database:
         """Open a new connection to the file, with the extension loaded and a busy timeout of 30 s."""
         return self._prepared(sqlite3.connect(self._location()[0], timeout=30))
 
-    def _location(self) -> tuple[str, str | None]:
+    def _location(self, runs_jobs: bool = False) -> tuple[str, str | None]:
         """Return the path and the target to use, which a Django test replaces with those of its test database."""
         locate = hosts.locate_django_queue
-        return locate(self.path, self.target) if locate else (self.path, self.target)
+        return locate(self.path, self.target, runs_jobs) if locate else (self.path, self.target)
 
     def _stored_signal(self, name: str, value: object) -> object:
         return value
@@ -52,7 +52,7 @@ class Database:
         return status["result"]
 
     def _connect_worker(self) -> WorkerConnection:
-        return self._prepared(WorkerConnection(self._location()[0]))
+        return self._prepared(WorkerConnection(self._location(runs_jobs=True)[0]))
 
     def _prepared(self, db: Connection) -> Connection:
         try:

@@ -26,7 +26,7 @@ def note_real_files() -> None:
         _real_files.setdefault(alias, os.path.realpath(str(settings["NAME"])))
 
 
-def locate_queue(path: str, target: str | None) -> tuple[str, str | None]:
+def locate_queue(path: str, target: str | None, runs_jobs: bool) -> tuple[str, str | None]:
     """Return the path and the target for a Tasks object. In a test, one on a database's file gets its test queue."""
     if not is_testing():
         return path, target
@@ -34,26 +34,27 @@ def locate_queue(path: str, target: str | None) -> tuple[str, str | None]:
     for alias, real_file in _real_files.items():
         settings = connections.settings[alias]
         if file == real_file and connections[alias].vendor == "sqlite":
-            test_file = _test_file(connections[alias])
+            test_file = _test_file(connections[alias], runs_jobs)
             return (test_file, "local") if test_file else (path, target)
         if file in (os.path.realpath(str(name)) for name in (settings["NAME"], settings["TEST"]["NAME"]) if name):
             return path, target or "local"  # The object has its path from the settings of the tests.
     return path, target
 
 
-def _test_file(connection: Connection) -> str | None:
-    """Return the file of the test database, or warn and return None if other connections cannot work in it."""
-    if connection.is_in_memory_db() or not _is_test_database(connection) or is_in_test_case(connection):
-        alias = connection.alias
-        warnings.warn(
-            f"A Tasks object is using the real database {alias!r}, because it cannot reach this test's database. "
-            f"Set DATABASES[{alias!r}]['TEST']['NAME'] to a file, derive the test from TransactionTestCase instead "
-            f"of TestCase, and list {alias!r} in its `databases`.",
-            RuntimeWarning,
-            stacklevel=1,
-        )
-        return None
-    return os.path.abspath(str(connection.settings_dict["NAME"]))
+def _test_file(connection: Connection, runs_jobs: bool) -> str | None:
+    """Return the file of the test database. If other connections cannot work in it, warn or refuse to run jobs."""
+    if not connection.is_in_memory_db() and _is_test_database(connection) and not is_in_test_case(connection):
+        return os.path.abspath(str(connection.settings_dict["NAME"]))
+    alias = connection.alias
+    problem = (
+        f"A Tasks object is on the real database {alias!r}, and cannot reach this test's database. Set "
+        f"DATABASES[{alias!r}]['TEST']['NAME'] to a file, derive the test from TransactionTestCase instead of "
+        f"TestCase, list {alias!r} in its `databases`, and use --parallel only with processes that fork."
+    )
+    if runs_jobs:
+        raise ImproperlyConfigured(problem)
+    warnings.warn(problem, RuntimeWarning, stacklevel=1)
+    return None
 
 
 def prepare(connection: Connection, **_: object) -> None:

@@ -1,5 +1,6 @@
 #include "store/local/lifecycle/ended.h"
 
+#include <stdatomic.h>
 #include <stdio.h>
 #include <string.h>
 
@@ -117,13 +118,47 @@ int msg_local_ended_remove(msg_local_session *s, const char *node, msg_err *err)
   return search(s, msg_clock_now_ms(), remove_nodes, err);
 }
 
-int msg_local_ended_sweep(msg_local_session *s, int64_t now_ms, msg_err *err) {
-  struct msg_local_search *last = &s->search;
-  if (!last->at_ms) /* A short connection that does not announce its node has to stay cheap. */
-    *last = (struct msg_local_search){.at_ms = now_ms, .closed_nodes = msg_closed_nodes_count()};
-  const bool is_recent = now_ms >= last->at_ms && now_ms - last->at_ms < SEARCH_PAUSE_MS;
-  if (is_recent && !last->repeats && last->closed_nodes == msg_closed_nodes_count())
+static bool is_due(const struct msg_local_search *last, int64_t now_ms) {
+  return last->repeats || last->closed_nodes != msg_closed_nodes_count() || now_ms < last->at_ms ||
+         now_ms - last->at_ms >= SEARCH_PAUSE_MS;
+}
+
+static int choose_position(msg_local_session *s, msg_err *err) {
+  static const char sql[] = NODES
+      "NOT NULL LIMIT 1 OFFSET"
+      " (SELECT (random() & 0xffffff) % max(count(*), 1) FROM @.msg_store_node WHERE queue = ?1)";
+  sqlite3_stmt *stmt = NULL;
+  int rc = msg_local_bound(s, sql, &stmt, err, "t", s->queue);
+  if (rc == MSG_OK && (rc = msg_local_row(s, stmt, err)) == MSG_OK) {
+    const char *node = (const char *)sqlite3_column_text(stmt, 0);
+    snprintf(s->search.position, sizeof s->search.position, "%s", node ? node : "");
+  }
+  msg_local_done(s, stmt);
+  return rc == MSG_NOTFOUND || rc == MSG_AUTH ? MSG_OK : rc;
+}
+
+/* A connection for each request never lives until a second search, and has to stay cheap. The first
+ * searches of all sessions therefore share one pause, and each begins at a random node. */
+static int search_first(msg_local_session *s, int64_t now_ms, msg_err *err) {
+  static _Atomic int64_t at_ms; /* This is 0 while the searches are finding nodes. */
+  static atomic_uint closed_nodes;
+  if (!is_due(&(struct msg_local_search){.at_ms = at_ms, .closed_nodes = closed_nodes}, now_ms)) {
+    s->search = (struct msg_local_search){.at_ms = now_ms, .closed_nodes = closed_nodes};
     return MSG_OK;
-  int rc = search(s, now_ms, try_remove_nodes, err);
+  }
+  int rc = choose_position(s, err);
+  if (rc == MSG_OK && (rc = search(s, now_ms, try_remove_nodes, err)) == MSG_OK) {
+    at_ms = s->search.repeats ? 0 : now_ms;
+    closed_nodes = s->search.closed_nodes;
+  }
+  return rc;
+}
+
+int msg_local_ended_sweep(msg_local_session *s, int64_t now_ms, msg_err *err) {
+  int rc = MSG_OK;
+  if (!s->search.at_ms)
+    rc = search_first(s, now_ms, err);
+  else if (is_due(&s->search, now_ms))
+    rc = search(s, now_ms, try_remove_nodes, err);
   return rc == MSG_BUSY ? MSG_OK : rc;
 }

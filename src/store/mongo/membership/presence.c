@@ -169,13 +169,23 @@ static void begin_registry(msg_mongo_queue *queue) {
   atomic_compare_exchange_strong(&queue->registry_due_ms, &never, msg_clock_mono_ms());
 }
 
+/* A short connection has no heartbeat, so the first announcement after a failed withdrawal repeats
+ * it as well. */
+static void withdraw_newly_closed(msg_mongo_session *s, msg_mongo_use *u) {
+  static atomic_uint closed_nodes;
+  const unsigned count = msg_closed_nodes_count();
+  if (closed_nodes != count && msg_mongo_withdraw_closed(s, u, NULL) == MSG_OK)
+    closed_nodes = count;
+}
+
 int msg_mongo_presence_put(msg_session *base, const msg_participant *p, msg_err *err) {
   msg_mongo_session *s = (msg_mongo_session *)base;
   msg_mongo_use u;
   int rc = msg_mongo_take_bounded(s, "announce", &u, err);
   if (rc != MSG_OK)
     return rc;
-  rc = put(s, &u, p, err);
+  if ((rc = put(s, &u, p, err)) == MSG_OK)
+    withdraw_newly_closed(s, &u);
   msg_mongo_give(&u);
   if (rc == MSG_AUTH && err && err->native == MSG_MONGO_UNAUTHORIZED)
     msg_err_native(err, rc, MSG_DOMAIN_SERVER, MSG_MONGO_UNAUTHORIZED,

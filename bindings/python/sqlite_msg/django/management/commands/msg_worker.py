@@ -18,7 +18,8 @@ from django.utils.module_loading import autodiscover_modules
 from ...._client.connection import query
 from ...._supervise import reloading, startup
 from ...._supervise.signals import exiting_on_signal
-from ...._supervise.supervisor import supervise
+from ...._supervise.supervisor import DAMAGED_STATUS, supervise
+from ...._work.endings import is_damage
 from ..._admins import configure_worker_logging
 from ..._backend import Backend
 from ..._database import queue_connection
@@ -68,7 +69,7 @@ class Command(BaseCommand):
             else:
                 raise CommandError("In a test, msg_worker needs --burst, and runs the tasks in this process.")
         except (ImproperlyConfigured, Error) as error:
-            raise CommandError(error) from error
+            raise CommandError(error, returncode=DAMAGED_STATUS if is_damage(error) else 1) from error
 
 
 def _settings_module() -> str:
