@@ -24,7 +24,12 @@ int msg_time_bounds_plan(sqlite3_index_info *info, uint64_t times) {
 
 int msg_time_bounds_check(sqlite3_value **bounds, int count, msg_err *err) {
   for (int i = 0; i < count; i++) {
-    if (sqlite3_value_numeric_type(bounds[i]) != SQLITE_TEXT)
+    const int type = sqlite3_value_numeric_type(bounds[i]);
+    if (type == SQLITE_BLOB)
+      return msg_err_set(err, MSG_INVALID,
+                         "a time column is compared with a blob, but times are milliseconds since "
+                         "1970: give a number");
+    if (type != SQLITE_TEXT)
       continue;
     const char *text = (const char *)sqlite3_value_text(bounds[i]);
     if (!text)

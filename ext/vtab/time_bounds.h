@@ -1,6 +1,6 @@
-/* time_bounds.h - refuses <, <=, > and >= between a time column and text that is not a number.
+/* time_bounds.h - refuses <, <=, > and >= between a time column and a value that is not a number.
  *
- * SQLite sorts every number before any text, so such a comparison matches all rows or none.
+ * SQLite sorts every number before any text or blob, so such a comparison matches all rows or none.
  * Converting the text would be no remedy, because SQLite also tests terms that we never see. */
 #ifndef MSG_EXT_VTAB_TIME_BOUNDS_H
 #define MSG_EXT_VTAB_TIME_BOUNDS_H

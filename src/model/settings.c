@@ -300,8 +300,8 @@ int msg_settings_check(const msg_settings *s, msg_err *err) {
   if (msg_settings_detects_layout(s) && !s->read_only)
     return msg_err_set(err, MSG_INVALID,
                        "the layout 'auto' is only for reading, because a different result after a "
-                       "restart would strand a writer's outbox: name the layout, or use the "
-                       "setting read_only");
+                       "restart would strand a writer's outbox: name the layout, or open a "
+                       "node that only reads with the setting read_only");
   if (s->registry_enabled)
     return MSG_OK;
   int rc = needs_registry("registry_check_topics", msg_settings_registry_check_topics(s), err);

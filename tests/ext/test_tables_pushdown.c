@@ -438,13 +438,13 @@ static int by_text(const void *a, const void *b) {
   return strcmp(*(char *const *)a, *(char *const *)b);
 }
 
-/* Returns false if the table has refused to compare a time with text that is not a number. */
+/* Returns false if the table has refused to compare a time with a value that is not a number. */
 static bool run(sqlite3_stmt *stmt, struct rows *out, bool ordered) {
   int rc;
   while ((rc = sqlite3_step(stmt)) == SQLITE_ROW)
     add_row(out, stmt);
   const char *error = sqlite3_errmsg(sqlite3_db_handle(stmt));
-  if (rc != SQLITE_DONE && !strstr(error, "a time column is compared with the text"))
+  if (rc != SQLITE_DONE && !strstr(error, "a time column is compared with"))
     fail_msg("%s: %s", sqlite3_expanded_sql(stmt), error);
   sqlite3_reset(stmt);
   if (!ordered && out->n)

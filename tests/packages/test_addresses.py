@@ -135,6 +135,18 @@ class OtherLayout(Commands):
         self.assertIn("name the layout", self.command("enqueue", *auto, "mail", "1", status=1)[1])
         self.assertIn("name its layout", self.command("web", *auto, "--write", status=2)[1])
 
+    def test_the_dashboard_keeps_the_layout_of_nodes_that_have_gone(self):
+        fetch = self.dashboard(*self.address, "--layout=auto")
+        self.assertIn("welcome", fetch("jobs"))
+        self.multi.close()
+        self.assertIn("no live node", self.command("jobs", *self.address, "--layout=auto", status=1)[1])
+        self.assertIn("welcome", fetch("jobs"))
+
+    def test_an_address_in_the_place_of_a_topic_is_not_repeated(self):
+        printed = self.command("pause", *self.address, "mongodb://shop:s3cret@localhost/db")
+        self.assertIn("Paused", printed[0])
+        self.assertNotIn("s3cret", "".join(printed))
+
     def test_a_python_worker_and_caller_are_told(self):
         db = self.node()
         with self.assertLogs("sqlite_msg", "WARNING") as logged:

@@ -173,7 +173,7 @@ static const char *no_recipient(const msg_evidence *e, finding *f) {
     return NULL;
   append_absent(e, &f->text, "At least");
   f->stalled = e->absent.oldest_age_ms >= STALLED_MS;
-  msg_str_appendf(&f->advice, "start a worker with the sender_id '%s', or cancel its jobs",
+  msg_str_appendf(&f->advice, "start a worker with the sender_id '%s' on this queue",
                   e->absent.recipient.s);
   return NO_RECIPIENT;
 }

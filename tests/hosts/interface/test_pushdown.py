@@ -16,8 +16,8 @@ NUMBERS = ["seq", "exclusive", "priority", "attempts", *TIMES]
 HIDDEN = ["part_of", "wait_for", "on_failure", "ttl_ms", "recipient", "max_attempts", "delete_after_processing_ms"]
 ORDERS = ["id", "seq", "timestamp, seq", "deliver_at, seq", "attempts, seq", *["priority, deliver_at, seq"] * 3]
 ODD_VALUES = ["NULL", "''", "5", "'5'", "0.5", "-1", "x'61'", "'$a'", "9223372036854775807", "CAST(x'ff' AS TEXT)"]
-# Times refuse text that is not a number, so these have blobs in its place.
-ODD_TIMES = ["NULL", "x''", "5", "'5'", "0.5", "-1", "x'61'", "' 5e20 '", "9223372036854775807", "x'ff'"]
+# Times refuse blobs, and text that is not a number.
+ODD_TIMES = ["NULL", "'-0'", "5", "'5'", "0.5", "-1", "1e999", "' 5e20 '", "9223372036854775807", "-1e999"]
 NAMES = ["a", "A", "5", "05", "$a", "\u0100", "it's"]
 TOPICS = ["mail", "mail.eu", "5"]
 

@@ -69,8 +69,8 @@ class Differential(support.Case):
             "topic": ["a", "A", "b.1", "10", 10, 10.0, "nothing", "", None, b"a", "b"],
             "sender": ["a", "A", "b", None, 1],
             "state": ["ready", "READY", "claimed", "dead", "nonsense", 0, None, b"ready"],
-            "timestamp": [self.times[0], str(self.times[0]), self.times[0] + 0.5, 0, -1, None, b"x", 9e18],
-            "deliver_at": [self.times[-1], 1e12, None, b"", 9223372036854775807],
+            "timestamp": [self.times[0], str(self.times[0]), self.times[0] + 0.5, 0, -1, None, "1e20", 9e18],
+            "deliver_at": [self.times[-1], 1e12, None, "-0", 9223372036854775807],
             "priority": [1000, "1000", 1000.0, 999.5, -1, 2147483647, 2147483648, -9e18, None, "abc", b"1"],
             "seq": [1, 5, 5.5, "7", None, 1000],
         }[column]
@@ -192,7 +192,7 @@ class Differential(support.Case):
             steady = [c for c in columns if "age" not in c]
             rows = db.rows("SELECT * FROM status")
             for column in steady:
-                absent = b"no such" if column in ("since", "until", "started_at", "last_seen") else "no such"
+                absent = "1e20" if column in ("since", "until", "started_at", "last_seen") else "no such"
                 for value in {row[columns.index(column)] for row in rows} | {None, absent, 1}:
                     for operator in ("=", "IS", ">", "<="):
                         sql = 'SELECT %s FROM {t} WHERE "%s" %s ?' % (

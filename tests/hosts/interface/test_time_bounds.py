@@ -55,6 +55,11 @@ class TimeBounds(support.Case):
                         self.assertFails(REFUSAL, self.n.rows, f"SELECT * FROM {table} WHERE {column} {term}", text)
         self.assertEqual(len(self.n.claims("mail")), 1)
 
+    def test_a_blob_is_refused_too(self):
+        for table, columns in TIMES.items():
+            for column in columns:
+                self.assertFails("compared with a blob", self.n.rows, f"SELECT * FROM {table} WHERE {column} < ?", b"7")
+
     def test_equality_with_text_matches_no_row(self):
         for table, columns in TIMES.items():
             for column in columns:

@@ -320,7 +320,7 @@ class Table(History):
         self.me.rows("CREATE TEMP TABLE copy AS SELECT * FROM msg_runs")
         time = sorted(self.me.column("SELECT finished_at FROM copy"))[1]
         conditions = [f"finished_at {op} {value}" for op in ("<", "<=", "=", ">=", ">")
-                      for value in (time, time + 0.5, f"'{time}'", "x'61'", "NULL", -1)]  # fmt: skip
+                      for value in (time, time + 0.5, f"'{time}'", "'1e20'", "NULL", -1)]  # fmt: skip
         conditions += [f"topic = 'b' AND finished_at BETWEEN {time} AND {time}", "topic = ''",
                        "topic = 'A' COLLATE NOCASE", "topic IN ('a', 'b', 3)", "id = 'x'",
                        f"id = '{id}' AND topic = 'a'", f"id = '{id}' OR topic = 'a'",

@@ -187,6 +187,8 @@ class Advice(Mixed):
         self.insert({"topic": "mail"}, collection="msg_archive")  # These two belong to the application.
         self.insert({"total": 3}, collection="msg_orders")
         self.db(None, {"layout": "multi", "queue": "other"}).one("SELECT msg_enqueue('mail', 1)")
+        nodes["multi"].one("""SELECT msg_send('expired', 1, '{"ttl_ms": 1}')""")
+        support.clock.advance(1000)
         self.assertEqual([self.stranded(layout) for layout in NAMES], [[], [], []])
         nodes["standard"].one("SELECT msg_enqueue('mail', 1)")
         nodes["multi"].one("SELECT msg_enqueue('mail', 1)")
@@ -218,6 +220,7 @@ class Auto(Mixed):
     def test_a_silent_node_does_not_count(self):
         self.java(NAMES["dual"], "silent")
         self.admin.update(self.database, "msg_participants", {}, {"$set": {"last_seen": long(now_ms() - 100000)}})
+        self.assertFails("no live node: use the layout 'dual' (as the former node 'silent')", self.detected)
         self.java(NAMES["multi"])
         self.assertEqual(self.detected(), "multi")
 
@@ -234,6 +237,8 @@ class Auto(Mixed):
         sender.one("SELECT msg_enqueue('mail', 1)")
         sender.close()
         self.assertFails("no live node: use the layout 'multi' (with messages in 'msg_mail')", self.detected)
+        self.insert({"topic": "mail"}, collection="msg")
+        self.assertFails("'standard' (with messages in 'msg') or 'dual' (with messages in 'msg') or 'multi'", self.detected)
 
     def test_each_queue_has_its_own(self):
         self.java(NAMES["multi"])

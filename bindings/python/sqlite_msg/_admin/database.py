@@ -130,6 +130,7 @@ class Database:
         with self.errors():
             load(self.connection, target, **(settings if self.write else {**settings, "read_only": True}))
         self.queue: str = self.value("SELECT msg_config('queue')")
+        self.layout: str = self.value("SELECT msg_config('layout')")
         # A table of the user takes precedence over ours of that name, except over one in temp.
         for name in _TABLES & tables:
             self.value(f"CREATE VIRTUAL TABLE IF NOT EXISTS temp.{name} USING {name}")

@@ -7,7 +7,9 @@
 #include "base/str.h"
 #include "store/mongo/catalog/place_catalog.h"
 #include "store/mongo/catalog/place_pipe.h"
+#include "store/mongo/client/clock.h"
 #include "store/mongo/format/document.h"
+#include "store/mongo/format/query.h"
 #include "store/mongo/membership/presence_people.h"
 
 enum { STANDARD, DUAL, MULTI, LAYOUT_COUNT };
@@ -86,6 +88,7 @@ static int find_messages(const msg_mongo_session *s, msg_mongo_use *u, const msg
   bson_strfreev(names);
   if (rc == MSG_OK && search.places.n > 0) {
     bson_t *unfinished = BCON_NEW("sq.state", "{", "$ne", "done", "}");
+    msg_mongo_append_alive(unfinished, msg_mongo_now_ms(s->store));
     bson_t *project = BCON_NEW("topic", BCON_INT32(1), "name", BCON_INT32(1));
     msg_mongo_pipe pipe;
     msg_mongo_pipe_begin_one(&pipe, &search.places, unfinished, project);
@@ -119,13 +122,20 @@ int msg_mongo_other_layouts_describe(msg_mongo_session *s, msg_mongo_use *u, msg
 
 /* ---- the layout 'auto' ---- */
 
-/* Returns how many layouts have live nodes of this kind. Only our nodes name their process. */
-static int find_nodes(const msg_mongo_people *people, bool java, evidence *found) {
+enum nodes { LIVE_JAVA_NODES, LIVE_NODES, ALL_NODES };
+
+static bool is_among(const msg_participant *p, enum nodes nodes) {
+  const bool is_java = !p->process[0]; /* Only our nodes name their process. */
+  return nodes == ALL_NODES || (p->alive && (is_java || nodes == LIVE_NODES));
+}
+
+/* Returns how many layouts have such nodes. */
+static int find_nodes(const msg_mongo_people *people, enum nodes nodes, evidence *found) {
   int count = 0;
   for (int i = 0; i < LAYOUT_COUNT; i++) {
     for (size_t k = 0; k < people->n && !found->of[i].s[0]; k++) {
       const msg_participant *p = &people->at[k];
-      if (p->alive && !p->process[0] == java && strcmp(p->layout, LAYOUTS[i]) == 0)
+      if (is_among(p, nodes) && strcmp(p->layout, LAYOUTS[i]) == 0)
         found->of[i] = msg_show(p->node);
     }
     count += found->of[i].s[0] != '\0';
@@ -140,26 +150,30 @@ static int refuse(const msg_mongo_session *s, const char *reason, const char *so
     if (found->of[i].s[0])
       msg_str_appendf(&list, "%s'%s' (%s '%s')", list.n ? " or " : "", LAYOUTS[i], source,
                       found->of[i].s);
+  if (list.n == 0)
+    msg_str_append(&list, "'standard', 'dual' or 'multi', or name another queue");
   int rc = list.nomem ? msg_err_nomem(err)
                       : msg_err_set(err, MSG_MISUSE,
                                     "the layout of queue '%s' cannot be detected, because %s: use "
                                     "the layout %s",
-                                    s->queue->name, reason,
-                                    list.n ? list.s : "'standard', 'dual' or 'multi'");
+                                    s->queue->name, reason, list.s);
   msg_str_clear(&list);
   return rc;
 }
 
 static int detect(msg_mongo_session *s, msg_mongo_use *u, const char **layout, msg_err *err) {
   msg_mongo_people people;
-  evidence found = {0};
+  evidence found = {0}, former = {0};
   int rc = msg_mongo_people_load(s, u, &people, err);
-  int count = rc == MSG_OK ? find_nodes(&people, true, &found) : 0;
-  if (rc == MSG_OK && count == 0)
-    count = find_nodes(&people, false, &found);
-  msg_mongo_people_clear(&people);
-  if (rc != MSG_OK)
+  if (rc != MSG_OK) {
+    msg_mongo_people_clear(&people);
     return rc;
+  }
+  int count = find_nodes(&people, LIVE_JAVA_NODES, &found);
+  if (count == 0)
+    count = find_nodes(&people, LIVE_NODES, &found);
+  const bool had_nodes = find_nodes(&people, ALL_NODES, &former) > 0;
+  msg_mongo_people_clear(&people);
   if (count > 1)
     return refuse(s, "its live nodes disagree", "as the node", &found, err);
   for (int i = 0; i < LAYOUT_COUNT; i++) {
@@ -168,7 +182,11 @@ static int detect(msg_mongo_session *s, msg_mongo_use *u, const char **layout, m
       return MSG_OK;
     }
   }
+  if (had_nodes)
+    return refuse(s, "it has no live node", "as the former node", &former, err);
   rc = find_messages(s, u, NULL, &found, err);
+  if (!found.of[DUAL].s[0]) /* These two layouts share their main collection. */
+    found.of[DUAL] = found.of[STANDARD];
   return rc == MSG_OK ? refuse(s, "it has no live node", "with messages in", &found, err) : rc;
 }
 

@@ -190,8 +190,8 @@ int msg_mongo_presence_put(msg_session *base, const msg_participant *p, msg_err 
   if (rc == MSG_AUTH && err && err->native == MSG_MONGO_UNAUTHORIZED)
     msg_err_native(err, rc, MSG_DOMAIN_SERVER, MSG_MONGO_UNAUTHORIZED,
                    "announce: the user is not authorized to add a node to the queue (MongoDB at "
-                   "%s): log in as a user with the role readWrite, or open the node with the "
-                   "setting read_only, for which the role read is enough",
+                   "%s): log in as a user with the role readWrite. To inspect the queue "
+                   "without sending or receiving, use the setting read_only instead",
                    s->store->hosts);
   s->queue->announcements++;
   if (rc == MSG_OK && strcmp(p->process, msg_process_self()) == 0)
