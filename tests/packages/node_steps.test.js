@@ -561,11 +561,14 @@ slowTest("with workers that are killed, each step's row is written exactly once"
   const count = isLocal ? 1000 : 200;
   msg.enqueueMany(db, topic, Array(count).keys(), { maxAttempts: 1000 });
   let [seed, kills] = [0, 0];
+  // In Node.js, process.exit() can wait for ever for a compiler thread of V8 that needs a garbage collection.
+  const flags = process.versions.bun ? [] : ["--single-threaded"];
   const keepRunning = async () => {
     while (jobs("state").some((state) => state !== "dead")) {
       const parameters = JSON.stringify([target, topic, 7919 * ++seed]);
       const program = `${randomFrom}; (${dyingWorker})(...${parameters})`;
-      const [code, signal] = await once(spawn(process.execPath, ["-e", program], { stdio: "inherit" }), "exit");
+      const child = spawn(process.execPath, [...flags, "-e", program], { stdio: "inherit" });
+      const [code, signal] = await once(child, "exit");
       if (signal === "SIGKILL") kills++;
       else assert.equal(code, 0);
     }

@@ -62,7 +62,9 @@ class MongodbToLocal(move.Moves, Base):
         events = self.slow_backlog_of_java_events()
         with open(move.BIG_BANG, encoding="utf-8") as script:
             with_one_claim = script.read().replace("claims < 30", "claims < 1")
-        self.assertEqual(self.mover().run(with_one_claim)[-1]["left"], len(events))
+        # The copier may make the last job during the run, and that job then counts as left too.
+        left = "SELECT count(*) AS events FROM migrate_left WHERE topic = 'order.placed';\n"
+        self.assertEqual(self.mover().run(with_one_claim + left)[-1]["events"], len(events))
         self.assertEqual(self.mover().big_bang()["left"], 0)
         self.assert_one_job_for_each(events)
 
