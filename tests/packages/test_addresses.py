@@ -10,11 +10,9 @@ from urllib.request import ProxyHandler, build_opener
 
 import sqlite_msg
 from installed import MONGODB, PATIENCE_S, Case, column, needs
+from login_support import root_of_new_server
 from sqlite_msg._cli.command import _COMMANDS
 from web_support import PAGES
-
-# isort: split
-import mongod  # The module `installed` puts its folder on the path.
 
 READING = ["status", "top", "jobs", "runs", "dead", "show", "schedules", "subscriptions", "workers", "doctor"]
 ADVICE = "use the setting layout 'multi' to reach that node"
@@ -59,16 +57,10 @@ class Commands(Case):
 class Users(Commands):
     def setUp(self):
         super().setUp()
-        key = self.folder / "key"
-        key.touch(0o600)
-        key.write_text("0123456789abcdef")
-        [server] = self.enterContext(mongod.Cluster(nodes=1, args=["--keyFile", str(key)])).nodes
-        with server.admin() as admin:
-            admin.run("admin", {"createUser": "root", "pwd": "r", "roles": ["root"]})
-        with mongod.Admin(f"mongodb://root:r@{server.name}/?directConnection=true") as admin:
+        with root_of_new_server(self) as (host, admin):
             for role in "read", "readWrite":
                 admin.run("app", {"createUser": role, "pwd": "sesame", "roles": [role]})
-        self.reader = f"mongodb://read:sesame@{server.name}/app?replicaSet=rs0"
+        self.reader = f"mongodb://read:sesame@{host}/app?replicaSet=rs0"
         self.target = self.reader.replace("read:", "readWrite:")
 
     def test_every_command(self):

@@ -4,31 +4,23 @@ import sys
 
 import sqlite_msg
 from installed import Case, column, needs
+from login_support import root_of_new_server
 from sqlite_msg.web import create_app
 from web_support import PAGES
-
-# isort: split
-import mongod  # The module `installed` puts its folder on the path.
 
 
 @needs("mongodb")
 class NarrowRole(Case):
     def setUp(self) -> None:
         super().setUp()
-        key = self.folder / "key"
-        key.touch(0o600)
-        key.write_text("0123456789abcdef")
-        [server] = self.enterContext(mongod.Cluster(nodes=1, args=["--keyFile", str(key)])).nodes
-        with server.admin() as admin:
-            admin.run("admin", {"createUser": "root", "pwd": "r", "roles": ["root"]})
         actions = ["find", "insert", "update", "remove", "listIndexes", "createIndex", "changeStream"]
         names = ["msg", "msg_lck", "msg_leases", "msg_keys", "msg_participants"]
         rights = [{"resource": {"db": "app", "collection": name}, "actions": actions} for name in names]
         rights.append({"resource": {"db": "app", "collection": ""}, "actions": ["listCollections"]})
-        with mongod.Admin(f"mongodb://root:r@{server.name}/?directConnection=true") as admin:
+        with root_of_new_server(self) as (host, admin):
             admin.run("app", {"createRole": "queue", "privileges": rights, "roles": []})
             admin.run("app", {"createUser": "shop", "pwd": "p", "roles": ["queue"]})
-        self.target = f"mongodb://shop:p@{server.name}/app?replicaSet=rs0"
+        self.target = f"mongodb://shop:p@{host}/app?replicaSet=rs0"
 
     def command(self, name: str, *arguments: str, fails: bool = False) -> str:
         return self.run_program(sys.executable, "-m", "sqlite_msg", name, self.target, *arguments, fails=fails)

@@ -63,8 +63,10 @@ class MongodbToLocal(move.Moves, Base):
         with open(move.BIG_BANG, encoding="utf-8") as script:
             with_one_claim = script.read().replace("claims < 30", "claims < 1")
         # The copier may make the last job during the run, and that job then counts as left too.
-        left = "SELECT count(*) AS events FROM migrate_left WHERE topic = 'order.placed';\n"
-        self.assertEqual(self.mover().run(with_one_claim + left)[-1]["events"], len(events))
+        late_jobs = "SELECT count(*) AS jobs FROM migrate_left WHERE topic = 'billing';\n"
+        summary, late = self.mover().run(with_one_claim + late_jobs)[-2:]
+        self.assertIn(late["jobs"], (0, 1))
+        self.assertEqual(summary["left"], len(events) + late["jobs"])
         self.assertEqual(self.mover().big_bang()["left"], 0)
         self.assert_one_job_for_each(events)
 

@@ -137,7 +137,7 @@ def _change_topics(
         print(output.as_json({f"{verb.lower()}d": len(topics), "names": names}))
     else:
         which = f": {', '.join(names)}" if names else f". Nothing was left to {verb.lower()}."
-        print(admin.printable(admin.redact(f"{verb}d {output.counted(len(topics), 'topic')}{which}")), flush=True)
+        print(output.safe_line(f"{verb}d {output.counted(len(topics), 'topic')}{which}"), flush=True)
     if said:
         output.note(" ".join(said))
     return 0

@@ -26,9 +26,14 @@ def uses_rich() -> bool:
     return sys.stdout.isatty() and find_spec("rich") is not None
 
 
+def safe_line(text: str) -> str:
+    """Return the text without connection strings and control characters."""
+    return admin.printable(admin.redact(text))
+
+
 def note(text: str) -> None:
     """Print one line on stderr."""
-    print(f"sqlite-msg: {admin.printable(admin.redact(text))}", file=sys.stderr)
+    print(f"sqlite-msg: {safe_line(text)}", file=sys.stderr)
 
 
 def text_of(value: object, *, multiline: bool = False) -> str:

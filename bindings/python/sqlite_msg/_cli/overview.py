@@ -201,5 +201,5 @@ def doctor(arguments: argparse.Namespace) -> int:
             output.print_table(facts, "")
             print("" if warnings else "\nThere are no warnings.")
         for row in warnings:
-            print(admin.printable(admin.redact(f"Warning: {row['item']}: {row['value']}. Advice: {row['advice']}")))
+            print(output.safe_line(f"Warning: {row['item']}: {row['value']}. Advice: {row['advice']}"))
     return 1 if warnings else 0

@@ -116,7 +116,7 @@ def tail(arguments: argparse.Namespace) -> int:
         signal.signal(number, signal.default_int_handler)
     if arguments.layout == "auto":  # A listener is a participant, so it has to name its layout.
         with open_queue(arguments) as db:
-            node["layout"] = db.value("SELECT msg_config('layout')")
+            node["layout"] = db.layout
     with open_queue(arguments, write=True, **node) as db, suppress(KeyboardInterrupt):
         for message in islice(_messages(db, arguments.pattern), arguments.count):
             fields = (admin.format_time(message["sent_at"]), message["topic"], message["value"])

@@ -8,7 +8,8 @@
 #include "store/closed_nodes.h"
 #include "store/local/db/reading.h"
 
-/* One search reads, removes, and asks the system in vain about at most so many participants. */
+/* A search ends when it has read READ_MAX participants, has found REMOVED_MAX to remove, or has
+ * checked the process of KEPT_MAX that have to stay. */
 enum { READ_MAX = 64, REMOVED_MAX = 16, KEPT_MAX = 16 };
 enum { SEARCH_PAUSE_MS = 10000 };
 
