@@ -92,8 +92,9 @@ static void copy(sqlite3 *db) {
 struct query {
   char text[TEXT];
   size_t n;
-  int parameters; /* ?1.. */
-  bool ordered;   /* the order of rows is part of the result */
+  int parameters;        /* ?1.. */
+  bool ordered;          /* the order of rows is part of the result */
+  char bad_bounds[TEXT]; /* These terms are true if a time's bound is a blob or a text. */
 };
 
 static void put(struct query *q, const char *format, ...) __attribute__((format(printf, 2, 3)));
@@ -201,18 +202,30 @@ static void put_list(struct query *q, bool text) {
   put(q, ")");
 }
 
+/* Notes that the text from `start` on is a bound of the column. */
+static void note_bound(struct query *q, const char *column, size_t start) {
+  size_t n = strlen(q->bad_bounds);
+  if (strstr("deliver_at timestamp until", column))
+    snprintf(q->bad_bounds + n, TEXT - n, " OR CAST(9e999 AS REAL) < %.80s", q->text + start);
+}
+
 /* outer: a table whose columns may be compared with, or NULL. */
 static void put_term(struct query *q, const char *alias, const char *outer) {
   static const char *const OUTER[] = {"t", "i", "n", "r"};
   bool text = chance(2);
   const char *column = text ? PICK(TEXT_COLUMNS) : PICK(INT_COLUMNS);
+  bool is_bound = false;
+  size_t start;
   switch (chance(16)) {
   case 0: put(q, "%s.%s COLLATE NOCASE = ", alias, column); break;
   case 1: put(q, "%s.%s IS ", alias, column); break;
   case 2:
     put(q, "%s.%s BETWEEN ", alias, column);
+    start = q->n;
     put_value(q, text);
+    note_bound(q, column, start);
     put(q, " AND ");
+    is_bound = true;
     break;
   case 3:
     put(q, "(%s.priority, %s.seq) %s (", alias, alias, PICK(RANGE));
@@ -234,13 +247,19 @@ static void put_term(struct query *q, const char *alias, const char *outer) {
   case 8: put(q, "%s.%s %s", alias, column, chance(2) ? "NOT NULL" : "LIKE '0%'"); return;
   case 9:
   case 10:
-  case 11: put(q, "%s.%s %s ", alias, column, PICK(RANGE)); break;
+  case 11:
+    put(q, "%s.%s %s ", alias, column, PICK(RANGE));
+    is_bound = true;
+    break;
   default: put(q, "%s.%s = ", alias, column);
   }
+  start = q->n;
   if (outer && chance(2))
     put(q, "%s.%s", outer, PICK(OUTER));
   else
     put_value(q, text);
+  if (is_bound)
+    note_bound(q, column, start);
 }
 
 static void put_where(struct query *q, const char *alias, const char *outer) {
@@ -406,7 +425,8 @@ static sqlite3_stmt *prepare(sqlite3 *db, const struct query *q, const char *tab
   return stmt;
 }
 
-static void bind(sqlite3_stmt *a, sqlite3_stmt *b, int parameters, sqlite3_stmt *values) {
+static void bind(sqlite3_stmt *a, sqlite3_stmt *b, sqlite3_stmt *bad, int parameters,
+                 sqlite3_stmt *values) {
   for (int i = 1; i <= parameters; i++) {
     int row = (int)chance(40);
     sqlite3_reset(values);
@@ -414,6 +434,7 @@ static void bind(sqlite3_stmt *a, sqlite3_stmt *b, int parameters, sqlite3_stmt 
     assert_int_equal(sqlite3_step(values), SQLITE_ROW);
     sqlite3_bind_value(a, i, sqlite3_column_value(values, 0));
     sqlite3_bind_value(b, i, sqlite3_column_value(values, 0));
+    sqlite3_bind_value(bad, i, sqlite3_column_value(values, 0));
   }
 }
 
@@ -535,12 +556,21 @@ static void same_rows_as_a_full_scan(void **state) {
     struct query q;
     make(&q);
     sqlite3_stmt *a = prepare(db, &q, "msg_messages"), *b = prepare(db, &q, "copy");
+    struct query bounds = {0};
+    put(&bounds, "SELECT 1 FROM @ AS v WHERE 0%s", q.bad_bounds);
+    sqlite3_stmt *bad = prepare(db, &bounds, "vals");
     look_at_plan(db, a, &c);
     for (int run_ = 0; run_ < (q.parameters ? RUNS : 1); run_++) {
-      bind(a, b, q.parameters, values);
+      bind(a, b, bad, q.parameters, values);
       c.runs++;
-      c.refusals += !compare(db, a, b, q.ordered);
+      if (compare(db, a, b, q.ordered))
+        continue;
+      c.refusals++;
+      if (sqlite3_step(bad) != SQLITE_ROW)
+        fail_msg("the table refuses bounds that are numbers: %s", sqlite3_expanded_sql(a));
+      sqlite3_reset(bad);
     }
+    sqlite3_finalize(bad);
     sqlite3_finalize(a);
     sqlite3_finalize(b);
   }
