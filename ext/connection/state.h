@@ -30,6 +30,8 @@ struct msg_connection {
   bool evicting;           /* msg_cache_sync is deleting rows, so triggers send no notices */
   /* The xUpdate of a table with msg_table_commit is running. */
   bool table_reports_commit;
+  /* Our last error had this code as its cause. The host sees a locked table as SQLITE_BUSY. */
+  int last_native_error;
   struct msg_restarts { /* These belong to vtab/restart.c. The times are monotonic. */
     int count;
     int64_t first_ms, last_ms;

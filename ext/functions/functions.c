@@ -194,6 +194,7 @@ static void run(sqlite3_context *ctx, int argc, sqlite3_value **argv) {
   c->depth--;
   if (rc != MSG_OK) {
     err.rc = rc;
+    c->last_native_error = err.native;
     msg_result_error(ctx, &err);
   }
   msg_frame_leave(&frame);

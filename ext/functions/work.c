@@ -17,7 +17,7 @@
 
 enum { OUTAGE_PAUSE_MS = 90 };
 
-enum option { MAX, IDLE_MS, BATCH, LEASE_MS, RUN, TIMEOUT_MS, OPTIONS };
+enum option { MAX, IDLE_MS, BATCH, LEASE_MS, RUN, TIMEOUT_MS, ON_ERROR, OPTIONS };
 static const struct {
   const char *name;
   int64_t lo, hi;
@@ -32,6 +32,8 @@ static const struct {
      "Runs this SELECT before a job's transaction. Its value becomes :result."},
     {"timeout_ms", 1, MSG_DURATION_MAX_MS, "\"5m\"",
      "Fails the attempt if run takes this long. This needs the option run."},
+    {"on_error", 0, 0, "\"SELECT length(:error)\"",
+     "Runs this SELECT after each failed attempt, with the reason as :error."},
 };
 
 msg_option_help msg_work_option_help(size_t i) {
@@ -44,18 +46,19 @@ struct loop {
   msg_worker worker;
   const char *pattern, *sql;
   int64_t option[OPTIONS];
-  char *run;
+  char *run, *on_error;
   bool jobs_first;
   int64_t busy_since_ms; /* monotonic */
 };
 
-static int read_run(struct loop *l, const msg_value *v, msg_err *err) {
+static int read_select(const struct loop *l, const char *key, const msg_value *v, char **out,
+                       msg_err *err) {
   if (v->type != MSG_TEXT)
-    return msg_err_set(err, MSG_INVALID, "%s: option 'run' takes the text of one SELECT",
-                       l->worker.function);
-  msg_free(l->run);
-  l->run = msg_strdup(v->p);
-  return l->run ? MSG_OK : msg_err_nomem(err);
+    return msg_err_set(err, MSG_INVALID, "%s: option '%s' takes the text of one SELECT",
+                       l->worker.function, key);
+  msg_free(*out);
+  *out = msg_strdup(v->p);
+  return *out ? MSG_OK : msg_err_nomem(err);
 }
 
 static int read_option(void *arg, const char *key, const msg_value *v, bool is_bool, msg_err *err) {
@@ -66,12 +69,12 @@ static int read_option(void *arg, const char *key, const msg_value *v, bool is_b
   if (i == OPTIONS)
     return msg_err_set(err, MSG_INVALID,
                        "%s: unknown option '%s': known are max, idle_ms, batch, lease_ms, run, "
-                       "timeout_ms",
+                       "timeout_ms, on_error",
                        l->worker.function, msg_show(key).s);
   if (msg_coerce_is_unset(v))
     return MSG_OK;
-  if (i == RUN)
-    return read_run(l, v, err);
+  if (i == RUN || i == ON_ERROR)
+    return read_select(l, key, v, i == RUN ? &l->run : &l->on_error, err);
   msg_value number = *v;
   msg_coerce_int(key, &number);
   if (is_bool || number.type != MSG_INT || number.i < RULES[i].lo || number.i > RULES[i].hi)
@@ -127,8 +130,10 @@ static int receive(struct loop *l, size_t count, int64_t wait_ms, msg_list *out,
   if (rc != MSG_OK)
     return rc;
   call.waker = &w->c->waker; /* While the waker is reserved, no other call gets it. */
-  const msg_claim_options options = {
-      .brief = !w->handler.reads_map, .on_empty = note_idle, .on_empty_arg = l, .is_worker = true};
+  const msg_claim_options options = {.brief = !w->handler.reads_map && !w->on_error.reads_map,
+                                     .on_empty = note_idle,
+                                     .on_empty_arg = l,
+                                     .is_worker = true};
   if (!w->handler.answers)
     return msg_node_claim(w->o->node, &call, l->pattern, count, w->lease_ms, wait_ms, &options, out,
                           err);
@@ -286,6 +291,8 @@ static int work(msg_invocation *in, struct loop *l, bool answers, msg_err *err) 
 
   w->o->readers++; /* The handler must not close the node. */
   rc = msg_worker_prepare(w, l->run, l->sql, answers, err);
+  if (rc == MSG_OK && l->on_error)
+    rc = msg_handler_compile_on_error(w->c, w->function, l->on_error, &w->on_error, err);
   if (l->run)
     msg_waker_reserve(&in->c->waker, true);
   if (rc == MSG_OK)
@@ -312,6 +319,7 @@ static int run(msg_invocation *in, bool answers, msg_err *err) {
   if (rc == MSG_OK)
     rc = work(in, &l, answers, err);
   msg_free(l.run);
+  msg_free(l.on_error);
   return rc;
 }
 

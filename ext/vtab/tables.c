@@ -96,7 +96,10 @@ int msg_table_set_plan(sqlite3_index_info *info, sqlite3_str *plan) {
 int msg_table_leave(sqlite3_vtab *table, const msg_frame *frame, int rc, msg_err *err) {
   msg_frame_leave(frame);
   err->rc = rc;
-  return rc == MSG_OK ? SQLITE_OK : msg_vtab_error(table, err);
+  if (rc == MSG_OK)
+    return SQLITE_OK;
+  ((msg_table *)table)->c->last_native_error = err->native;
+  return msg_vtab_error(table, err);
 }
 
 int msg_table_call(msg_table *t, const char *node, enum msg_call_kind kind, msg_opened **o,

@@ -19,7 +19,7 @@ enum control { BEGIN, BEGIN_IMMEDIATE, COMMIT, ROLLBACK, SAVEPOINT, RELEASE, ROL
 static const char *const CONTROL_SQL[MSG_WORKER_CONTROLS] = {
     "BEGIN",           "BEGIN IMMEDIATE",    "COMMIT", "ROLLBACK", "SAVEPOINT msg_job",
     "RELEASE msg_job", "ROLLBACK TO msg_job"};
-enum { ROLLBACK_TRIES = 8, YIELD_TRIES = 4, FULL_PAUSE_MS = 10, BUSY_PAUSE_MS = 10 };
+enum { ROLLBACK_TRIES = 8, YIELD_TRIES = 4, FULL_PAUSE_MS = 10 };
 enum { OUTAGE_PAUSE_MS = 50, ANSWER_DELAY_MS = 50 };
 
 /* One message of the batch. A broadcast request has no claim, and is never settled. */
@@ -29,6 +29,7 @@ typedef struct job {
   bool stopped_worker; /* Its handler or its commit met an error that stops the worker. */
   bool handled;        /* Its handler has run and left nothing that a rollback would undo. */
   bool is_lost;        /* Its claim has ended for good, so nothing is left to settle. */
+  bool is_deferred;    /* The transaction makes the settlement that `run` could not make. */
   msg_running_job run;
   msg_value run_value; /* This is the value of the option `run`. */
   msg_value result;
@@ -46,6 +47,7 @@ int msg_worker_prepare(msg_worker *w, const char *run, const char *sql, bool ans
 
 void msg_worker_clear(msg_worker *w) {
   msg_handler_clear(&w->handler);
+  msg_handler_clear(&w->on_error);
   for (int i = 0; i < MSG_WORKER_CONTROLS; i++)
     sqlite3_finalize(w->control[i]);
 }
@@ -179,7 +181,7 @@ static int64_t store_now_ms(const msg_worker *w) {
 }
 
 static bool succeeded(const job *j) {
-  return !j->error && (!j->run.settled || j->run.verb == MSG_SETTLE_ACK);
+  return !j->error && !j->is_deferred && (!j->run.settled || j->run.how.verb == MSG_SETTLE_ACK);
 }
 
 static int fail_if_expired(const msg_worker *w, job *j, msg_err *err) {
@@ -189,7 +191,7 @@ static int fail_if_expired(const msg_worker *w, job *j, msg_err *err) {
 }
 
 static void note_running(const msg_worker *w, job *j) {
-  msg_free(j->run.rejection);
+  msg_running_job_clear(&j->run);
   j->run = (msg_running_job){.id = j->m->id, .is_job = j->m->exclusive};
   w->o->running = &j->run;
 }
@@ -207,6 +209,15 @@ static int run_timed(const msg_worker *w, job *j, bool *is_late, msg_err *err) {
   return rc;
 }
 
+/* From the snapshot of an unfinished statement, the worker could never get the write lock. */
+static int check_statements_finished(const msg_worker *w, const char *option, msg_err *err) {
+  if (sqlite3_txn_state(w->c->db, NULL) == SQLITE_TXN_NONE)
+    return MSG_OK;
+  return msg_err_set(err, MSG_MISUSE,
+                     "%s: a function in %s has left a statement unfinished: reset it", w->function,
+                     option);
+}
+
 /* Executes the option `run`, outside a transaction. */
 static int run_first(const msg_worker *w, job *j, msg_err *err) {
   sqlite3 *db = w->c->db;
@@ -219,30 +230,63 @@ static int run_first(const msg_worker *w, job *j, msg_err *err) {
   w->o->running = NULL;
   if (!sqlite3_get_autocommit(db)) {
     roll_back(w);
-    j->run.settled = false;
+    j->run.settled = j->run.is_blocked = false;
     if (rc == MSG_OK)
       rc = msg_err_set(err, MSG_BACKEND, "a function in run has left a transaction open");
   }
   j->stopped_worker = is_resource_error(rc);
   if (stops_worker(rc))
     return rc;
-  /* From the snapshot of that statement, the worker could never get the write lock. */
-  if (sqlite3_txn_state(db, NULL) != SQLITE_TXN_NONE)
-    return msg_err_set(err, MSG_MISUSE,
-                       "%s: a function in run has left a statement unfinished: reset it",
-                       w->function);
+  if (check_statements_finished(w, "run", err) != MSG_OK)
+    return MSG_MISUSE;
   if (is_late) {
     j->run.needs_room = false; /* The attempt counts, even if `run` has met a full topic. */
     rc = msg_err_set(err, MSG_TIMEOUT, "The handler exceeded its timeout of %lld ms.",
                      (long long)w->timeout_ms);
   }
-  if (j->run.settled || (rc == MSG_OK && !j->run.rejection))
+  j->is_deferred = j->handled = j->run.is_blocked;
+  if (j->run.settled || j->is_deferred || (rc == MSG_OK && !j->run.rejection))
     return MSG_OK;
   return fail(w, j, j->run.rejection ? j->run.rejection : err->text, err);
 }
 
-/* Runs the handler in a savepoint. MSG_LOCKED means that the transaction must be repeated,
- * because the handler's failure ended it, or because another connection has locked the file. */
+/* Executes the option `on_error` if the attempt has failed, outside a transaction. */
+static int report_failure(const msg_worker *w, const job *j, msg_err *err) {
+  const msg_settle *own = &j->run.how;
+  bool has_given_up =
+      (j->run.settled || j->is_deferred) && (own->failed || own->verb == MSG_SETTLE_REJECT);
+  if (w->on_error.n == 0 || (!j->error && !has_given_up))
+    return MSG_OK;
+  const msg_value error = msg_value_text(j->error ? j->error : own->reason);
+  int rc = msg_handler_run(&w->on_error, j->m, &error, NULL, err);
+  roll_back(w);
+  if (rc == MSG_INTERRUPTED || rc == MSG_NOMEM)
+    return rc;
+  if (rc != MSG_OK)
+    sqlite3_log(SQLITE_WARNING, "msg: %s: the option on_error failed: %s", w->function, err->text);
+  return check_statements_finished(w, "on_error", err);
+}
+
+/* Virtual tables such as FTS5 drop the extended code. The plain code counts if the connection's
+ * share of its caches is smaller than they are, which shows that others use them too. */
+static bool is_table_locked(const msg_worker *w, const msg_err *err) {
+  if (err->native != SQLITE_LOCKED)
+    return err->native == SQLITE_LOCKED_SHAREDCACHE;
+  int share = 0, whole = 0, unused;
+  sqlite3_db_status(w->c->db, SQLITE_DBSTATUS_CACHE_USED_SHARED, &share, &unused, 0);
+  sqlite3_db_status(w->c->db, SQLITE_DBSTATUS_CACHE_USED, &whole, &unused, 0);
+  return share < whole;
+}
+
+/* Tells whether waiting can cure a handler's MSG_BUSY. While the worker has the write lock, others
+ * can lock only tables, and only in a shared cache. Any other lock may be the worker's own. */
+static bool is_locked_by_others(const msg_worker *w, const msg_err *err) {
+  return is_table_locked(w, err) || w->c->last_native_error == SQLITE_LOCKED_SHAREDCACHE ||
+         ((err->native & 0xFF) == SQLITE_BUSY && !msg_worker_locks(w));
+}
+
+/* Runs the handler in a savepoint. The transaction must be repeated after MSG_LOCKED, because the
+ * handler's failure ended it, and after MSG_BUSY, because another connection has a lock. */
 static int handle(msg_worker *w, job *j, msg_err *err) {
   sqlite3 *db = w->c->db;
   bool wants_result = w->handler.answers || msg_policies_known_to_keep(w->o->node);
@@ -252,14 +296,11 @@ static int handle(msg_worker *w, job *j, msg_err *err) {
     return rc;
   note_running(w, j);
   msg_value_clear(&j->result);
+  w->c->last_native_error = 0;
   rc = msg_handler_run(&w->handler, j->m, &j->run_value, wants_result ? &j->result : NULL, err);
   w->o->running = NULL;
   if (j->run.rejection && rc == MSG_OK) /* A function in the handler has ignored the error. */
     rc = MSG_REMOTE;
-  if (rc == MSG_BUSY && (err->native & 0xFF) == SQLITE_BUSY && !msg_worker_locks(w)) {
-    msg_clock_sleep_ms(BUSY_PAUSE_MS);
-    return MSG_LOCKED;
-  }
   sqlite3_db_status(db, SQLITE_DBSTATUS_DEFERRED_FKS, &violations, &unused, 0);
   if (rc == MSG_OK && violations)
     rc = msg_err_set(err, MSG_BACKEND, "FOREIGN KEY constraint failed");
@@ -277,7 +318,7 @@ static int handle(msg_worker *w, job *j, msg_err *err) {
   if (rc == MSG_OK)
     rc = execute(w, RELEASE, err);
   j->stopped_worker = is_resource_error(rc);
-  if (rc == MSG_OK || stops_worker(rc))
+  if (rc == MSG_OK || stops_worker(rc) || (rc == MSG_BUSY && is_locked_by_others(w, err)))
     return rc;
   /* After a plain SQLITE_CORRUPT, SQLite refuses all further writes of the transaction. */
   can_undo = can_undo && !sqlite3_get_autocommit(db) && err->native != SQLITE_CORRUPT;
@@ -291,7 +332,7 @@ static int handle(msg_worker *w, job *j, msg_err *err) {
 /* --- the batch ----------------------------------------------------------------------------- */
 
 static bool is_open(const job *j) {
-  return j->m->token[0] && !j->error && !j->run.settled;
+  return j->m->token[0] && !j->error && !j->run.settled && !j->is_deferred;
 }
 
 static const char CLAIM_ENDED[] = "the job was removed or its claim ended before the commit";
@@ -335,7 +376,7 @@ static int settle_open(const msg_worker *w, enum msg_settle_verb verb, job *jobs
 static int retry_failed(const msg_worker *w, const job *jobs, size_t n, msg_err *err) {
   int rc = MSG_OK;
   for (const job *j = jobs; rc == MSG_OK && j < jobs + n; j++) {
-    if (!j->error || !j->m->token[0] || j->is_lost)
+    if ((!j->error && !j->is_deferred) || !j->m->token[0] || j->is_lost)
       continue;
     msg_call call;
     bool waits_for_room = j->run.needs_room && !msg_rpc_is_call(j->m);
@@ -343,8 +384,10 @@ static int retry_failed(const msg_worker *w, const job *jobs, size_t n, msg_err 
                       .backoff = true,
                       .refund = waits_for_room,
                       .failed = !waits_for_room,
-                      .reason = j->error,
-                      .allow_lapsed = true};
+                      .reason = j->error};
+    if (j->is_deferred)
+      how = j->run.how;
+    how.allow_lapsed = true;
     msg_settle_item item = item_of(w, j);
     rc = msg_connection_call(w->c, w->o, MSG_CALL_WRITE, &call, err);
     if (rc == MSG_OK)
@@ -458,6 +501,7 @@ int msg_worker_process(msg_worker *w, const msg_list *messages, msg_err *err) {
   w->done += finished && succeeded(jobs);
   bool singly = false;
   int64_t patient_until_ms = 0;
+  msg_patience backoff = msg_patience_of(MSG_DURATION_MAX_MS);
   while (rc == MSG_OK && finished < n) {
     job *first = &jobs[finished];
     size_t size = singly ? 1 : n - finished;
@@ -472,6 +516,10 @@ int msg_worker_process(msg_worker *w, const msg_list *messages, msg_err *err) {
       continue;
     }
     roll_back(w);
+    if (rc == MSG_BUSY && (!committing || is_table_locked(w, err))) {
+      rc = msg_patience_wait(&backoff, msg_nested_interrupted(w->c), w->function, err);
+      continue;
+    }
     bool refused = committing && !stops_worker(rc);
     if (refused && fail_lost_jobs(w, first, size)) {
       rc = MSG_OK;
@@ -503,9 +551,13 @@ int msg_worker_process(msg_worker *w, const msg_list *messages, msg_err *err) {
   msg_unfinished_give_back(w->o, messages->at + finished, n - finished, suspect - finished);
   bool needs_room = false;
   for (size_t i = 0; i < n; i++) {
+    if (rc == MSG_OK)
+      rc = report_failure(w, &jobs[i], err);
+    else if (rc != MSG_INTERRUPTED && rc != MSG_NOMEM) /* After these, no statement can run. */
+      report_failure(w, &jobs[i], &(msg_err)MSG_ERR_INIT);
     needs_room |= jobs[i].run.needs_room;
     msg_free(jobs[i].error);
-    msg_free(jobs[i].run.rejection);
+    msg_running_job_clear(&jobs[i].run);
     msg_value_clear(&jobs[i].run_value);
     msg_value_clear(&jobs[i].result);
   }

@@ -19,6 +19,7 @@ typedef struct msg_worker {
   int64_t idle_ms;    /* A finished job waits this long for the end of an outage. */
   int64_t timeout_ms; /* This limits the option `run`, unless it is 0. */
   msg_handler handler;
+  msg_handler on_error;                       /* Without that option, this has no statement. */
   sqlite3_stmt *control[MSG_WORKER_CONTROLS]; /* BEGIN, COMMIT and so on */
   int64_t done;                               /* messages whose success is committed */
   bool has_backlog;          /* The worker has not had to wait since its last batch. */

@@ -19,12 +19,14 @@ enum parameter {
   MAP,
   EVENT_ID,
   EVENT_TOPIC,
+  TOKEN,
   RESULT,
+  FAILURE,
   PARAMETERS
 };
-static const char *const NAMES[PARAMETERS] = {":id",          ":topic", ":value", ":sender",
-                                              ":attempts",    ":msg",   ":map",   ":event_id",
-                                              ":event_topic", ":result"};
+static const char *const NAMES[PARAMETERS] = {":id",          ":topic", ":value",  ":sender",
+                                              ":attempts",    ":msg",   ":map",    ":event_id",
+                                              ":event_topic", ":token", ":result", ":error"};
 
 enum { SUBJECT_MAX = 80 }; /* An error begins with a subject, which names the statement. */
 
@@ -96,8 +98,13 @@ static int compile_next(msg_connection *c, const char *subject, const char **sql
   if (unknown)
     return msg_err_set(err, MSG_INVALID,
                        "%s has the unknown parameter '%s': use :id, :topic, :value, :sender, "
-                       ":attempts, :msg, :map, :event_id or :event_topic%s",
-                       subject, msg_show(unknown).s, handler->has_run ? ", or :result" : "");
+                       ":attempts, :token, :msg, :map, :event_id or :event_topic%s%s",
+                       subject, msg_show(unknown).s, handler->has_run ? ", or :result" : "",
+                       handler->is_on_error ? ", or :error" : "");
+  if (s->index[FAILURE] && !handler->is_on_error)
+    return msg_err_set(err, MSG_INVALID,
+                       "%s has the unknown parameter ':error': only the option on_error can use it",
+                       subject);
   if (s->index[RESULT] && !handler->has_run)
     return msg_err_set(err, MSG_INVALID,
                        "%s has the unknown parameter ':result': only the SQL that follows the "
@@ -113,20 +120,27 @@ static int compile_next(msg_connection *c, const char *subject, const char **sql
   return MSG_OK;
 }
 
-static int compile_run(msg_connection *c, const char *function, const char *run,
-                       msg_handler *handler, msg_err *err) {
+/* Compiles the option `run` or `on_error`. */
+static int compile_option(msg_connection *c, const char *function, const char *select,
+                          msg_handler *handler, msg_err *err) {
   char subject[SUBJECT_MAX];
-  (void)snprintf(subject, sizeof subject, "%s: the option run", function);
-  const char *rest = next_statement(run);
+  (void)snprintf(subject, sizeof subject, "%s: the option %s", function,
+                 handler->is_on_error ? "on_error" : "run");
+  const char *rest = next_statement(select);
   int rc = is_allowed(rest) ? compile_next(c, subject, &rest, handler, err) : MSG_OK;
   if (rc != MSG_OK)
     return rc;
   if (handler->n == 0 || handler->writes || *rest)
-    return msg_err_set(err, MSG_INVALID,
-                       "%s is '%s': give it one SELECT, and put the writes into the argument sql",
-                       subject, msg_show(run).s);
-  handler->has_run = true;
+    return msg_err_set(err, MSG_INVALID, "%s is '%s': give it one SELECT%s", subject,
+                       msg_show(select).s,
+                       handler->is_on_error ? "" : ", and put the writes into the argument sql");
   return MSG_OK;
+}
+
+int msg_handler_compile_on_error(msg_connection *c, const char *function, const char *select,
+                                 msg_handler *handler, msg_err *err) {
+  handler->is_on_error = true;
+  return compile_option(c, function, select, handler, err);
 }
 
 static int compile_sql(msg_connection *c, const char *function, const char *sql,
@@ -150,7 +164,8 @@ static int compile_sql(msg_connection *c, const char *function, const char *sql,
 int msg_handler_compile(msg_connection *c, const char *function, const char *run, const char *sql,
                         bool answers, msg_handler *handler, msg_err *err) {
   handler->answers = answers;
-  int rc = run ? compile_run(c, function, run, handler, err) : MSG_OK;
+  int rc = run ? compile_option(c, function, run, handler, err) : MSG_OK;
+  handler->has_run = run != NULL;
   if (rc == MSG_OK && sql)
     rc = compile_sql(c, function, sql, handler, err);
   if (rc != MSG_OK)
@@ -189,7 +204,9 @@ static int bind(sqlite3_stmt *stmt, int i, enum parameter p, const msg_message *
     msg_value v = msg_message_field(m, p == EVENT_ID ? MSG_FIELD_EVENT_ID : MSG_FIELD_EVENT_TOPIC);
     return msg_bind_value(stmt, i, &v, SQLITE_STATIC);
   }
-  case RESULT: return msg_bind_value(stmt, i, run_value, SQLITE_STATIC);
+  case TOKEN: return sqlite3_bind_text(stmt, i, m->token[0] ? m->token : NULL, -1, SQLITE_STATIC);
+  case RESULT:
+  case FAILURE: return msg_bind_value(stmt, i, run_value, SQLITE_STATIC);
   default: return msg_bind_value(stmt, i, &m->value, SQLITE_STATIC);
   }
 }

@@ -10,6 +10,7 @@ typedef struct msg_handler {
   bool has_run; /* The first statement is the option `run`, which precedes the transaction. */
   sqlite3_stmt *result; /* The last statement that returns rows, or NULL. */
   bool answers;         /* The result is sent as the answer to a request. */
+  bool is_on_error;     /* The only statement is the option `on_error`. */
   bool writes, reads_map;
 } msg_handler;
 
@@ -17,6 +18,9 @@ typedef struct msg_handler {
  *  `function` begins error texts. Clear the zeroed *handler afterwards, also after a failure. */
 int msg_handler_compile(msg_connection *c, const char *function, const char *run, const char *sql,
                         bool answers, msg_handler *handler, msg_err *err);
+/** Do the same for the option `on_error`, which gets the value of msg_handler_run as :error. */
+int msg_handler_compile_on_error(msg_connection *c, const char *function, const char *select,
+                                 msg_handler *handler, msg_err *err);
 /** Execute the option `run` for `m`. *run_value receives its first value, if there is a row, and
  *  the caller clears it. The text of an error is SQLite's own. */
 int msg_handler_run_first(const msg_handler *handler, const msg_message *m, msg_value *run_value,

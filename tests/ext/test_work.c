@@ -1,6 +1,8 @@
 /* test_work.c - a worker that is interrupted or runs out of memory at any point loses nothing. */
 #include "support/cmocka_compat.h"
 
+#include <string.h>
+
 #include "base/thread.h"
 #include "support/fail_alloc.h"
 #include "support/host.h"
@@ -14,7 +16,7 @@ static const char SERVE[] = "SELECT msg_serve('t', 'INSERT INTO done VALUES (:va
 
 static const char SERVE_WITH_RUN[] =
     "SELECT msg_serve('t', 'INSERT INTO done VALUES (:result) RETURNING 7',"
-    " '{\"run\": \"SELECT :value\", \"idle_ms\": 0}')";
+    " '{\"run\": \"SELECT :value\", \"on_error\": \"SELECT :error\", \"idle_ms\": 0}')";
 
 static void finish(sqlite3 *db) {
   assert_true(sqlite3_get_autocommit(db));
@@ -217,6 +219,36 @@ static void another_thread_stops_a_worker_with_run(void **state) {
   host_close(db);
 }
 
+static void lock_file(sqlite3_context *context, int count, sqlite3_value **arguments) {
+  (void)count, (void)arguments;
+  host_run(sqlite3_user_data(context), "BEGIN IMMEDIATE");
+}
+
+static int unlock_after_run(unsigned event, void *app, void *stmt, void *time) {
+  (void)event, (void)time;
+  const char *sql = sqlite3_sql(stmt);
+  if (sql && strstr(sql, "SELECT lock_file()") == sql)
+    host_run(app, "COMMIT");
+  return 0;
+}
+
+static void the_worker_makes_a_rejection_that_met_a_lock(void **state) {
+  (void)state;
+  const char *path = host_path();
+  sqlite3 *db = host_open_static(path), *app = host_open_static(path);
+  sqlite3_busy_timeout(db, 1);
+  sqlite3_busy_timeout(app, 60000);
+  host_run(db, "PRAGMA journal_mode = WAL; SELECT msg_open('local', '{\"busy_timeout_ms\": 100}');"
+               "SELECT msg_enqueue('t', 'why')");
+  sqlite3_create_function(db, "lock_file", 0, SQLITE_UTF8, app, lock_file, NULL, NULL);
+  sqlite3_trace_v2(db, SQLITE_TRACE_PROFILE, unlock_after_run, app);
+  host_run(db, "SELECT msg_work('t', NULL, json_object('max', 1, 'on_error', 'SELECT :error',"
+               " 'run', 'SELECT lock_file(), msg_reject(:id, :value, :token, :topic)'))");
+  assert_string_equal(host_text(db, "SELECT state || ' ' || reason FROM msg_jobs"), "dead why");
+  host_close(db);
+  host_close(app);
+}
+
 int main(void) {
   const struct CMUnitTest tests[] = {
       cmocka_unit_test_prestate(an_interrupt_after_any_statement, (void *)SERVE),
@@ -224,6 +256,7 @@ int main(void) {
       cmocka_unit_test_prestate(a_failed_allocation, (void *)SERVE),
       cmocka_unit_test_prestate(a_failed_allocation, (void *)SERVE_WITH_RUN),
       cmocka_unit_test(another_thread_stops_a_worker_with_run),
+      cmocka_unit_test(the_worker_makes_a_rejection_that_met_a_lock),
       cmocka_unit_test(a_busy_worker_pauses_beside_another_writer),
       cmocka_unit_test(no_result_code_blocks_a_topic),
       cmocka_unit_test(a_table_that_fails_after_the_statement_fails_that_job),

@@ -20,10 +20,13 @@ typedef struct msg_running_job {
   msg_oid id;
   bool is_job; /* The handler of msg_serve also runs for broadcasts. */
   bool settled;
-  enum msg_settle_verb verb;
+  bool is_blocked; /* A lock or an outage has kept the handler from releasing or rejecting it. */
+  msg_settle how;  /* This is the settlement in both cases. The struct owns its texts. */
   bool needs_room; /* A send of the handler met a full topic whose on_full is 'wait'. */
-  char *rejection; /* The worker frees this reason, for which the handler has rejected its call. */
+  char *rejection; /* The handler has rejected its call for this reason. */
 } msg_running_job;
+
+void msg_running_job_clear(msg_running_job *job);
 
 /* With this, another thread ends a connection's wait early. The global lock guards all members,
  * but the connection's thread may read `is_reserved` without it. */

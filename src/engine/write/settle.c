@@ -80,20 +80,50 @@ static int settle_lapsed(msg_use *u, msg_call *call, const msg_settle *how, msg_
   return MSG_OK;
 }
 
+static void free_texts(const msg_settle *how) {
+  msg_free((void *)how->reason);
+  msg_free((void *)how->detail);
+  msg_free((void *)how->signal);
+  msg_free((void *)how->sleep);
+}
+
+void msg_running_job_clear(msg_running_job *job) {
+  free_texts(&job->how);
+  msg_free(job->rejection);
+}
+
+/* Tells the worker how its handler has settled the running job, or has tried to. The worker must
+ * not make up for an acknowledgement, because that error may have kept the handler from its work.
+ * Returns the settlement's result `rc`, or MSG_NOMEM. */
+static int note_running(msg_running_job *job, const msg_settle *how, bool done, int rc,
+                        msg_err *err) {
+  const bool is_settled = rc == MSG_OK && done;
+  const bool is_blocked = (rc == MSG_BUSY || rc == MSG_UNAVAILABLE) && !job->settled &&
+                          (how->verb == MSG_SETTLE_RELEASE || how->verb == MSG_SETTLE_REJECT);
+  if (!is_settled && !is_blocked)
+    return rc;
+  free_texts(&job->how);
+  job->how = *how;
+  job->settled = is_settled;
+  job->is_blocked = is_blocked;
+  job->needs_room = false;
+  const char **texts[] = {&job->how.reason, &job->how.detail, &job->how.signal, &job->how.sleep};
+  for (size_t i = 0; i < sizeof texts / sizeof *texts; i++)
+    if (*texts[i] && !(*texts[i] = msg_strdup(*texts[i])))
+      rc = msg_err_nomem(err);
+  return rc;
+}
+
 static int settle(msg_use *u, msg_call *call, const msg_settle *how, msg_settle_item *items,
                   size_t n, msg_err *err) {
   int rc = settle_once(u, call, how, items, n, err);
   if (rc == MSG_OK && how->verb != MSG_SETTLE_EXTEND && how->allow_lapsed)
     rc = settle_lapsed(u, call, how, items, n, err);
-  for (size_t i = 0; rc == MSG_OK && how->verb != MSG_SETTLE_EXTEND && i < n; i++) {
-    if (!items[i].done)
-      continue;
-    if (call->running && msg_oid_cmp(&items[i].id, &call->running->id) == 0) {
-      call->running->settled = true;
-      call->running->verb = how->verb;
-      call->running->needs_room = false;
-    }
-    rc = msg_keep_repeat(u, call, &items[i].id, err);
+  for (size_t i = 0; how->verb != MSG_SETTLE_EXTEND && i < n; i++) {
+    if (call->running && msg_oid_cmp(&items[i].id, &call->running->id) == 0)
+      rc = note_running(call->running, how, items[i].done, rc, err);
+    if (rc == MSG_OK && items[i].done)
+      rc = msg_keep_repeat(u, call, &items[i].id, err);
   }
   return rc;
 }

@@ -3,6 +3,7 @@
 import json
 import threading
 import time
+from functools import partial
 
 import support
 from support import Background, clock, until
@@ -82,6 +83,14 @@ class Results(Case):
         self.assertEqual(self.serve(RECORD, max=1, idle_ms=20000), 1)
         self.assertEqual((self.answer(id), self.done()), ([(5, None)], [(5, 5)]))
 
+    def test_a_job_has_its_token_and_a_broadcast_has_none(self):
+        self.me.rows("SELECT msg_listen('t')")
+        self.app.enqueue("t", 1)
+        self.assertEqual(self.work(run="SELECT token = :token FROM msg_jobs"), 1)
+        self.app.send("t", 2)
+        self.assertEqual(self.serve(RECORD, run="SELECT :token", max=1, idle_ms=20000), 1)
+        self.assertEqual(self.done(), [(1, 1), (2, None)])
+
     def test_run_reads_tables_and_the_map(self):
         self.app.rows("INSERT INTO done VALUES ('tea', 120)")
         self.app.enqueue("t", "tea", map={"count": 2})
@@ -104,6 +113,12 @@ class Results(Case):
             ("option run has the unknown parameter ':result'", {"run": "SELECT :result"}),
             ("statement 1 of the handler has the unknown parameter ':result'", {"run": None}),
             ("statement 1 of the handler does not compile", {"sql": "DELETE FROM missing"}),
+            ("'on_error' takes the text of one SELECT", {"on_error": 7}),
+            ("option on_error is 'DELETE FROM done': give it one SELECT", {"on_error": "DELETE FROM done"}),
+            ("option on_error does not compile", {"on_error": "SELECT missing(:error)"}),
+            ("or :error", {"on_error": "SELECT :reason"}),
+            ("option on_error has the unknown parameter ':result'", {"on_error": "SELECT :result"}),
+            ("only the option on_error can use it", {"run": "SELECT :error"}),
             ("the handler is empty", {"sql": ""}),
             ("sql", {"sql": None, "run": None}),
             ("2 columns", {"sql": None, "run": "SELECT 1, 2", "function": "msg_serve"}),
@@ -195,6 +210,55 @@ class Failures(Case):
         self.assertEqual((self.serve(RECORD, lease_ms="1h"), self.done(), self.jobs()), (2, [(1, 1), (2, 2)], []))
 
 
+class OnError(Case):
+    def setUp(self):
+        super().setUp()
+        self.errors = []
+        self.me.con.create_function("note", -1, lambda *row: self.errors.append((*row, self.me.con.in_transaction)))
+
+    def work(self, *arguments, on_error="SELECT note(:value, :error)", **options):
+        return super().work(*arguments, on_error=on_error, **options)
+
+    def test_each_failure_is_reported_once_and_outside_a_transaction(self):
+        select = """SELECT CASE :value WHEN 1 THEN json('{') WHEN 2 THEN msg_reject(:id, 'no')
+            WHEN 3 THEN msg_retry(:id, 'again') WHEN 4 THEN msg_snooze(:id, '1h') END"""
+        record = "INSERT OR ROLLBACK INTO done VALUES (:value, iif(:value = 5, 'bad', 'good'))"
+        errors = {1: "malformed JSON", 2: "no", 3: "again", 5: "CHECK constraint failed: result IS NOT 'bad'"}
+        for arguments in {"sql": record, "run": select}, {"sql": f"{select}; {record}", "run": None, "batch": 9}:
+            with self.subTest(arguments):
+                self.errors.clear()
+                for value in range(1, 7):
+                    self.app.enqueue("t", value)
+                self.assertEqual(self.work(**arguments), 1)
+                self.assertEqual(self.errors, [(*error, False) for error in errors.items()])
+
+    def test_a_migration_that_breaks_the_sql_is_reported(self):
+        self.during = lambda _: self.app.rows("ALTER TABLE done ADD COLUMN note")
+        self.app.enqueue("t", 1, map={"user": 7})
+        self.assertEqual(self.work(on_error="SELECT note(:map ->> 'user', :attempts, :error)"), 0)
+        self.assertEqual(self.errors, [(7, 1, "table done has 3 columns but 2 values were supplied", False)])
+
+    def test_a_cancelled_job_is_reported(self):
+        id = self.app.enqueue("t", 1)
+        self.during = lambda _: self.app.rows("SELECT msg_cancel(?)", id)
+        self.assertEqual(self.work(), 0)
+        self.assertEqual(self.errors, [(1, "the job was removed or its claim ended before the commit", False)])
+
+    def test_calls_and_broadcasts_are_reported(self):
+        self.me.rows("SELECT msg_listen('t')")
+        self.call("["), self.app.send("t", "{")
+        self.assertEqual(self.serve(run="SELECT json(:value)", max=2, idle_ms=20000), 0)
+        self.assertEqual(sorted(self.errors), [(value, "malformed JSON", False) for value in "[{"])
+
+    def test_its_sends_commit_and_its_mistakes_change_nothing(self):
+        self.me.con.create_function("leave_open", 0, lambda: self.me.con.execute("BEGIN") and None)
+        for on_error in "SELECT msg_enqueue('failed', :error)", "SELECT abs(-1 << 63)", "SELECT leave_open()":
+            self.app.enqueue("t", "{"), self.app.enqueue("t", "1")
+            self.assertEqual(self.work(run="SELECT json(:value)", on_error=on_error), 1)
+        self.assertEqual(self.jobs(), [("{", "delayed", 1, "malformed JSON")] * 3)
+        self.assertEqual(self.app.column("SELECT value FROM msg_jobs WHERE topic = 'failed'"), ["malformed JSON"])
+
+
 class Timeouts(Case):
     """The lease is longer than any test, so only the test clock makes a timeout or a renewal due."""
 
@@ -247,11 +311,8 @@ class Timeouts(Case):
 
     def test_the_timer_stops_when_run_returns(self):
         self.me.con.create_function("slow", 0, lambda: clock.skip(600_000))
-        self.me.con.create_function("token", 0, lambda: token[0])
-        token = []
-        self.during = lambda _: token.append(self.app.one("SELECT token FROM msg_jobs"))
         self.app.enqueue("t", 1)
-        self.assertEqual(self.work("SELECT slow(); INSERT INTO done VALUES (1, msg_claim_state(:id, token()))"), 1)
+        self.assertEqual(self.work("SELECT slow(); INSERT INTO done VALUES (1, msg_claim_state(:id, :token))"), 1)
         self.assertEqual(self.done(), [(1, "held")])
 
 
@@ -283,6 +344,64 @@ class Locks(Case):
                 if work == self.serve:
                     self.assertEqual(self.answer(id), [(number, None)])
         self.assertEqual(self.done(), [(1, 1), (4, 4)])
+
+    def share_cache(self):
+        """Gives the worker a shared cache, and returns another connection to that."""
+        uri = f"file:{self.path}?cache=shared"
+        self.me = self.db(path=uri, uri=True, load=False)
+        self.me.con.enable_load_extension(True)
+        self.me.con.load_extension(support.MSG_SO)
+        self.me.path = self.path
+        self.me.open("sharing", {"busy_timeout_ms": 20})
+        self.me.con.create_function("handle", 1, self.handle)
+        return self.db(path=uri, uri=True, load=False).con
+
+    def work_beside(self, other, locking_sql, work):
+        """Lets `other` take a lock during run, and keep it until the worker has failed to get it several times."""
+        locked = threading.Event()
+        self.during = lambda _: (other.executescript(locking_sql), locked.set())
+        working = Background(work)
+        until(locked.is_set)
+        time.sleep(0.3)
+        other.execute("COMMIT")
+        return working.result()
+
+    def read_all(self, pattern):
+        tables = self.app.column("SELECT name FROM sqlite_schema WHERE rootpage AND type = 'table' AND name GLOB ?", pattern)
+        return "BEGIN;" + "".join(f"SELECT * FROM {table};" for table in tables)
+
+    def test_a_locked_table_neither_repeats_run_nor_uses_an_attempt(self):
+        self.app.rows("CREATE VIRTUAL TABLE texts USING fts5(text)")
+        reader = self.share_cache()
+        cases = [
+            ("done", self.work, RECORD),
+            ("texts_data", self.work, "INSERT INTO texts VALUES (:value)"),
+            ("msg*", self.work, None),
+            ("msg*", self.work, RECORD),
+            ("msg*", self.work, RECORD + "; SELECT msg_enqueue('next', 1)"),
+            ("msg*", self.work, "INSERT INTO msg_jobs(topic) VALUES ('next')"),
+            ("msg*", self.serve, None),
+        ]
+        for number, (tables, work, sql) in enumerate(cases):
+            id = self.call(number) if work == self.serve else self.app.enqueue("t", number, max_attempts=1)
+            done = self.work_beside(reader, self.read_all(tables), partial(work, sql, max=1, idle_ms="1m"))
+            self.assertEqual((done, self.jobs(), self.handled), (1, [], list(range(number + 1))), sql)
+        self.assertEqual((self.done(), self.answer(id)), ([(0, 0), (3, 3), (4, 4)], [(6, None)]))
+        self.assertEqual(self.app.one("SELECT count(*) FROM msg_jobs WHERE topic = 'next'"), 2)
+
+    def test_a_lock_changes_no_ending_of_run(self):
+        other = self.share_cache()
+        for locking_sql in "BEGIN IMMEDIATE", self.read_all("msg*"):
+            for ending, expected in [
+                ("json('{')", ("delayed", 1, "malformed JSON")),
+                ("msg_reject(:id, 'no')", ("dead", 1, "no")),
+                ("msg_snooze(:id, '1h', :token)", ("delayed", 0, None)),
+            ]:
+                self.app.enqueue("t", 1)
+                work = partial(self.work, run=f"SELECT iif(handle(1), {ending}, 0)", max=1, idle_ms="1m")
+                self.assertEqual((self.work_beside(other, locking_sql, work), self.jobs()), (0, [(1, *expected)]))
+                self.app.rows("DELETE FROM msg_jobs")
+        self.assertEqual((len(self.handled), self.done()), (6, []))
 
 
 class Stopping(Case):

@@ -93,6 +93,16 @@ class Run(OwnServer):
         self.assertEqual((self.calls, self.me.column("SELECT value FROM done")), ([0, 1, 2, 3], [1, 3]))
         self.assertEqual(self.other.rows("SELECT value FROM msg_jobs"), [])
 
+    def test_a_rejection_and_a_snooze_outlast_the_outage(self):
+        run = "SELECT iif(handle(:value), msg_reject(:id, 'no'), msg_snooze(:id, '1h'))"
+        for value in 0, 1:
+            self.other.enqueue("t", value)
+            working = self.start("msg_work", None, run=run, max=1, lease_ms=600000)
+            self.fail_point("off")
+            self.assertEqual((working.result(), self.me.one("SELECT msg_flush()")), (0, 0))
+        jobs = self.other.rows("SELECT state, attempts, reason FROM msg_jobs ORDER BY value")
+        self.assertEqual((self.calls, jobs), ([0, 1], [("delayed", 0, None), ("dead", 1, "no")]))
+
     def test_a_wake_ends_the_wait_after_one_lease(self):
         self.other.enqueue("t", 7)
         working = self.start("msg_work", "INSERT INTO done VALUES (:result)", lease_ms=300)
