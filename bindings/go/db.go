@@ -23,6 +23,7 @@ import (
 	"fmt"
 	"io"
 	"log/slog"
+	"sync"
 
 	"github.com/mattn/go-sqlite3"
 )
@@ -32,7 +33,25 @@ func Register() error {
 	if code := C.register_msg(); code != 0 {
 		return fmt.Errorf("sqlitemsg: cannot register the extension: %w", sqlite3.ErrNo(code))
 	}
+	warnOfSecondCopy()
 	return nil
+}
+
+var secondCopyWarning sync.Once
+
+// modernc.org/sqlite and its forks register the driver "sqlite". sql.Open does not connect, so this opens no file.
+func warnOfSecondCopy() {
+	other, err := sql.Open("sqlite", "")
+	if err != nil {
+		return
+	}
+	defer other.Close()
+	if _, isSameCopy := other.Driver().(*sqlite3.SQLiteDriver); !isSameCopy {
+		secondCopyWarning.Do(func() {
+			slog.Warn("sqlitemsg: the program also has the driver 'sqlite', such as modernc.org/sqlite. " +
+				"Two copies of SQLite lose committed rows if both open one file, so open the queue's file only with go-sqlite3")
+		})
+	}
 }
 
 // DB is a connection pool that can also open the connections of workers and listeners.

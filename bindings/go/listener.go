@@ -89,7 +89,8 @@ func (l *Listener) receive(ctx context.Context) error {
 
 func isTemporary(err error) bool {
 	var cause sqlite3.Error
-	return errors.As(err, &cause) && (cause.Code == sqlite3.ErrBusy || strings.HasPrefix(cause.Error(), "msg: UNAVAILABLE:"))
+	return errors.As(err, &cause) && (cause.Code == sqlite3.ErrBusy || cause.Code == sqlite3.ErrLocked ||
+		strings.HasPrefix(cause.Error(), "msg: UNAVAILABLE:"))
 }
 
 // Close ends the subscriptions and a Next that is waiting.

@@ -4,8 +4,10 @@ package sqlitemsg_test
 import (
 	"context"
 	"database/sql"
+	"database/sql/driver"
 	"errors"
 	"fmt"
+	"log"
 	"os"
 	"path/filepath"
 	"reflect"
@@ -134,6 +136,96 @@ func TestATimeoutEndsTheContextAndFailsTheAttempt(t *testing.T) {
 		return nil, ctx.Err()
 	}, msg.Options{Max: 1, Timeout: 20 * time.Millisecond}), nil)
 	same(t, column(t, db, "SELECT reason FROM msg_jobs"), []any{"The handler exceeded its timeout of 20 ms."})
+}
+
+// captureLog returns a function that lists the logged errors and warnings.
+func captureLog(t *testing.T) func() []string {
+	var text strings.Builder
+	log.SetOutput(&text)
+	t.Cleanup(func() { log.SetOutput(os.Stderr) })
+	return func() []string { return strings.FieldsFunc(text.String(), func(r rune) bool { return r == '\n' }) }
+}
+
+func TestEachFailedAttemptIsLoggedOnce(t *testing.T) {
+	db, logged := open(t), captureLog(t)
+	enqueue(t, db, 0, 1, 2, 3, 4)
+	endings := []error{errors.New("not now"), msg.Reject(errors.New("never")), msg.Snooze(time.Hour), nil}
+	same(t, db.Work(background, "t", func(_ context.Context, job msg.Message) (any, error) {
+		if i := job.Value.(int64); i < 4 {
+			return nil, endings[i]
+		}
+		_, err := db.Exec("ALTER TABLE done ADD COLUMN note")
+		return nil, err
+	}, msg.Options{Commit: record, Max: 5}), nil)
+	same(t, len(logged()), 3)
+	for i, text := range []string{"not now", "never", `attempt=1 error="table done has 2 columns`} {
+		same(t, strings.Contains(logged()[i], text), true)
+	}
+}
+
+// terse is an error whose text leaves out its cause.
+type terse struct{ cause error }
+
+func (terse) Error() string   { return "failed" }
+func (e terse) Unwrap() error { return e.cause }
+
+func TestWrappedErrorsAreRecognizedButNotTheirTexts(t *testing.T) {
+	db := open(t)
+	snooze, reject := msg.Snooze(time.Hour), msg.Reject(errors.New("never"))
+	endings := []error{
+		snooze, fmt.Errorf("order 7: %w", snooze), errors.Join(os.ErrClosed, terse{snooze}), terse{reject},
+		errors.Join(snooze, reject), errors.New(snooze.Error()), terse{os.ErrClosed}, msg.Snooze(-time.Hour),
+	}
+	enqueue(t, db, 0, 1, 2, 3, 4, 5, 6, 7)
+	same(t, db.Work(background, "t", func(_ context.Context, job msg.Message) (any, error) {
+		return nil, endings[job.Value.(int64)]
+	}, msg.Options{Commit: record, Max: 8}), nil)
+	same(t, column(t, db, "SELECT state || ' ' || attempts || ifnull(' ' || reason, '') FROM msg_jobs ORDER BY value"), []any{
+		"delayed 0", "delayed 0", "delayed 0", "dead 1 failed: never", "dead 1 the job is snoozed for 1h0m0s\nnever",
+		"delayed 1 the job is snoozed for 1h0m0s", "delayed 1 failed: file already closed", "ready 0",
+	})
+	same(t, len(column(t, db, "SELECT * FROM done")), 0)
+}
+
+func TestOnlyTheContextOfWithClaimEndsWithTheClaim(t *testing.T) {
+	for loss, cause := range map[string]error{
+		"SELECT msg_cancel(?)": msg.ErrCancelled, "DELETE FROM msg_locks WHERE id = ?": msg.ErrClaimLost,
+	} {
+		db := open(t)
+		enqueue(t, db, 1)
+		var got []error
+		same(t, db.Work(background, "t", func(ctx context.Context, job msg.Message) (any, error) {
+			claim := msg.WithClaim(ctx)
+			time.Sleep(300 * time.Millisecond) // The worker asks for the claim's state meanwhile.
+			before := claim.Err()
+			_, err := db.Exec(loss, job.ID)
+			<-claim.Done()
+			got = []error{before, err, ctx.Err(), context.Cause(claim), context.Cause(msg.WithClaim(ctx))}
+			return nil, nil
+		}, msg.Options{Commit: record, Max: 1, Timeout: time.Minute, Lease: time.Hour}), nil)
+		same(t, got, []error{nil, nil, nil, cause, cause})
+		same(t, len(column(t, db, "SELECT * FROM done")), 0)
+	}
+	same(t, msg.WithClaim(background), background)
+}
+
+func TestTheTextOfADurationIsADelay(t *testing.T) {
+	db := open(t)
+	delay := time.Hour + 1500*time.Millisecond + time.Microsecond
+	before := time.Now()
+	column(t, db, "INSERT INTO msg_jobs(topic, delay_ms) VALUES ('t', ?)", delay.Round(time.Millisecond).String())
+	due := time.UnixMilli(column(t, db, "SELECT deliver_at FROM msg_jobs")[0].(int64))
+	same(t, due.Sub(before).Round(10*time.Minute), time.Hour)
+}
+
+func TestAnotherDriverNamedSQLiteIsLoggedOnce(t *testing.T) {
+	logged := captureLog(t)
+	open(t)
+	same(t, len(logged()), 0)
+	sql.Register("sqlite", struct{ driver.Driver }{})
+	open(t)
+	open(t)
+	same(t, []any{len(logged()), strings.Contains(logged()[0], "Two copies of SQLite")}, []any{1, true})
 }
 
 func TestStoppingFinishesTheJobAndTakesNoOther(t *testing.T) {

@@ -7,14 +7,14 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
-	"runtime/debug"
 	"time"
 )
 
 // Handler does the work for one message, outside a transaction. An error or a panic fails the attempt.
 //
 // The result is stored as database/sql stores an argument. A struct, a map or a slice becomes JSON.
-// Stopping the worker does not cancel ctx, so that the handler can finish.
+// Stopping the worker does not cancel ctx, so that the handler can finish. To learn that the job
+// was cancelled, use WithClaim.
 type Handler func(ctx context.Context, message Message) (any, error)
 
 // Options are the optional parts of a worker.
@@ -29,19 +29,6 @@ type Options struct {
 	Lease time.Duration
 	// Timeout fails an attempt whose handler takes this long, and is the deadline of the handler's ctx.
 	Timeout time.Duration
-}
-
-type rejection struct{ error }
-
-func (r rejection) Unwrap() error { return r.error }
-
-// Reject marks a handler's error as one that no retry can cure. The job becomes a dead letter at once.
-// Reject(nil) is nil.
-func Reject(err error) error {
-	if err == nil {
-		return nil
-	}
-	return rejection{err}
 }
 
 // Work handles the jobs of a topic or pattern one at a time. When ctx ends, it finishes its job and returns nil.
@@ -60,18 +47,12 @@ func (db *DB) run(ctx context.Context, function, topic string, handler Handler, 
 		return err
 	}
 	defer c.Close()
-	var blob []byte // go-sqlite3 turns an empty blob into NULL, so a second function tells them apart.
-	err = c.RegisterFunc("msg_go_handler", func(row ...driver.Value) (any, error) {
-		ctx, cancel := context.WithoutCancel(ctx), func() {}
-		if options.Timeout != 0 {
-			ctx, cancel = context.WithTimeout(ctx, options.Timeout)
-		}
-		defer cancel()
-		result, err := c.handle(ctx, handler, newMessage(row))
-		blob, _ = result.([]byte)
-		return result, err
-	}, false)
-	err = errors.Join(err, c.RegisterFunc("msg_go_is_blob", func() bool { return blob != nil }, false))
+	w := &worker{c: c, ctx: context.WithoutCancel(ctx), handler: handler, timeout: options.Timeout}
+	err = errors.Join(
+		c.RegisterFunc("msg_go_handler", w.handle, false),
+		c.RegisterFunc("msg_go_is_blob", w.isBlob, false),
+		c.RegisterFunc("msg_go_on_error", w.onError, false),
+	)
 	if err != nil || ctx.Err() != nil {
 		return err
 	}
@@ -85,7 +66,10 @@ func (db *DB) run(ctx context.Context, function, topic string, handler Handler, 
 }
 
 func (o Options) json() string {
-	all := map[string]any{"run": "SELECT ifnull(msg_go_handler(" + messageParameters + "), iif(msg_go_is_blob(), x'', NULL))"}
+	all := map[string]any{
+		"run":      "SELECT ifnull(msg_go_handler(ifnull(:token, ''), " + messageParameters + "), iif(msg_go_is_blob(), x'', NULL))",
+		"on_error": "SELECT msg_go_on_error(:error, :id, :topic, :attempts)",
+	}
 	if o.Max != 0 {
 		all["max"] = o.Max
 	}
@@ -98,35 +82,59 @@ func (o Options) json() string {
 	return string(text)
 }
 
-// handle calls the handler in a goroutine, so that neither a panic nor runtime.Goexit unwinds through SQLite.
-func (c *connection) handle(ctx context.Context, handler Handler, message Message) (any, error) {
-	var result any
-	failure, isRejected := "the handler called runtime.Goexit", false
-	var stack []any // After a panic, this is an attribute for the log.
-	succeeded := make(chan bool, 1)
-	go func() {
-		defer close(succeeded)
-		defer func() {
-			if cause := recover(); cause != nil {
-				failure, stack = fmt.Sprint("panic: ", cause), []any{"stack", string(debug.Stack())}
-			}
-		}()
-		value, err := handler(ctx, message)
+// worker has the SQL functions that msg_work calls.
+type worker struct {
+	c        *connection
+	ctx      context.Context
+	handler  Handler
+	timeout  time.Duration
+	last     ending
+	loggedID string // The current attempt of this message has failed, and is in the log.
+}
+
+func (w *worker) handle(token string, row ...driver.Value) (any, error) {
+	ctx, cancel := w.ctx, func() {}
+	if w.timeout != 0 {
+		ctx, cancel = context.WithTimeout(ctx, w.timeout)
+	}
+	defer cancel()
+	message, e := newMessage(row), &w.last
+	w.last, w.loggedID = ending{}, ""
+	w.c.watchClaim(ctx, message.ID, token, func(ctx context.Context) { e.record(ctx, w.handler, message) })
+	if e.succeeded {
+		return e.result, nil
+	}
+	// msg_work ignores the errors below if the job is settled, or if only a lock or an outage has prevented that.
+	if e.snooze != nil {
+		_, err := w.c.query("SELECT msg_snooze(?, ?, nullif(?, ''))", message.ID, e.snooze.delay.Milliseconds(), token)
 		if err == nil {
-			result, err = sqlValue(value)
+			err = errors.New("the handler cannot snooze a message on which it has no claim")
 		}
-		if err != nil { // The error's methods may panic too.
-			failure, isRejected = err.Error(), errors.As(err, &rejection{})
-		}
-		succeeded <- err == nil
-	}()
-	if <-succeeded {
-		return result, nil
+		return nil, err
 	}
-	log := slog.With("topic", message.Topic, "id", message.ID, "attempt", message.Attempts).With(stack...)
-	log.ErrorContext(ctx, "sqlitemsg: a handler failed", "error", fmt.Sprintf("%.4000s", failure))
-	if isRejected { // If this fails, the error below still fails the attempt.
-		_, _ = c.query("SELECT msg_reject(?, ?)", message.ID, failure)
+	// The handler's own failure is logged here, because on_error waits for the commit and gets a shorter text.
+	w.log("sqlitemsg: a handler failed", message, e.reason, e.stack...)
+	w.loggedID = message.ID
+	if e.isRejected {
+		_, _ = w.c.query("SELECT msg_reject(?, ?, nullif(?, ''))", message.ID, e.reason, token)
 	}
-	return nil, errors.New(failure)
+	return nil, errors.New(e.reason)
+}
+
+// isBlob is needed because go-sqlite3 turns an empty blob into NULL.
+func (w *worker) isBlob() bool {
+	blob, _ := w.last.result.([]byte)
+	return blob != nil
+}
+
+func (w *worker) onError(reason, id, topic string, attempts int64) any {
+	if id != w.loggedID {
+		w.log("sqlitemsg: an attempt failed", Message{ID: id, Topic: topic, Attempts: int(attempts)}, reason)
+	}
+	return nil
+}
+
+func (w *worker) log(text string, message Message, reason string, more ...any) {
+	log := slog.With("topic", message.Topic, "id", message.ID, "attempt", message.Attempts).With(more...)
+	log.ErrorContext(w.ctx, text, "error", fmt.Sprintf("%.4000s", reason))
 }

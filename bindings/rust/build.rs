@@ -2,6 +2,7 @@
 
 use std::env;
 use std::error::Error;
+use std::path::Path;
 
 fn find(name: &str, oldest: &str) -> Result<pkg_config::Library, pkg_config::Error> {
     pkg_config::Config::new()
@@ -13,11 +14,18 @@ fn find(name: &str, oldest: &str) -> Result<pkg_config::Library, pkg_config::Err
 fn main() -> Result<(), Box<dyn Error>> {
     let has_mongodb = env::var_os("CARGO_FEATURE_MONGODB").is_some();
     let mut build = cc::Build::new();
-    for folder in ["../../src", "../../ext"] {
+    // Cargo follows the symbolic links in `c` when it copies the crate. Git may check them out as plain files.
+    let root = if Path::new("c/src").is_dir() {
+        "c"
+    } else {
+        "../.."
+    };
+    let src = format!("{root}/src");
+    for folder in [&src, &format!("{root}/ext")] {
         println!("cargo:rerun-if-changed={folder}");
         for file in glob::glob(&format!("{folder}/**/*.c"))? {
             let file = file?;
-            if has_mongodb || !file.starts_with("../../src/store/mongo") {
+            if has_mongodb || !file.starts_with(format!("{src}/store/mongo")) {
                 build.file(file);
             }
         }
@@ -36,7 +44,7 @@ fn main() -> Result<(), Box<dyn Error>> {
         build.define("MSG_HAVE_MONGODB", None);
     }
     build
-        .includes(["../../src", "../.."])
+        .includes([&src, root])
         .std("c11")
         .define("_GNU_SOURCE", None)
         .define("SQLITE_CORE", None)

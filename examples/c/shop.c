@@ -64,23 +64,40 @@ static void write_invoice(sqlite3_context *context, int count, sqlite3_value **a
     sqlite3_result_error(context, "cannot write the invoice", -1);
 }
 
+static void log_failure(sqlite3_context *context, int count, sqlite3_value **arguments) {
+  (void)context, (void)count;
+  (void)fprintf(stderr, "message %s failed: %s\n", sqlite3_value_text(arguments[0]),
+                sqlite3_value_text(arguments[1]));
+}
+
+static atomic_bool is_stopping;
+
+/* Runs a worker until it is stopped, and restarts it after an error such as a full disk. */
+static void keep_running(sqlite3 *db, const char *worker) {
+  sqlite3_create_function(db, "log_failure", 2, SQLITE_UTF8 | SQLITE_DIRECTONLY, NULL, log_failure,
+                          NULL, NULL);
+  while (!is_stopping && sqlite3_exec(db, worker, NULL, NULL, NULL) != SQLITE_OK) {
+    (void)fprintf(stderr, "restarting a worker: %s\n", sqlite3_errmsg(db));
+    sqlite3_sleep(1000);
+  }
+}
+
 static void *bill(void *db) {
   sqlite3_create_function(db, "write_invoice", 1, SQLITE_UTF8 | SQLITE_DIRECTONLY, NULL,
                           write_invoice, NULL, NULL);
-  query(db,
-        "SELECT msg_work('billing', 'INSERT INTO invoices VALUES (:value, :result)',"
-        "                json_object('run', 'SELECT write_invoice(:value)'))",
-        NULL, 0);
+  keep_running(db, "SELECT msg_work('billing',"
+                   "  'INSERT INTO invoices(order_id, path) VALUES (:value, :result)',"
+                   "  json_object('run', 'SELECT write_invoice(:value)',"
+                   "              'on_error', 'SELECT log_failure(:id, :error)'))");
   return NULL;
 }
 
 static void *quote(void *db) {
-  query(db, "SELECT msg_serve('price', NULL, json_object('run', :text))",
-        "SELECT iif(:value = 'tea', 120, msg_reject(:id, 'sold out'))", 0);
+  keep_running(db, "SELECT msg_serve('price', NULL, json_object("
+                   "  'run', 'SELECT iif(:value = ''tea'', 120, msg_reject(:id, ''sold out''))',"
+                   "  'on_error', 'SELECT log_failure(:id, :error)'))");
   return NULL;
 }
-
-static atomic_bool is_stopping;
 
 static int print_event(void *unused, int count, char **values, char **names) {
   (void)unused, (void)count, (void)names;

@@ -8,7 +8,9 @@ import (
 	"log"
 	"os"
 	"os/signal"
+	"sync"
 	"syscall"
+	"time"
 
 	"sqlitemsg"
 )
@@ -40,13 +42,26 @@ func order(db *sqlitemsg.DB, item string) error {
 	return tx.Commit()
 }
 
+// render stands for slow work that takes a context, such as an HTTP request.
+func render(ctx context.Context, path string) error {
+	if ctx.Err() != nil {
+		return context.Cause(ctx)
+	}
+	return os.WriteFile(path, []byte("Thank you.\n"), 0o644)
+}
+
 func bill(ctx context.Context, db *sqlitemsg.DB) error {
 	writeInvoice := func(ctx context.Context, job sqlitemsg.Message) (any, error) {
+		ctx = sqlitemsg.WithClaim(ctx) // This context ends if the job is cancelled.
 		path := "invoice-" + job.Text() + ".txt"
-		return path, os.WriteFile(path, []byte("Thank you.\n"), 0o644)
+		err := render(ctx, path)
+		if errors.Is(err, syscall.ENOSPC) {
+			return nil, sqlitemsg.Snooze(time.Minute)
+		}
+		return path, err
 	}
 	return db.Work(ctx, "billing", writeInvoice, sqlitemsg.Options{
-		Commit: "INSERT INTO invoices VALUES (:value, :result)",
+		Commit: "INSERT INTO invoices(order_id, path) VALUES (:value, :result)",
 	})
 }
 
@@ -77,18 +92,26 @@ func watch(ctx context.Context, db *sqlitemsg.DB) error {
 	}
 }
 
-// serve runs until a signal arrives or one of its parts fails.
-func serve(db *sqlitemsg.DB) (err error) {
-	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
-	ended := make(chan error)
-	go func() { ended <- bill(ctx, db) }()
-	go func() { ended <- quote(ctx, db) }()
-	go func() { ended <- watch(ctx, db) }()
-	for i := 0; i < 3; i++ {
-		err = errors.Join(err, <-ended)
-		stop()
+// keepRunning restarts a part of the shop after an error such as a full disk.
+func keepRunning(ctx context.Context, db *sqlitemsg.DB, part func(context.Context, *sqlitemsg.DB) error) {
+	for ctx.Err() == nil {
+		if err := part(ctx, db); err != nil {
+			log.Print("restarting a worker: ", err)
+			time.Sleep(time.Second)
+		}
 	}
-	return err
+}
+
+// serve runs until a signal arrives.
+func serve(db *sqlitemsg.DB) {
+	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
+	var workers sync.WaitGroup
+	workers.Add(2)
+	go func() { defer workers.Done(); keepRunning(ctx, db, bill) }()
+	go func() { defer workers.Done(); keepRunning(ctx, db, quote) }()
+	keepRunning(ctx, db, watch)
+	stop()
+	workers.Wait()
 }
 
 func run(arguments []string) error {
@@ -102,7 +125,8 @@ func run(arguments []string) error {
 	}
 	switch {
 	case len(arguments) == 1 && arguments[0] == "serve":
-		return serve(db)
+		serve(db)
+		return nil
 	case len(arguments) == 2 && arguments[0] == "order":
 		return order(db, arguments[1])
 	}

@@ -121,11 +121,13 @@ def go_static(folder):
     build_go(folder, prefix_without_mongodb(), guide("go.md", "sh"))
 
 
-def build_rust(folder, dependencies):
+def build_rust(folder, dependencies, vendored=False):
     shutil.copytree(SOURCE / "examples/rust/src", folder / "src")
     manifest = (SOURCE / "examples/rust/Cargo.toml").read_text()
     manifest = re.sub(r"^(rusqlite|sqlite-msg) = .*\n", "", manifest, flags=re.MULTILINE)
     (folder / "Cargo.toml").write_text(manifest + with_paths(dependencies).removeprefix("[dependencies]"))
+    if vendored:
+        run("sh", "-ec", "mkdir .cargo; cargo vendor >config; mv config .cargo/config.toml", cwd=folder)
     run("cargo", "build", cwd=folder)
     shutil.copy(WORK / "cargo/debug/shop", folder)
 
@@ -137,5 +139,5 @@ def rust(folder):
 
 @once
 def rust_oldest(folder):
-    """The oldest rusqlite, on the system's SQLite and without MongoDB."""
-    build_rust(folder, 'rusqlite = "0.32"\nsqlite-msg = { git = "file:///path/to/sqlite-msg" }\n')
+    """The oldest rusqlite, on the system's SQLite and without MongoDB, built from the copies of `cargo vendor`."""
+    build_rust(folder, 'rusqlite = "0.32"\nsqlite-msg = { git = "file:///path/to/sqlite-msg" }\n', vendored=True)

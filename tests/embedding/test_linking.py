@@ -45,6 +45,24 @@ class Linking(Case):
         [version] = self.connect().execute("SELECT msg_version()").fetchone()
         self.assertIn(f'\nversion = "{version}"\n', (SOURCE / "bindings/rust/Cargo.toml").read_text())
 
+    def test_the_packaged_crate_passes_its_tests_on_the_oldest_rusqlite(self):
+        source = builds.REPOSITORY / "bindings/rust"
+        run("cargo", "package", "--no-verify", cwd=source, CARGO_TARGET_DIR=self.folder)
+        [archive] = self.folder.glob("package/*.crate")
+        run("tar", "-xf", archive, cwd=self.folder)
+        crate = self.folder / archive.stem
+        (crate / "Cargo.lock").unlink(missing_ok=True)
+        manifest = (crate / "Cargo.toml").read_text()
+        self.assertIn('">=0.32"', manifest)
+        (crate / "Cargo.toml").write_text(manifest.replace('">=', '"'))
+        self.assertRegex(run("cargo", "test", "--test=bus", cwd=crate, MSG_TARGET="local"), r"ok\. [1-9]\d* passed")
+
+    def test_the_crate_builds_in_a_checkout_without_symbolic_links(self):
+        run("git", "clone", "-c", "core.symlinks=false", builds.REPOSITORY, "clone", cwd=self.folder)
+        crate = self.folder / "clone/bindings/rust"
+        self.assertTrue((crate / "c/src").is_file())
+        self.assertIn("ok. 1 passed", run("cargo", "test", "--test=bus", "values", cwd=crate, MSG_TARGET="local"))
+
     def test_the_code_of_each_guide_comes_from_its_example(self):
         for language, example in ("c", "c/shop.c"), ("go", "go/main.go"), ("rust", "rust/src/main.rs"):
             source = " ".join((SOURCE / "examples" / example).read_text().split())

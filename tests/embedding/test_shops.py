@@ -59,6 +59,17 @@ class C(Case):
         self.assertEqual((self.invoices(), self.jobs()), ([(1, "invoice-1.txt")], []))
         self.assertEqual((self.folder / "invoice-1.txt").read_text(), "Thank you.\n")
 
+    def test_a_worker_outlasts_migrations_and_logs_what_fails(self):
+        self.db.executescript("CREATE TABLE invoices(order_id INTEGER, note CHECK (note IS NOT NULL))")
+        self.serve()
+        until(lambda: "restarting a worker" in self.log.read_text())
+        self.db.execute("ALTER TABLE invoices ADD COLUMN path")
+        self.order("tea")
+        until(lambda: "CHECK constraint failed" in self.log.read_text())
+        self.db.executescript("BEGIN IMMEDIATE; DROP TABLE invoices; CREATE TABLE invoices(order_id, note, path); END")
+        until(self.invoices)
+        self.assertEqual(self.invoices(), [(1, None, "invoice-1.txt")])
+
     def test_after_a_kill_each_invoice_is_stored_once(self):
         server = self.serve_until_a_handler_waits()
         server.kill()

@@ -3,15 +3,19 @@
 //! The crate runs workers, responders and listeners. Sends and calls are SQL on the program's own
 //! connections.
 
+mod claim;
+mod ending;
 mod listener;
 mod message;
 mod stop;
 mod worker;
 
+pub use claim::Claim;
+pub use ending::{Reject, Snooze};
 pub use listener::Listener;
 pub use message::Message;
 pub use stop::StopHandle;
-pub use worker::{HandlerResult, Reject, Worker};
+pub use worker::{HandlerResult, Worker};
 
 use rusqlite::{auto_extension, ffi};
 use std::ffi::{c_char, c_int};

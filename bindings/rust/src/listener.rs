@@ -69,5 +69,6 @@ impl Iterator for Listener {
 
 fn is_temporary(error: &Error) -> bool {
     error.sqlite_error_code() == Some(ErrorCode::DatabaseBusy)
+        || error.sqlite_error_code() == Some(ErrorCode::DatabaseLocked)
         || error.to_string().starts_with("msg: UNAVAILABLE:")
 }

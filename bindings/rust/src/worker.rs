@@ -1,27 +1,17 @@
+use crate::ending::Ending;
 use crate::message::{Message, PARAMETERS};
-use crate::StopHandle;
+use crate::{Claim, StopHandle};
 use rusqlite::functions::{Context, FunctionFlags};
 use rusqlite::{params, Connection, Result, ToSql};
 use std::cell::RefCell;
 use std::error::Error;
-use std::fmt;
 use std::panic::{catch_unwind, AssertUnwindSafe};
+use std::sync::atomic::{AtomicBool, AtomicPtr, Ordering::Relaxed};
+use std::sync::Arc;
 use std::time::Duration;
 
 /// What a handler returns. An error or a panic fails the attempt.
 pub type HandlerResult<T> = std::result::Result<T, Box<dyn Error>>;
-
-/// A handler's error that no retry can cure. The job becomes a dead letter at once.
-#[derive(Debug)]
-pub struct Reject(pub String);
-
-impl fmt::Display for Reject {
-    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
-        formatter.write_str(&self.0)
-    }
-}
-
-impl Error for Reject {}
 
 /// Handles one message at a time, on a connection of its own and in the thread that calls it.
 #[derive(Debug)]
@@ -101,18 +91,41 @@ impl Worker {
         self.run("msg_serve", topic, handler)
     }
 
+    /// Defines the SQL functions that `msg_work` calls. The worker must not move afterwards.
+    fn define_functions<T: ToSql>(
+        &self,
+        handler: impl FnMut(&Message) -> HandlerResult<T> + Send + 'static,
+    ) -> Result<()> {
+        let flags = || FunctionFlags::SQLITE_UTF8 | FunctionFlags::SQLITE_DIRECTONLY;
+        let handler = RefCell::new(handler);
+        let is_logged = Arc::new(AtomicBool::new(false));
+        let was_logged = Arc::clone(&is_logged);
+        // Before rusqlite 0.39, Context::get_connection removes the connection's hooks and authorizer.
+        let db = AtomicPtr::new((&self.db as *const Connection).cast_mut());
+        self.db
+            .create_scalar_function("msg_rust_handler", -1, flags(), move |context| {
+                // SAFETY: Only the query in `run` gets here, in its own thread and while it borrows `db`.
+                let db = unsafe { &*db.load(Relaxed) };
+                handle(db, context, &is_logged, &mut *handler.borrow_mut())
+            })?;
+        self.db
+            .create_scalar_function("msg_rust_on_error", 3, flags(), move |context| {
+                if !was_logged.swap(false, Relaxed) {
+                    let [reason, id, topic] =
+                        [0, 1, 2].map(|i| context.get::<String>(i).unwrap_or_default());
+                    log::error!("An attempt of '{topic}' failed for message {id}: {reason}");
+                }
+                Ok(0)
+            })
+    }
+
     fn run<T: ToSql>(
         self,
         function: &str,
         topic: &str,
         handler: impl FnMut(&Message) -> HandlerResult<T> + Send + 'static,
     ) -> Result<()> {
-        let handler = RefCell::new(handler);
-        let flags = FunctionFlags::SQLITE_UTF8 | FunctionFlags::SQLITE_DIRECTONLY;
-        self.db
-            .create_scalar_function("msg_rust_handler", -1, flags, move |context| {
-                handle(context, &mut *handler.borrow_mut())
-            })?;
+        self.define_functions(handler)?;
         // If this check fails, the call below reports the cause or outlasts it.
         let check = "SELECT msg_check_layout()";
         if let Ok(warning) = self.db.query_row(check, [], |row| row.get::<_, String>(0)) {
@@ -120,7 +133,8 @@ impl Worker {
         }
         let sql = format!(
             "SELECT {function}(?, ?, json_object('max', ?, 'idle_ms', ?, 'lease_ms', ?, 'timeout_ms', ?,
-               'run', 'SELECT msg_rust_handler({PARAMETERS})'))"
+               'run', 'SELECT msg_rust_handler(:token, {PARAMETERS})',
+               'on_error', 'SELECT msg_rust_on_error(:error, :id, :topic)'))"
         );
         let [idle, lease, timeout] = [self.idle, self.lease, self.timeout].map(millis);
         let arguments = params![topic, self.commit, self.max, idle, lease, timeout];
@@ -134,11 +148,16 @@ fn millis(duration: Option<Duration>) -> Option<i64> {
 }
 
 fn handle<T>(
+    db: &Connection,
     context: &Context,
+    is_logged: &AtomicBool,
     handler: &mut impl FnMut(&Message) -> HandlerResult<T>,
 ) -> Result<T> {
-    let message = Message::read(|i| context.get_raw(i));
-    let error = match catch_unwind(AssertUnwindSafe(|| handler(&message))) {
+    let token: Option<String> = context.get(0)?;
+    let message = Message::read(|i| context.get_raw(i + 1));
+    let (id, topic) = (&message.id, &message.topic);
+    let call = || catch_unwind(AssertUnwindSafe(|| handler(&message)));
+    let error = match Claim::scope(id.clone(), token.clone(), call) {
         Ok(Ok(result)) => return Ok(result),
         Ok(Err(error)) => error,
         Err(cause) => {
@@ -147,14 +166,27 @@ fn handle<T>(
             format!("panic: {}", text.unwrap_or("it has no text")).into()
         }
     };
-    let (id, topic, reason) = (&message.id, &message.topic, error.to_string());
-    log::error!("The handler of '{topic}' failed for message {id}: {reason:.4000}");
-    if error.is::<Reject>() {
-        // SAFETY: The connection stays in this thread, and does not outlive this call.
-        let db = unsafe { context.get_connection() }?;
-        // If this fails, the error below still fails the attempt.
-        let _ = db.query_row("SELECT msg_reject(?, ?)", [id, &reason], |_| Ok(()));
+    let ending = Ending::of(&*error);
+    // The handler's own failure is logged here, because on_error waits for the commit and gets a shorter text.
+    if let Ending::Retry(reason) | Ending::Reject(reason) = &ending {
+        log::error!("The handler of '{topic}' failed for message {id}: {reason:.4000}");
+        is_logged.store(true, Relaxed);
     }
+    // msg_work ignores the error if the job is settled, or if only a lock or an outage has prevented that.
+    let reason = match ending {
+        Ending::Retry(reason) => reason,
+        Ending::Reject(reason) => {
+            let _ = db.query_row("SELECT msg_reject(?, ?, ?)", (id, &reason, token), |_| {
+                Ok(())
+            });
+            reason
+        }
+        Ending::Snooze(delay) => {
+            let delay = millis(Some(delay)).unwrap_or(i64::MAX);
+            db.query_row("SELECT msg_snooze(?, ?, ?)", (id, delay, token), |_| Ok(()))?;
+            "the handler cannot snooze a message on which it has no claim".into()
+        }
+    };
     let text = reason.replace('\0', "\\0"); // rusqlite drops the text of an error that has a NUL.
     Err(rusqlite::Error::UserFunctionError(text.into()))
 }

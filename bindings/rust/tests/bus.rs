@@ -1,14 +1,18 @@
 //! These tests use the store that MSG_TARGET names.
 
+use rusqlite::hooks::Action;
 use rusqlite::types::{FromSql, Null, Value};
 use rusqlite::{Connection, Params};
-use sqlite_msg::{Listener, Reject, Worker};
+use sqlite_msg::{Claim, Listener, Reject, Snooze, Worker};
+use std::cell::RefCell;
+use std::error::Error;
 use std::sync::mpsc;
-use std::thread;
-use std::time::Duration;
+use std::time::{Duration, Instant};
+use std::{io, thread};
 use tempfile::TempDir;
 
 const RECORD: &str = "INSERT INTO done VALUES (:result)";
+const HOUR: Duration = Duration::from_secs(3600);
 
 fn column<T: FromSql>(db: &Connection, sql: &str, arguments: impl Params) -> Vec<T> {
     let mut statement = db.prepare(sql).unwrap();
@@ -88,6 +92,134 @@ fn every_failure_costs_only_its_job() {
     ];
     assert_eq!(texts(&db, jobs), expected);
     assert_eq!(texts(&db, "SELECT * FROM done"), ["good"]);
+}
+
+#[derive(Debug, thiserror::Error)]
+enum Wrapper<E: Error> {
+    #[error(transparent)]
+    Transparent(E),
+    #[error("order 7")]
+    Terse(#[source] E),
+    #[error("order 7: {0}")]
+    Quoting(#[source] E),
+}
+
+fn wrap(way: u8, error: impl Error + Send + Sync + 'static) -> Box<dyn Error> {
+    match way {
+        0 => error.into(),
+        1 => anyhow::Error::new(error).into(),
+        2 => io::Error::other(error).into(),
+        3 => Wrapper::Transparent(error).into(),
+        4 => Wrapper::Terse(error).into(),
+        5 => Wrapper::Quoting(error).into(),
+        _ => anyhow::Error::new(error).context("order 7").into(),
+    }
+}
+
+#[test]
+fn wrapped_errors_are_recognized_but_not_their_texts() {
+    let (_folder, db, worker) = start();
+    enqueue(&db, &Vec::from_iter(0..21));
+    let ended = worker.commit(RECORD).max(21).work::<Null>("t", |job| {
+        let number = job.get::<u8>()?;
+        Err(match number % 3 {
+            0 => wrap(number / 3, Reject("never".into())),
+            1 => wrap(number / 3, Snooze(HOUR)),
+            _ => wrap(number / 3, io::Error::other("the job is rejected")),
+        })
+    });
+    assert_eq!(ended, Ok(()));
+    let expected = (0..7).flat_map(|way| {
+        let context = if way < 4 { "" } else { "order 7: " };
+        [
+            format!("dead 1 {context}never"),
+            "delayed 0 ".into(),
+            format!("delayed 1 {context}the job is rejected"),
+        ]
+    });
+    let jobs = "SELECT format('%s %d %s', state, attempts, reason) FROM msg_jobs ORDER BY value";
+    assert_eq!(texts(&db, jobs), Vec::from_iter(expected));
+    assert_eq!(column::<Value>(&db, "SELECT * FROM done", []), []);
+}
+
+#[test]
+fn the_connection_keeps_its_hooks_after_a_rejection_and_a_snooze() {
+    let (folder, db, _) = start();
+    enqueue(&db, &[0, 1, 2]);
+    let (hooked, (sender, tables)) = (connect(&folder), mpsc::channel());
+    let hook = move |_: Action, _: &str, table: &str, _| sender.send(table.to_owned()).unwrap();
+    let _ = hooked.update_hook(Some(hook)); // Only newer versions of rusqlite return a Result.
+    let worker = Worker::new(hooked).unwrap().commit(RECORD).max(3);
+    let ended = worker.work("t", |job| match job.get::<u8>()? {
+        0 => Err(Reject("never".into()).into()),
+        1 => Err(Snooze(HOUR).into()),
+        _ => Ok(Null),
+    });
+    assert_eq!(ended, Ok(()));
+    assert!(tables.try_iter().any(|table| table == "done"));
+}
+
+thread_local! {
+    static LOGGED: RefCell<Vec<String>> = RefCell::default();
+}
+
+struct Logger;
+
+impl log::Log for Logger {
+    fn enabled(&self, _: &log::Metadata) -> bool {
+        true
+    }
+
+    fn log(&self, record: &log::Record) {
+        LOGGED.with_borrow_mut(|lines| lines.push(record.args().to_string()));
+    }
+
+    fn flush(&self) {}
+}
+
+#[test]
+fn each_failed_attempt_is_logged_once() {
+    log::set_logger(&Logger).unwrap();
+    log::set_max_level(log::LevelFilter::Warn);
+    let (_folder, db, worker) = start();
+    enqueue(&db, &[0, 1, 2, 3, 4]);
+    let worker = worker.commit(RECORD).max(5);
+    let ended = worker.work("t", move |job| match job.get::<u8>()? {
+        0 => Err("not now".into()),
+        1 => Err(Reject("never".into()).into()),
+        2 => Err(Snooze(HOUR).into()),
+        3 => Ok(Null),
+        _ => Ok(db
+            .execute_batch("ALTER TABLE done ADD note")
+            .map(|()| Null)?),
+    });
+    assert_eq!(ended, Ok(()));
+    let lines = LOGGED.take();
+    let reasons = Vec::from_iter(lines.iter().map(|line| line.split_once(": ").unwrap().1));
+    let migrated = "table done has 2 columns but 1 values were supplied";
+    assert_eq!(reasons, ["not now", "never", migrated]);
+}
+
+#[test]
+fn any_thread_of_a_handler_learns_that_its_claim_has_ended() {
+    for loss in ["SELECT msg_cancel(?)", "DELETE FROM msg_locks WHERE id = ?"] {
+        let (_folder, db, worker) = start();
+        enqueue(&db, &[1]);
+        let (sender, answers) = mpsc::channel();
+        let ended = worker.max(1).lease(HOUR).work("t", move |job| {
+            let (claim, began) = (Claim::current(), Instant::now());
+            sender.send(claim.has_ended()?)?;
+            column::<Value>(&db, loss, [&job.id]);
+            while !claim.has_ended()? && began.elapsed().as_secs() < 60 {
+                thread::sleep(Duration::from_millis(10));
+            }
+            sender.send(thread::spawn(move || claim.has_ended()).join().unwrap()?)?;
+            Ok(Null)
+        });
+        assert_eq!(ended, Ok(()));
+        assert_eq!(Vec::from_iter(answers.try_iter()), [false, true]);
+    }
+    assert!(std::panic::catch_unwind(Claim::current).is_err());
 }
 
 #[test]

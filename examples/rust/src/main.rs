@@ -1,10 +1,15 @@
 //! A shop in one binary. Run `shop serve` in one terminal, and `shop order tea` in another.
 
 use rusqlite::{Connection, Result, TransactionBehavior::Immediate};
-use sqlite_msg::{Listener, Worker};
+use sqlite_msg::{Claim, Listener, Snooze, StopHandle, Worker};
+use std::collections::BTreeMap;
 use std::error::Error;
+use std::io::ErrorKind::StorageFull;
+use std::sync::Mutex;
+use std::time::Duration;
 use std::{env, fs, thread};
 
+const MINUTE: Duration = Duration::from_secs(60);
 const SCHEMA: &str = "
     PRAGMA journal_mode = wal;
     CREATE TABLE IF NOT EXISTS orders(id INTEGER PRIMARY KEY, item TEXT, cents INTEGER);
@@ -24,11 +29,17 @@ fn order(db: &mut Connection, item: &str) -> Result<()> {
 }
 
 fn bill(worker: Worker) -> Result<()> {
-    let record = "INSERT INTO invoices VALUES (:value, :result)";
+    let record = "INSERT INTO invoices(order_id, path) VALUES (:value, :result)";
     worker.commit(record).work("billing", |job| {
         let path = format!("invoice-{}.txt", job.get::<i64>()?);
-        fs::write(&path, "Thank you.\n")?;
-        Ok(path)
+        if Claim::current().has_ended()? {
+            return Err("the invoice is no longer wanted".into());
+        }
+        match fs::write(&path, "Thank you.\n") {
+            Ok(()) => Ok(path),
+            Err(error) if error.kind() == StorageFull => Err(Snooze(MINUTE).into()),
+            Err(error) => Err(error.into()),
+        }
     })
 }
 
@@ -48,32 +59,52 @@ fn watch(listener: Listener) -> Result<(), Box<dyn Error>> {
     Ok(())
 }
 
-/// Runs until a signal arrives or one of its parts fails.
-fn serve() -> Result<(), Box<dyn Error>> {
-    let billing = Worker::new(Connection::open("shop.db")?)?;
-    let prices = Worker::new(Connection::open("shop.db")?)?;
-    let listener = Listener::new(Connection::open("shop.db")?, &["order.*"])?;
-    let handles = [
-        billing.stop_handle(),
-        prices.stop_handle(),
-        listener.stop_handle(),
-    ];
-    let stop = move || {
-        handles
-            .iter()
-            .for_each(|handle| handle.stop().expect("cannot stop"))
+/// The mutex guards the stop handle of each part. It holds `None` once the shop is stopping.
+static PARTS: Mutex<Option<BTreeMap<&str, StopHandle>>> = Mutex::new(Some(BTreeMap::new()));
+
+fn stop_with_shop(name: &'static str, handle: StopHandle) -> Result<()> {
+    match PARTS.lock().unwrap().as_mut() {
+        Some(parts) => drop(parts.insert(name, handle)),
+        None => handle.stop()?,
+    }
+    Ok(())
+}
+
+fn stop_shop() {
+    for handle in PARTS.lock().unwrap().take().unwrap_or_default().values() {
+        handle.stop().expect("cannot stop");
+    }
+}
+
+/// Runs a worker until it is stopped, and restarts it after an error such as a full disk.
+fn keep_running(name: &'static str, work: fn(Worker) -> Result<()>) {
+    let start = || {
+        let worker = Worker::new(Connection::open("shop.db")?)?;
+        stop_with_shop(name, worker.stop_handle())?;
+        work(worker)
     };
-    ctrlc::set_handler(stop.clone())?;
+    while PARTS.lock().unwrap().is_some() {
+        if let Err(error) = start() {
+            eprintln!("restarting a worker: {error}");
+            thread::sleep(Duration::from_secs(1));
+        }
+    }
+}
+
+/// Runs until a signal arrives or the listener fails.
+fn serve() -> Result<(), Box<dyn Error>> {
+    let listener = Listener::new(Connection::open("shop.db")?, &["order.*"])?;
+    stop_with_shop("listener", listener.stop_handle())?;
+    ctrlc::set_handler(stop_shop)?;
     thread::scope(|scope| {
-        let billed = scope.spawn(|| bill(billing).inspect_err(|_| stop()));
-        let quoted = scope.spawn(|| quote(prices).inspect_err(|_| stop()));
-        watch(listener).inspect_err(|_| stop())?;
-        billed.join().unwrap()?;
-        Ok(quoted.join().unwrap()?)
+        scope.spawn(|| keep_running("billing", bill));
+        scope.spawn(|| keep_running("prices", quote));
+        watch(listener).inspect_err(|_| stop_shop())
     })
 }
 
 fn main() -> Result<(), Box<dyn Error>> {
+    env_logger::init();
     sqlite_msg::register()?;
     let mut db = Connection::open("shop.db")?;
     db.execute_batch(SCHEMA)?;
