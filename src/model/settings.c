@@ -29,7 +29,7 @@ static const msg_setting_info INFO[] = {
     {"sender_id", "", "The name of this node. If it is null, a unique name is generated.", "null",
      false},
     {"catch_up", "",
-     "Whether a new subscription also gets earlier broadcasts that have not expired. With auto, it "
+     "Whether a new listener also gets earlier broadcasts that have not expired. With auto, it "
      "does if sender_id is set.",
      "auto", false},
     {"journal_mode", "",
