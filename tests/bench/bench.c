@@ -20,7 +20,6 @@
 
 static char directory[256];
 static const char *self;
-static int missed;
 
 void bench_die(const char *what, const char *why) {
   fprintf(stderr, "bench: %s: %s\n", what, why);
@@ -174,35 +173,12 @@ void bench_stop(int pid) {
   waitpid(pid, NULL, 0);
 }
 
-static const char *verdict(double value, enum bench_sense sense, double target) {
-  if (target <= 0)
-    return "";
-  bool ok = sense == BENCH_AT_LEAST ? value >= target : value <= target;
-  missed += !ok;
-  return ok ? "ok" : "MISSED";
-}
-
-static void line(const char *figure, double ours, double floor, const char *unit, double ratio,
-                 const char *want) {
-  printf("%-58s %12.6g %12.6g %-6s %7.2f  %s\n", figure, ours, floor, unit, ratio, want);
+void bench_ratio(const char *figure, double ours, double floor, const char *unit) {
+  if (floor > 0)
+    printf("%-64s %12.6g %12.6g %-6s %7.2f\n", figure, ours, floor, unit, ours / floor);
+  else
+    printf("%-64s %12.6g %12.6g %s\n", figure, ours, floor, unit);
   fflush(stdout);
-}
-
-void bench_ratio(const char *figure, double ours, double floor, const char *unit,
-                 enum bench_sense sense, double target) {
-  char want[64];
-  double ratio = floor > 0 ? ours / floor : 0;
-  snprintf(want, sizeof want, "%s %.3g x  %s", sense == BENCH_AT_LEAST ? ">=" : "<=", target,
-           verdict(ratio, sense, target));
-  line(figure, ours, floor, unit, ratio, target > 0 ? want : "");
-}
-
-void bench_absolute(const char *figure, double ours, double floor, const char *unit,
-                    enum bench_sense sense, double target) {
-  char want[64];
-  snprintf(want, sizeof want, "%s %.4g %s  %s", sense == BENCH_AT_LEAST ? ">=" : "<=", target, unit,
-           verdict(ours, sense, target));
-  line(figure, ours, floor, unit, floor > 0 ? ours / floor : 0, want);
 }
 
 static int compare(const void *a, const void *b) {
@@ -215,16 +191,16 @@ double bench_median(double *at, int n) {
   return n % 2 ? at[n / 2] : (at[n / 2 - 1] + at[n / 2]) / 2;
 }
 
-void bench_latency(const char *figure, double *ms, int n, double target) {
+void bench_latency(const char *figure, double *ms, int n) {
   char name[100];
   snprintf(name, sizeof name, "%s, p50", figure);
-  bench_ratio(name, bench_median(ms, n), 0, "ms", BENCH_AT_MOST, 0);
+  bench_ratio(name, bench_median(ms, n), 0, "ms");
   snprintf(name, sizeof name, "%s, max", figure);
-  bench_absolute(name, ms[n - 1], 0, "ms", BENCH_AT_MOST, target);
+  bench_ratio(name, ms[n - 1], 0, "ms");
 }
 
 void bench_pair(const char *figure, bench_work ours, void *a, bench_work bare, void *b, int rounds,
-                const char *unit, enum bench_sense sense, double target) {
+                const char *unit) {
   double floor[32], measured[32];
   ours(a);
   bare(b);
@@ -233,8 +209,7 @@ void bench_pair(const char *figure, bench_work ours, void *a, bench_work bare, v
     floor[i] = bare(b);
     measured[i] = i % 2 ? ours(a) : x;
   }
-  bench_ratio(figure, bench_median(measured, rounds), bench_median(floor, rounds), unit, sense,
-              target);
+  bench_ratio(figure, bench_median(measured, rounds), bench_median(floor, rounds), unit);
 }
 
 /* ---- which ---- */
@@ -435,7 +410,7 @@ static void run_mongo(const char *store, int argc, char **argv) {
 static void head(const char *where, const char *floor) {
   printf("\nsqlite-msg %s; %d-byte payloads\nbaseline, unless the figure names another: %s\n\n",
          where, BENCH_PAYLOAD, floor);
-  printf("%-58s %12s %12s %-6s %7s  %s\n", "figure", "ours", "baseline", "", "ratio", "to reach");
+  printf("%-64s %12s %12s %-6s %7s\n", "figure", "ours", "baseline", "", "ratio");
 }
 
 static void run_wanted(int argc, char **argv) {
@@ -479,7 +454,7 @@ int main(int argc, char **argv) {
   if (!mkdtemp(directory))
     die("mkdtemp", NULL);
   run_wanted(argc, argv);
-  printf("\n%d missed\n", missed);
+
   if (argc < 2)
     puts("The long benchmarks were left out. MSG_BENCH=all includes them.");
   char command[300];

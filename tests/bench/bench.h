@@ -51,21 +51,16 @@ void bench_stop(int pid);
 _Noreturn void bench_die(const char *what, const char *why);
 
 /* ---- report ---- */
-enum bench_sense { BENCH_AT_LEAST, BENCH_AT_MOST };
-/** One line: figure, ours, floor, ratio and what to reach (as a ratio; 0: none). unit e.g. "/s". */
-void bench_ratio(const char *figure, double ours, double floor, const char *unit, enum bench_sense,
-                 double target);
-/** A figure whose target is absolute; floor is printed beside it. */
-void bench_absolute(const char *figure, double ours, double floor, const char *unit,
-                    enum bench_sense, double target);
+/** One line: figure, ours, floor and ratio. unit e.g. "/s". */
+void bench_ratio(const char *figure, double ours, double floor, const char *unit);
 double bench_median(double *at, int n);
-/** Prints the median and the maximum of `n` times in ms. The target is for the maximum. */
-void bench_latency(const char *figure, double *ms, int n, double target);
+/** Prints the median and the maximum of `n` times in ms. */
+void bench_latency(const char *figure, double *ms, int n);
 /** The two in turn, once to warm up and then `rounds` (at most 32) times, each as often first: the
  *  line of their two medians. */
 typedef double (*bench_work)(void *arg);
 void bench_pair(const char *figure, bench_work ours, void *a, bench_work bare, void *b, int rounds,
-                const char *unit, enum bench_sense, double target);
+                const char *unit);
 
 /* ---- the benchmarks ---- */
 void bench_python_idle(void);

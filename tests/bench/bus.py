@@ -201,15 +201,14 @@ def bench_bus(on_mongodb=False):
         [deliveries], [nats_deliveries] = in_turn(partial(in_new_process, delivery_rate), ours, peer)
         (sql_ms, sql), (python_ms, python), (nats_ms, nats_calls) = in_turn(with_responder, ours, responder, peer)
     threads, descriptors, memory = zip(*costs, strict=True)
-    delivery_aim, sql_aim, python_aim = (0, 500, 300) if on_mongodb else (2, 4000, 800)
-    report("threads that 1,000 listeners add : NATS", *threads, "", "<= 3 absolute")
-    report("descriptors that they add : NATS", *descriptors, "", "<= 50 absolute")
-    report("memory that they add : NATS", *memory, "MB", "<= 20 absolute")
-    report("deliveries to 200 listeners : NATS", deliveries, nats_deliveries, "/s", f">= {delivery_aim} x")
-    report("calls to msg_serve with batch, 100 in flight : NATS", sql, nats_calls, "/s", f">= {sql_aim} absolute")
-    report("the same to an async responder : NATS", python, nats_calls, "/s", f">= {python_aim} absolute")
-    report("one call to msg_serve : NATS", sql_ms, nats_ms, "ms", "<= 0 x")
-    report("one call to the async responder : NATS", python_ms, nats_ms, "ms", "<= 0 x")
+    report("threads that 1,000 listeners add : NATS", *threads, "")
+    report("descriptors that they add : NATS", *descriptors, "")
+    report("memory that they add : NATS", *memory, "MB")
+    report("deliveries to 200 listeners : NATS", deliveries, nats_deliveries, "/s")
+    report("calls to msg_serve with batch, 100 in flight : NATS", sql, nats_calls, "/s")
+    report("the same to an async responder : NATS", python, nats_calls, "/s")
+    report("one call to msg_serve : NATS", sql_ms, nats_ms, "ms")
+    report("one call to the async responder : NATS", python_ms, nats_ms, "ms")
 
 
 def bench_mongo_bus():

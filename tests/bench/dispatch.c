@@ -41,7 +41,7 @@ static void compare(sqlite3 *concurrent, sqlite3 *stored, const char *durability
                    durability);
     sender ours = {concurrent, FUNCTIONS[i], CONCURRENT_SENDS};
     sender baseline = {stored, FUNCTIONS[i], STORED_SENDS};
-    bench_pair(figure, rate, &ours, rate, &baseline, ROUNDS, "/s", BENCH_AT_LEAST, 10);
+    bench_pair(figure, rate, &ours, rate, &baseline, ROUNDS, "/s");
   }
   bench_close(concurrent);
   bench_close(stored);

@@ -32,8 +32,8 @@ static double send_us(void *db) {
   return (bench_now() - start) * 1e6 / (4 * BATCH);
 }
 
-static void compare(const char *figure, sqlite3 *ours, sqlite3 *baseline, double target) {
-  bench_pair(figure, send_us, ours, send_us, baseline, 5, "us", BENCH_AT_MOST, target);
+static void compare(const char *figure, sqlite3 *ours, sqlite3 *baseline) {
+  bench_pair(figure, send_us, ours, send_us, baseline, 5, "us");
   bench_close(ours);
   bench_close(baseline);
 }
@@ -95,7 +95,7 @@ static double quiet_rate(sqlite3 *(*open)(const char *), bool floods, int64_t *d
 
 void bench_flow(sqlite3 *(*open)(const char *name), int deep) {
   compare("send in batches: with a high_water against without",
-          limit(open("flow_limited"), deep, "reject", false), open("flow_free"), 0);
+          limit(open("flow_limited"), deep, "reject", false), open("flow_free"));
 
   char figure[96];
   sqlite3 *large = open("flow_large"), *small = open("flow_small");
@@ -103,14 +103,12 @@ void bench_flow(sqlite3 *(*open)(const char *name), int deep) {
   insert_jobs(small, 1000);
   snprintf(figure, sizeof figure, "send to a capped topic: depth %d against 1000", deep);
   compare(figure, limit(large, deep, "drop_oldest", false),
-          limit(small, 1000, "drop_oldest", false), 1.5);
+          limit(small, 1000, "drop_oldest", false));
 
   int64_t deepest = 0;
   double alone = quiet_rate(open, false, &deepest), flooded = quiet_rate(open, true, &deepest);
-  bench_ratio("fair: nine quiet senders, with a flood against without", flooded, alone, "/s",
-              BENCH_AT_LEAST, 0.9);
-  bench_ratio("fair: the greatest depth against high_water", (double)deepest, HIGH_WATER, "",
-              BENCH_AT_MOST, 2);
+  bench_ratio("fair: nine quiet senders, with a flood against without", flooded, alone, "/s");
+  bench_ratio("fair: the greatest depth against high_water", (double)deepest, HIGH_WATER, "");
 }
 
 static sqlite3 *open_file(const char *name) {

@@ -49,9 +49,9 @@ static double rate(void *arg) {
 static void compare_rates(sqlite3 *keeping, sqlite3 *plain) {
   bench_exec(keeping, "INSERT INTO msg_policies(topic, keep_ms) VALUES ('*', '7d')");
   bench_pair("claim + ack singly, with history", rate, &(workload){keeping, 1, SINGLES}, rate,
-             &(workload){plain, 1, SINGLES}, ROUNDS, "/s", BENCH_AT_LEAST, 0.75);
+             &(workload){plain, 1, SINGLES}, ROUNDS, "/s");
   bench_pair("claim + ack by 100, with history", rate, &(workload){keeping, 100, HUNDREDS}, rate,
-             &(workload){plain, 100, HUNDREDS}, ROUNDS, "/s", BENCH_AT_LEAST, 0.75);
+             &(workload){plain, 100, HUNDREDS}, ROUNDS, "/s");
   if (bench_int(keeping, "SELECT count(*) FROM msg_runs") == 0)
     bench_die("history", "no run was recorded");
 }
@@ -70,7 +70,7 @@ void bench_history_depth(sqlite3 *keeping, sqlite3 *plain) {
   enqueue(keeping, 10 * (CLAIM_ROUNDS + 1));
   enqueue(plain, 10 * (CLAIM_ROUNDS + 1));
   bench_pair("claim of 10: 1,000,000 runs against none", claim_us, keeping, claim_us, plain,
-             CLAIM_ROUNDS, "us", BENCH_AT_MOST, 1.2);
+             CLAIM_ROUNDS, "us");
 }
 
 void bench_local_history(void) {

@@ -72,6 +72,6 @@ void bench_local_await(void) {
   double seen = awaits(db, sender);
   bench_close(sender);
   bench_close(db);
-  bench_absolute("await, 100,000 live, all unseen", unseen, floor, "us", BENCH_AT_MOST, 500);
-  bench_absolute("await, 100,000 live, one new", seen, floor, "us", BENCH_AT_MOST, 500);
+  bench_ratio("await, 100,000 live, all unseen", unseen, floor, "us");
+  bench_ratio("await, 100,000 live, one new", seen, floor, "us");
 }

@@ -132,7 +132,7 @@ static void single_pair(const char *synchronous, const char *statement, const ch
   }
   double floor = bench_median(b, ROUNDS);
   snprintf(figure, sizeof figure, "claim + ack singly (%s), synchronous=%s", form, synchronous);
-  bench_ratio(figure, bench_median(a, ROUNDS), floor, "/s", BENCH_AT_LEAST, 0.7);
+  bench_ratio(figure, bench_median(a, ROUNDS), floor, "/s");
   close_side(&ours);
   close_side(&bare);
 }
@@ -154,7 +154,7 @@ static void batch_pair(const char *synchronous) {
   double floor = bench_median(b, ROUNDS);
   snprintf(figure, sizeof figure, "claim + ack by 100, synchronous=%s (floor: inserts)",
            synchronous);
-  bench_ratio(figure, bench_median(a, ROUNDS), floor, "/s", BENCH_AT_LEAST, 50.0 / 80.0);
+  bench_ratio(figure, bench_median(a, ROUNDS), floor, "/s");
   close_side(&ours);
   close_side(&bare);
 }

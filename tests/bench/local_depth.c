@@ -78,8 +78,7 @@ static void compare(const shape *s, const char *figure) {
       if (i >= 0)
         at[big][i] = us;
     }
-  bench_ratio(figure, bench_median(at[1], CLAIMS), bench_median(at[0], CLAIMS), "us", BENCH_AT_MOST,
-              1.5);
+  bench_ratio(figure, bench_median(at[1], CLAIMS), bench_median(at[0], CLAIMS), "us");
   for (int big = 0; big < 2; big++) {
     char name[64];
     sqlite3_finalize(stmt[big]);

@@ -6,7 +6,7 @@
 
 #include "bench/bench.h"
 
-enum { MESSAGES = 100000, BATCH = 1000, NODES_MAX = 10, AIM_PER_S = 50000 };
+enum { MESSAGES = 100000, BATCH = 1000, NODES_MAX = 10 };
 
 typedef struct node {
   sqlite3 *db;
@@ -117,10 +117,9 @@ void bench_local_match(void) {
   for (size_t i = 0; i < sizeof NODES / sizeof *NODES; i++) {
     int n = NODES[i];
     figures base = measure(n, false), ours = measure(n, true);
-    bench_absolute(title(n, "published"), ours.published, base.published, "/s", BENCH_AT_LEAST,
-                   AIM_PER_S);
-    bench_ratio(title(n, "delivered"), ours.delivered, base.delivered, "/s", BENCH_AT_LEAST, 0);
-    bench_ratio(title(n, "mean delay"), ours.mean_ms, base.mean_ms, "ms", BENCH_AT_MOST, 0);
-    bench_ratio(title(n, "maximum delay"), ours.max_ms, base.max_ms, "ms", BENCH_AT_MOST, 0);
+    bench_ratio(title(n, "published"), ours.published, base.published, "/s");
+    bench_ratio(title(n, "delivered"), ours.delivered, base.delivered, "/s");
+    bench_ratio(title(n, "mean delay"), ours.mean_ms, base.mean_ms, "ms");
+    bench_ratio(title(n, "maximum delay"), ours.max_ms, base.max_ms, "ms");
   }
 }

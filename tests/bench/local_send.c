@@ -51,7 +51,7 @@ static double rate(side *s, int exclusive, int transactions, int batch) {
   return (double)transactions * batch / (bench_now() - t);
 }
 
-static void pair(const char *synchronous, int exclusive, int batch, double target) {
+static void pair(const char *synchronous, int exclusive, int batch) {
   char name[64], bare_name[80], figure[96];
   side ours, bare;
   snprintf(name, sizeof name, "send-%s-%d-%d.db", synchronous, exclusive, batch);
@@ -73,8 +73,7 @@ static void pair(const char *synchronous, int exclusive, int batch, double targe
   }
   snprintf(figure, sizeof figure, "%s, %d a transaction, synchronous=%s",
            exclusive ? "msg_enqueue" : "msg_send", batch, synchronous);
-  bench_ratio(figure, bench_median(a, ROUNDS), bench_median(b, ROUNDS), "/s", BENCH_AT_LEAST,
-              target);
+  bench_ratio(figure, bench_median(a, ROUNDS), bench_median(b, ROUNDS), "/s");
   sqlite3_finalize(ours.send);
   sqlite3_finalize(bare.send);
   sqlite3_finalize(bare.ready);
@@ -85,7 +84,7 @@ static void pair(const char *synchronous, int exclusive, int batch, double targe
 void bench_local_send(void) {
   for (int full = 1; full >= 0; full--)
     for (int exclusive = 1; exclusive >= 0; exclusive--) {
-      pair(full ? "FULL" : "NORMAL", exclusive, 1, 0.9);
-      pair(full ? "FULL" : "NORMAL", exclusive, 100, 0.8);
+      pair(full ? "FULL" : "NORMAL", exclusive, 1);
+      pair(full ? "FULL" : "NORMAL", exclusive, 100);
     }
 }

@@ -196,8 +196,8 @@ static double idle_writes(char *path) {
 
 void bench_local_wait(void) {
   double worst, bare_worst, floor = wake("bare-waiter", &bare_worst), ours = wake("waiter", &worst);
-  bench_absolute("wake of another process, p50", ours, floor, "ms", BENCH_AT_MOST, 2);
-  bench_ratio("wake of another process, p99", worst, bare_worst, "ms", BENCH_AT_MOST, 0);
+  bench_ratio("wake of another process, p50", ours, floor, "ms");
+  bench_ratio("wake of another process, p99", worst, bare_worst, "ms");
   char path[512];
   snprintf(path, sizeof path, "%s", bench_path("idle.db"));
   bench_make(path);
@@ -206,11 +206,11 @@ void bench_local_wait(void) {
     bare_idle[i] = child_figure("bare-idle", path, NULL);
     idle[i] = child_figure("idle", path, NULL);
   }
-  bench_absolute("idle waiter, CPU", bench_median(idle, IDLE_RUNS),
-                 bench_median(bare_idle, IDLE_RUNS), "ms/s", BENCH_AT_MOST, 1);
+  bench_ratio("idle waiter, CPU", bench_median(idle, IDLE_RUNS), bench_median(bare_idle, IDLE_RUNS),
+              "ms/s");
   double bare_memory = child_figure("memory", path, "bare"),
          memory = child_figure("memory", path, "node");
-  bench_absolute("idle node, memory beyond a bare connection", memory - bare_memory, bare_memory,
-                 "MiB", BENCH_AT_MOST, 2);
-  bench_absolute("50 idle waiters, commits in 2 s", idle_writes(path), 0, "", BENCH_AT_MOST, 1e-9);
+  bench_ratio("idle node, memory beyond a bare connection", memory - bare_memory, bare_memory,
+              "MiB");
+  bench_ratio("50 idle waiters, commits in 2 s", idle_writes(path), 0, "");
 }

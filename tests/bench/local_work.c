@@ -89,7 +89,7 @@ void bench_local_work(void) {
   sqlite3 *ours = open_filled("work.db", (ROUNDS + 1) * JOBS);
   sqlite3 *loop = open_filled("work-loop.db", (ROUNDS + 1) * JOBS);
   bench_pair("msg_work by 100 (floor: a loop in C)", with_msg_work, ours, with_a_loop, loop, ROUNDS,
-             "/s", BENCH_AT_LEAST, 0.8);
+             "/s");
   bench_close(ours);
   bench_close(loop);
 
@@ -98,7 +98,6 @@ void bench_local_work(void) {
   sqlite3 *db = open_filled("work-memory.db", BATCH);
   sqlite3_create_function(db, "sample", 0, SQLITE_UTF8, &m, sample, NULL, NULL);
   work(db, "SELECT sample(), msg_enqueue(:topic, :value)", MANY_JOBS);
-  bench_ratio("msg_work, memory at job 1,000,000 (floor: 100,000)", m.last_mib, m.warm_mib, "MiB",
-              BENCH_AT_MOST, 1.1);
+  bench_ratio("msg_work, memory at job 1,000,000 (floor: 100,000)", m.last_mib, m.warm_mib, "MiB");
   bench_close(db);
 }

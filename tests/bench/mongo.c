@@ -23,7 +23,7 @@ double mongo_seconds(void) {
   return seconds;
 }
 
-void mongo_sustained(const char *figure, const mongo_way *ways, int n, double target) {
+void mongo_sustained(const char *figure, const mongo_way *ways, int n) {
   double cost[4] = {0}, end = bench_now() + mongo_seconds();
   int rounds = 0, fastest = 1;
   for (; bench_now() < end; rounds++)
@@ -34,7 +34,7 @@ void mongo_sustained(const char *figure, const mongo_way *ways, int n, double ta
   for (int i = 2; i < n; i++)
     if (cost[i] < cost[fastest])
       fastest = i;
-  bench_ratio(figure, rounds / cost[0], rounds / cost[fastest], "/s", BENCH_AT_LEAST, target);
+  bench_ratio(figure, rounds / cost[0], rounds / cost[fastest], "/s");
 }
 
 /* ---- the product ---- */

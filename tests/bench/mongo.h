@@ -18,7 +18,7 @@ typedef struct mongo_way {
 } mongo_way;
 /** Runs up to four ways in turn for mongo_seconds(), and prints the first against the fastest of
  *  the others. A rate is all work over all time, so that stalls count. */
-void mongo_sustained(const char *figure, const mongo_way *ways, int n, double target);
+void mongo_sustained(const char *figure, const mongo_way *ways, int n);
 
 /* ---- the product ---- */
 

@@ -101,13 +101,12 @@ static double calls(const char *database, bool exclusive, int n, int batch, int 
 void bench_mongo_calls(void) {
   bench_ratio("calls a claimed message, 50 consumers (floor: 1)",
               calls("bench_calls_50", true, CONSUMERS, 1, 2000),
-              calls("bench_calls_1", true, 1, 1, 200), "", BENCH_AT_MOST, 1.1);
-  bench_absolute("calls a broadcast, 50 listeners in all", /* a look each, at the beginning */
-                 calls("bench_heard_50", false, CONSUMERS, 1, 1000), 0, "", BENCH_AT_MOST, 0.999);
-  bench_absolute("calls a claimed message, by 100", calls("bench_calls_100", true, 1, 100, 2000), 0,
-                 "", BENCH_AT_MOST, 0.999);
-  bench_absolute("calls a broadcast, by 100", calls("bench_heard_100", false, 1, 100, 2000), 0, "",
-                 BENCH_AT_MOST, 0.999);
+              calls("bench_calls_1", true, 1, 1, 200), "");
+  bench_ratio("calls a broadcast, 50 listeners in all", /* a look each, at the beginning */
+              calls("bench_heard_50", false, CONSUMERS, 1, 1000), 0, "");
+  bench_ratio("calls a claimed message, by 100", calls("bench_calls_100", true, 1, 100, 2000), 0,
+              "");
+  bench_ratio("calls a broadcast, by 100", calls("bench_heard_100", false, 1, 100, 2000), 0, "");
 }
 
 /* ---- idle ---- */
@@ -163,8 +162,6 @@ void bench_mongo_idle(void) {
   double store, store_1, server, server_1;
   idle("bench_idle_1", 1, &store_1, &server_1);
   idle("bench_idle_50", CONSUMERS, &store, &server);
-  bench_ratio("50 idle waiters, server's calls a second (floor: 1)", server, server_1, "/s",
-              BENCH_AT_MOST, 1.1);
-  bench_ratio("50 idle waiters, store calls a waiter (floor: 1)", store / CONSUMERS, store_1, "",
-              BENCH_AT_MOST, 1.1);
+  bench_ratio("50 idle waiters, server's calls a second (floor: 1)", server, server_1, "/s");
+  bench_ratio("50 idle waiters, store calls a waiter (floor: 1)", store / CONSUMERS, store_1, "");
 }

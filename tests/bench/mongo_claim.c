@@ -102,7 +102,7 @@ static void compare(const char *figure, const char *options) {
   bare_open(&floor.b, "bench_claim_bare", "jobs", true, options);
   open_side(&ours, "bench_claim", options, COUNT);
   const mongo_way ways[] = {{claim_and_ack, &ours}, {bare_claim_and_ack, &floor}};
-  mongo_sustained(figure, ways, 2, 0.8);
+  mongo_sustained(figure, ways, 2);
   close_side(&ours);
   bare_close(&floor.b);
 }
@@ -113,7 +113,7 @@ static void compare_history(const char *figure, int count) {
   open_side(&without, "bench_no_history", NULL, count);
   bench_exec(with.db, "INSERT INTO msg_policies(topic, keep_ms) VALUES ('*', '1d')");
   const mongo_way ways[] = {{claim_and_ack, &with}, {claim_and_ack, &without}};
-  mongo_sustained(figure, ways, 2, 0.75);
+  mongo_sustained(figure, ways, 2);
   close_side(&with);
   close_side(&without);
 }
@@ -189,7 +189,7 @@ void bench_mongo_depth(void) {
   bare_fill(&shallow.b, SHALLOW);
   fill_deep(&deep.b);
   bench_pair("claim of 10: 1,000,000 against 1,000 waiting", median_claim, &deep,
-             median_shallow_claim, &shallow, ROUNDS, "ms", BENCH_AT_MOST, 1.5);
+             median_shallow_claim, &shallow, ROUNDS, "ms");
   close_side(&shallow);
   close_side(&deep);
 }

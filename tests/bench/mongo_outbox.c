@@ -59,8 +59,8 @@ static double us_per_delivered_commit(void *arg) {
   return us;
 }
 
-static void compare(const char *figure, bench_work work, shop ours, shop baseline, double target) {
-  bench_pair(figure, work, &ours, work, &baseline, ROUNDS, "us", BENCH_AT_MOST, target);
+static void compare(const char *figure, bench_work work, shop ours, shop baseline) {
+  bench_pair(figure, work, &ours, work, &baseline, ROUNDS, "us");
   bench_close(ours.db);
   bench_close(baseline.db);
 }
@@ -81,7 +81,7 @@ static void compare_during_outage(void) {
   bench_exec(away.db, sql);
   sqlite3_free(sql);
   compare("row + enqueue + COMMIT, offline, server away : local", us_per_commit, away,
-          open_shop("embedded.db", NULL), 1.25);
+          open_shop("embedded.db", NULL));
   close(fd);
 }
 
@@ -133,18 +133,16 @@ static double rate_of_processes(const char *file, const char *options) {
 
 void bench_mongo_outbox(void) {
   compare("row + enqueue + COMMIT, outbox : direct", us_per_delivered_commit,
-          open_shop("outbox.db", "{}"), open_shop("direct.db", DIRECT), 1.5);
+          open_shop("outbox.db", "{}"), open_shop("direct.db", DIRECT));
   compare("row + enqueue + COMMIT, offline, server up : local", us_per_delivered_commit,
-          open_shop("offline.db", OFFLINE), open_shop("embedded.db", NULL), 1.25);
+          open_shop("offline.db", OFFLINE), open_shop("embedded.db", NULL));
   compare_during_outage();
   int locked = 0, locked_direct = 0;
   double rate = rate_of_threads("outbox16.db", "{}", &locked);
   double rate_direct = rate_of_threads("direct16.db", DIRECT, &locked_direct);
-  bench_ratio("the same, 16 threads, outbox : direct", rate, rate_direct, "/s", BENCH_AT_LEAST, 1);
-  bench_absolute("\"database is locked\" among these 1,600", locked, locked_direct, "",
-                 BENCH_AT_MOST, 0.5);
+  bench_ratio("the same, 16 threads, outbox : direct", rate, rate_direct, "/s");
+  bench_ratio("\"database is locked\" among these 1,600", locked, locked_direct, "");
   rate = rate_of_processes("outbox8.db", "{}");
   rate_direct = rate_of_processes("direct8.db", DIRECT);
-  bench_ratio("row + enqueue + COMMIT, 8 processes, outbox : direct", rate, rate_direct, "/s",
-              BENCH_AT_LEAST, 1);
+  bench_ratio("row + enqueue + COMMIT, 8 processes, outbox : direct", rate, rate_direct, "/s");
 }

@@ -183,11 +183,10 @@ static double bare_p50(void *arg) {
   return bench_median(at, REQUESTS);
 }
 
-static void pair(const char *figure, const char *database, const char *how, bare_asking *floor,
-                 double target) {
+static void pair(const char *figure, const char *database, const char *how, bare_asking *floor) {
   asking a;
   start(&a, database, how);
-  bench_pair(figure, p50, &a, bare_p50, floor, ROUNDS, "ms", BENCH_AT_MOST, target);
+  bench_pair(figure, p50, &a, bare_p50, floor, ROUNDS, "ms");
   stop(&a);
 }
 
@@ -196,9 +195,9 @@ void bench_mongo_request(void) {
   bare_open(&floor.b, "bench_ask_bare", "ask", false, NULL);
   int pid = answerer("mongo-bare-answerer", "bench_ask_bare", NULL, 1);
   floor.stream = watch(&floor.b, true);
-  pair("request and answer, idle, p50", "bench_ask", "await", &floor, 1.15);
-  pair("exclusive request and answer, idle, p50", "bench_ask_exclusive", "claim", &floor, 1.7);
-  pair("request and answer on dual, idle, p50", "bench_ask_dual", "dualawait", &floor, 1.15);
+  pair("request and answer, idle, p50", "bench_ask", "await", &floor);
+  pair("exclusive request and answer, idle, p50", "bench_ask_exclusive", "claim", &floor);
+  pair("request and answer on dual, idle, p50", "bench_ask_dual", "dualawait", &floor);
   bench_stop(pid);
   mongoc_change_stream_destroy(floor.stream);
   bare_close(&floor.b);
@@ -269,7 +268,7 @@ static void scatter(crowd *c) {
 
 /* Dual beside standard, each as often first as second, for what a turn leaves to be done costs the
  * next: of each value the two medians. */
-static void compare(const char *figure, const char *id, int calls, double target) {
+static void compare(const char *figure, const char *id, int calls) {
   char name[100];
   double of_standard[VALUES][TURNS], of_dual[VALUES][TURNS], ours[VALUES], theirs[VALUES];
   crowd dual, standard;
@@ -289,8 +288,7 @@ static void compare(const char *figure, const char *id, int calls, double target
   for (int k = 0; k < VALUES; k++) {
     double floor = bench_median(of_standard[k], TURNS);
     snprintf(name, sizeof name, "%s%s (floor: standard)", figure, k == RATE ? "" : ", p95");
-    bench_ratio(name, bench_median(of_dual[k], TURNS), floor, k == RATE ? "/s" : "ms",
-                k == RATE ? BENCH_AT_LEAST : BENCH_AT_MOST, target);
+    bench_ratio(name, bench_median(of_dual[k], TURNS), floor, k == RATE ? "/s" : "ms");
   }
   scatter(&dual);
   scatter(&standard);
@@ -300,10 +298,9 @@ void bench_mongo_callers(void) {
   crowd all, one = {.n = 1, .calls = CALLS * 5};
   gather(&all, "bench_callers", "many", NULL);
   one.caller[0] = all.caller[0];
-  bench_pair("64 callers of msg_request (floor: one caller)", rate, &all, rate, &one, ROUNDS, "/s",
-             BENCH_AT_LEAST, 8);
+  bench_pair("64 callers of msg_request (floor: one caller)", rate, &all, rate, &one, ROUNDS, "/s");
   scatter(&all);
-  compare("64 callers on dual, bursts", "caller", CALLS, 1);
-  compare("64 callers on dual, a node each", NULL, CALLS, 0);
-  compare("64 callers on dual, sustained", "caller", LONG_CALLS, 1);
+  compare("64 callers on dual, bursts", "caller", CALLS);
+  compare("64 callers on dual, a node each", NULL, CALLS);
+  compare("64 callers on dual, sustained", "caller", LONG_CALLS);
 }

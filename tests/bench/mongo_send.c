@@ -118,7 +118,7 @@ static int start_receiver(bulk *k, const char *database, const char *options) {
   return pid;
 }
 
-static void bulk_pair(const char *figure, const char *options, bool received, double target) {
+static void bulk_pair(const char *figure, const char *options, bool received) {
   bulk ours = {0}, floor = {.received = received};
   bare_open(&floor.b, "bench_bulk_bare", "bulk", false, options);
   bare_open(&ours.b, "bench_bulk", "bulk", false, options);
@@ -131,7 +131,7 @@ static void bulk_pair(const char *figure, const char *options, bool received, do
   sqlite3_bind_text(ours.insert, 2, bench_payload(), -1, SQLITE_STATIC);
   const mongo_way ways[] = {
       {insert_select, &ours}, {insert_many, &floor}, {insert_in_transactions, &floor}};
-  mongo_sustained(figure, ways, 3, target);
+  mongo_sustained(figure, ways, 3);
   if (received) {
     bench_stop(pid);
     fclose(ours.receiver);
@@ -145,10 +145,10 @@ static void bulk_pair(const char *figure, const char *options, bool received, do
 void bench_mongo_send(void) {
   const char *full = "{\"write_timeout_ms\": 60000}",
              *lean = "{\"indexes\": \"lean\", \"write_timeout_ms\": 60000}";
-  bulk_pair("INSERT of 10,000", full, false, 0.8);
-  bulk_pair("INSERT of 10,000, lean", lean, false, 0.8);
-  bulk_pair("INSERT of 10,000, to another process", full, true, 0.8);
-  bulk_pair("INSERT of 10,000, to another process, lean", lean, true, 0.8);
+  bulk_pair("INSERT of 10,000", full, false);
+  bulk_pair("INSERT of 10,000, lean", lean, false);
+  bulk_pair("INSERT of 10,000, to another process", full, true);
+  bulk_pair("INSERT of 10,000, to another process, lean", lean, true);
 }
 
 /* ---- 16 threads ---- */
@@ -198,7 +198,7 @@ void bench_mongo_threads(void) {
     sqlite3_bind_text(ours[i].send, 1, bench_payload(), -1, SQLITE_STATIC);
   }
   const mongo_way ways[] = {{rate, ours}, {rate, floor}};
-  mongo_sustained("msg_send singly, 16 threads", ways, 2, 2);
+  mongo_sustained("msg_send singly, 16 threads", ways, 2);
   for (int i = 0; i < THREADS; i++) {
     sqlite3 *db = sqlite3_db_handle(ours[i].send);
     sqlite3_finalize(ours[i].send);

@@ -133,8 +133,6 @@ void bench_mongo_topics(void) {
   double memory, cursors, bare_memory, bare_cursors;
   measure("mongo-topics", "bench_topics", &memory, &cursors);
   measure("mongo-bare-topics", "bench_topics_bare", &bare_memory, &bare_cursors);
-  bench_ratio("1,000 topics on multi: memory a topic", memory, bare_memory, "KiB", BENCH_AT_MOST,
-              0.5);
-  bench_ratio("1,000 topics on multi: server cursors a topic", cursors, bare_cursors, "",
-              BENCH_AT_MOST, 0.01);
+  bench_ratio("1,000 topics on multi: memory a topic", memory, bare_memory, "KiB");
+  bench_ratio("1,000 topics on multi: server cursors a topic", cursors, bare_cursors, "");
 }

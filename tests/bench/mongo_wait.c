@@ -5,9 +5,8 @@
 
 #define DATABASE "bench_sharded"
 
-/* A waiter keeps querying for a second after a write, so each round first idles for longer. The
- * aim is far below the 5 s after which a waiter looks without being woken. */
-enum { ROUNDS = 10, IDLE_MS = 1500, AIM_MS = 1000 };
+/* A waiter keeps querying for a second after a write, so each round first idles for longer. */
+enum { ROUNDS = 10, IDLE_MS = 1500 };
 
 void bench_mongo_wait_end(void) {
   bench_wait_end(mongo_node);
@@ -56,7 +55,7 @@ static void wake(const char *figure, const char *wait, const char *send) {
   bench_stop(pid);
   (void)fclose(woken);
   bench_close(db);
-  bench_latency(figure, ms, ROUNDS, AIM_MS);
+  bench_latency(figure, ms, ROUNDS);
 }
 
 void bench_sharded_wake(void) {

@@ -63,7 +63,7 @@ static void compare(sqlite3 *monitored, sqlite3 *plain, int batch, int waiting) 
   snprintf(figure, sizeof figure, "monitored each second: batches of %d, %d waiting", batch,
            waiting);
   bench_pair(figure, monitored_throughput, &(workload){monitored, batch, seconds}, throughput,
-             &(workload){plain, batch, seconds}, ROUNDS, "/s", BENCH_AT_LEAST, 0.95);
+             &(workload){plain, batch, seconds}, ROUNDS, "/s");
 }
 
 static void fill(sqlite3 *db, int count) {

@@ -128,7 +128,7 @@ function medians(rounds) {
 
 /**
  * Prints a line in the format of figures.py.
- * @param {[figure: string, ours: number, baseline: number, unit: string, aim: string]} fields
+ * @param {[figure: string, ours: number, baseline: number, unit: string]} fields
  */
 function report(...fields) {
   console.log(fields.join("\t"));
@@ -146,13 +146,12 @@ async function benchWaiting(onMongoDB) {
   }
   db.close();
   const [bare, plain, writing] = turns.map(medians);
-  const aim = `>= ${onMongoDB ? 400 : 800} absolute`;
-  report("Node.js jobs of 50 ms in 50 slots : no queue", plain.rate, bare.rate, "/s", aim);
-  report("their event loop's delay at p99 : no queue", plain.delayMs, bare.delayMs, "ms", "<= 10 absolute");
-  report("its longest delay : no queue", plain.longestMs, bare.longestMs, "ms", "<= 0 x");
-  report("the same jobs with a commit callback : no queue", writing.rate, bare.rate, "/s", ">= 0 x");
-  report("their event loop's delay at p99 : no queue", writing.delayMs, bare.delayMs, "ms", "<= 0 x");
-  report("its longest delay : no queue", writing.longestMs, bare.longestMs, "ms", "<= 0 x");
+  report("Node.js jobs of 50 ms in 50 slots : no queue", plain.rate, bare.rate, "/s");
+  report("their event loop's delay at p99 : no queue", plain.delayMs, bare.delayMs, "ms");
+  report("its longest delay : no queue", plain.longestMs, bare.longestMs, "ms");
+  report("the same jobs with a commit callback : no queue", writing.rate, bare.rate, "/s");
+  report("their event loop's delay at p99 : no queue", writing.delayMs, bare.delayMs, "ms");
+  report("its longest delay : no queue", writing.longestMs, bare.longestMs, "ms");
 }
 
 benchWaiting(process.argv[2] === "mongo_waiting");

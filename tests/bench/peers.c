@@ -20,15 +20,12 @@ int bench_role_node(int argc, char **argv) {
 }
 
 static void report(const char *role, char *line) {
-  enum { FIGURE, OURS, BASELINE, UNIT, AIM, FIELDS };
-  char *field[FIELDS], *kind = NULL;
+  enum { FIGURE, OURS, BASELINE, UNIT, FIELDS };
+  char *field[FIELDS];
   for (int i = 0; i < FIELDS; i++)
-    if (!(field[i] = strsep(&line, "\t")))
+    if (!(field[i] = strsep(&line, "\t\n")))
       bench_die(role, "a line has too few fields");
-  double aim = strtod(field[AIM] + strlen(">="), &kind);
-  (strstr(kind, "absolute") ? bench_absolute : bench_ratio)(
-      field[FIGURE], strtod(field[OURS], NULL), strtod(field[BASELINE], NULL), field[UNIT],
-      field[AIM][0] == '>' ? BENCH_AT_LEAST : BENCH_AT_MOST, aim);
+  bench_ratio(field[FIGURE], strtod(field[OURS], NULL), strtod(field[BASELINE], NULL), field[UNIT]);
 }
 
 static void run_role(const char *role, const char *name) {

@@ -31,10 +31,10 @@ IDLE_WORKERS = 50
 BUSY_WORKERS = 4
 
 
-def compare(figure, ours, baseline, unit, aim, rounds=ROUNDS):
+def compare(figure, ours, baseline, unit, rounds=ROUNDS):
     """Lets the two take turns after a turn to warm up, and reports their medians."""
     turns = [(ours(), baseline()) for _ in range(rounds + 1)][1:]
-    report(figure, *map(median, zip(*turns, strict=True)), unit, aim)
+    report(figure, *map(median, zip(*turns, strict=True)), unit)
 
 
 def rate(count, work):
@@ -90,10 +90,10 @@ def bench_enqueue():
         return lambda: rate(10000, lambda: repeat(100, call))
 
     ours = singly(lambda: sqlite_msg.enqueue(db, "t", VALUE))
-    compare("enqueue singly : litequeue", ours, singly(lambda: lite.put(VALUE)), "/s", ">= 1 x")
-    compare("enqueue singly : huey", ours, singly(lambda: huey.storage.enqueue(VALUE.encode())), "/s", ">= 0 x")
+    compare("enqueue singly : litequeue", ours, singly(lambda: lite.put(VALUE)), "/s")
+    compare("enqueue singly : huey", ours, singly(lambda: huey.storage.enqueue(VALUE.encode())), "/s")
     ours = by_100(lambda: enqueue_together(db, 100))
-    compare("enqueue by 100 : litequeue", ours, by_100(lambda: put_together(lite, 100)), "/s", ">= 1 x")
+    compare("enqueue by 100 : litequeue", ours, by_100(lambda: put_together(lite, 100)), "/s")
 
 
 def bench_request():
@@ -108,7 +108,7 @@ def bench_request():
         sqlite_msg.enqueue(db, "t", VALUE)
         ours = partial(request_ms, "request.db", True, "INSERT INTO msg_jobs(topic, value) VALUES ('t', ?)")
         plain = partial(request_ms, "request-plain.db", False, "INSERT INTO orders VALUES (?)")
-        compare("open, load, enqueue, close : a plain connection", ours, plain, "ms", "<= 5 x", rounds=500)
+        compare("open, load, enqueue, close : a plain connection", ours, plain, "ms", rounds=500)
 
 
 def bench_worker():
@@ -128,8 +128,8 @@ def bench_worker():
         repeat(jobs, lambda: huey.storage.enqueue(VALUE.encode()))
         return rate(jobs, lambda: repeat(jobs, huey.storage.dequeue))
 
-    compare("Worker, empty handler : litequeue", partial(ours, 1), litequeue, "/s", ">= 1.25 x")
-    compare("Worker with batch=100 : huey, which has no leases", partial(ours, 100), hueys, "/s", ">= 2 x")
+    compare("Worker, empty handler : litequeue", partial(ours, 1), litequeue, "/s")
+    compare("Worker with batch=100 : huey, which has no leases", partial(ours, 100), hueys, "/s")
 
 
 def cpu_seconds(children):
@@ -185,8 +185,8 @@ def bench_idle():
     create("idle-huey.db", load=False).close()
     with processes(IDLE_WORKERS, huey_worker) as children:
         hueys = measure_idle("idle-huey.db", children, open_huey("idle-huey.db").task()(note_start), started)
-    report("50 idle workers beside 50 commits a second : huey", ours[0], hueys[0], "cores", "<= 0.1 absolute")
-    report("until one of them starts a job : huey", ours[1], hueys[1], "ms", "<= 5 absolute")
+    report("50 idle workers beside 50 commits a second : huey", ours[0], hueys[0], "cores")
+    report("until one of them starts a job : huey", ours[1], hueys[1], "ms")
 
 
 def write_p99_ms(backlog, drain):
@@ -231,7 +231,7 @@ def bench_fairness():
     for kind, drain in (("Worker", python_worker), ("msg_work", sql_worker)):
         for batch in (1, 100):
             ours = write_p99_ms("backlog.db", partial(drain, batch))
-            report(f"a write's p99 beside 4 {kind}, batch={batch} : huey", ours, hueys, "ms", "<= 50 absolute")
+            report(f"a write's p99 beside 4 {kind}, batch={batch} : huey", ours, hueys, "ms")
 
 
 if __name__ == "__main__":

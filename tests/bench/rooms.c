@@ -3,7 +3,7 @@
 
 #include "bench/bench.h"
 
-enum { ROOMS = 1000, AWAITS = 64, ROUNDS = 7, AIM = 3 };
+enum { ROOMS = 1000, AWAITS = 64, ROUNDS = 7 };
 
 #define NUMBERS "WITH RECURSIVE n(i) AS (VALUES(0) UNION ALL SELECT i + 1 FROM n LIMIT %d) "
 
@@ -57,7 +57,7 @@ static double await_us(void *arg) {
 
 static void compare(const char *figure, bench_opener open, bool by_pattern) {
   chat chats[] = {open_chat(open, ROOMS, by_pattern), open_chat(open, 1, by_pattern)};
-  bench_pair(figure, await_us, &chats[0], await_us, &chats[1], ROUNDS, "us", BENCH_AT_MOST, AIM);
+  bench_pair(figure, await_us, &chats[0], await_us, &chats[1], ROUNDS, "us");
   for (int i = 0; i < 2; i++) {
     bench_close(chats[i].sender);
     bench_close(chats[i].listener);

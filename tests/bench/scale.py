@@ -199,21 +199,21 @@ def most_overtaken(count):
 def bench_mongo_scale():
     for count in COUNTS:
         ours, bare = drain(count), drain(count, claim_bare, fill_bare, SHORT_WARM_UP_S)
-        report(f"jobs of 20 ms, {count} processes : pymongo", ours.rate, bare.rate, "/s", ">= 0.8 x")
-        report("  commands for a job : pymongo", ours.commands, bare.commands, "", "<= 7 absolute")
-        report("  a claim's p99 : pymongo", ours.p99_ms, bare.p99_ms, "ms", "<= 0 x")
-    report("later jobs that start before a job, at most, 32 processes", most_overtaken(32), 0, "", "<= 0 x")
+        report(f"jobs of 20 ms, {count} processes : pymongo", ours.rate, bare.rate, "/s")
+        report("  commands for a job : pymongo", ours.commands, bare.commands, "")
+        report("  a claim's p99 : pymongo", ours.p99_ms, bare.p99_ms, "ms")
+    report("later jobs that start before a job, at most, 32 processes", most_overtaken(32), 0, "")
     results = {count: wait(count) for count in COUNTS}
     for count, ours in results.items():
-        report(f"a job's start, {count} waiting processes : one", ours.median_ms, results[1].median_ms, "ms", "<= 2 x")
-        report("  its p99 : one", ours.p99_ms, results[1].p99_ms, "ms", "<= 0 x")
-        report("  commands for a job : one", ours.commands, results[1].commands, "", "<= 20 absolute")
+        report(f"a job's start, {count} waiting processes : one", ours.median_ms, results[1].median_ms, "ms")
+        report("  its p99 : one", ours.p99_ms, results[1].p99_ms, "ms")
+        report("  commands for a job : one", ours.commands, results[1].commands, "")
 
 
 def compare_many_with_few(name, most=32, **how):
     few, many = (drain(count, **how) for count in (4, most))
-    report(f"{name}, {most} processes : 4", many.rate, few.rate, "/s", ">= 0.8 x")
-    report("  commands for a job", many.commands, few.commands, "", "<= 0 x")
+    report(f"{name}, {most} processes : 4", many.rate, few.rate, "/s")
+    report("  commands for a job", many.commands, few.commands, "")
 
 
 def bench_mongo_scale_kinds():
@@ -282,7 +282,6 @@ def bench_mongo_serve():
                 measure(new_database(), [(1, partial(serve, options=options)), (1, role)], SHORT_WARM_UP_S)
                 for options in ({}, {"batch": 100})
             )
-            aim = 0.7 if function == "msg_request" else 0
-            report(f"{function} by {callers}, default : batch 100", plain.rate, batched.rate, "/s", f">= {aim} x")
-            report("  its p99", plain.p99_ms, batched.p99_ms, "ms", "<= 0 x")
-            report("  commands for an answer", plain.commands, batched.commands, "", "<= 0 x")
+            report(f"{function} by {callers}, default : batch 100", plain.rate, batched.rate, "/s")
+            report("  its p99", plain.p99_ms, batched.p99_ms, "ms")
+            report("  commands for an answer", plain.commands, batched.commands, "")

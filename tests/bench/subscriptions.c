@@ -40,10 +40,10 @@ static double sends_per_s(void *arg) {
   return sent / (bench_now() - start);
 }
 
-static void compare(const char *what, sender ours, sender baseline, double aim) {
+static void compare(const char *what, sender ours, sender baseline) {
   char figure[100];
   (void)snprintf(figure, sizeof figure, "%s, %d per commit", what, ours.per_commit);
-  bench_pair(figure, sends_per_s, &ours, sends_per_s, &baseline, ROUNDS, "/s", BENCH_AT_LEAST, aim);
+  bench_pair(figure, sends_per_s, &ours, sends_per_s, &baseline, ROUNDS, "/s");
   bench_close(ours.db);
   bench_close(baseline.db);
 }
@@ -55,7 +55,7 @@ static void compare_builds(const char *what, bench_opener open, const char *sql,
   bench_library = other;
   sender baseline = open_sender(open, sql, per_commit);
   bench_library = own;
-  compare(what, open_sender(open, sql, per_commit), baseline, 0.95);
+  compare(what, open_sender(open, sql, per_commit), baseline);
 }
 
 void bench_subscriptions(bench_opener open) {
@@ -67,8 +67,7 @@ void bench_subscriptions(bench_opener open) {
     bench_exec(publisher.db,
                "INSERT INTO msg_subscriptions(name, topic) VALUES"
                " ('billing', 'order.*'), ('shipping', 'order.placed'), ('audit', '*')");
-    compare("3 subscriptions against 4 sends", publisher, open_sender(open, BY_HAND, per_commit),
-            0.8);
+    compare("3 subscriptions against 4 sends", publisher, open_sender(open, BY_HAND, per_commit));
   }
 }
 

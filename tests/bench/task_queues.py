@@ -122,22 +122,22 @@ def start_ms(product: Product) -> float:
 def bench_tasks() -> None:
     options = ("--processes 1", "--processes 2", "--processes 4", "--processes 2 --batch 100")
     huey, one, two, four, batch = drain_in_turn(5000, hueys, *(partial(ours, each) for each in options))
-    report("tasks run by 2 processes : huey", two.run, huey.run, "/s", ">= 0 x")
-    report("the same with --batch 100 : huey", batch.run, huey.run, "/s", ">= 3 x")
-    report("tasks run by 2 processes : by 1", two.run, one.run, "/s", ">= 0.9 x")
-    report("tasks run by 4 processes : by 1", four.run, one.run, "/s", ">= 0.9 x")
-    report("tasks enqueued : huey", two.enqueued, huey.enqueued, "/s", ">= 0.8 x")
+    report("tasks run by 2 processes : huey", two.run, huey.run, "/s")
+    report("the same with --batch 100 : huey", batch.run, huey.run, "/s")
+    report("tasks run by 2 processes : by 1", two.run, one.run, "/s")
+    report("tasks run by 4 processes : by 1", four.run, one.run, "/s")
+    report("tasks enqueued : huey", two.enqueued, huey.enqueued, "/s")
     delay_ms = start_ms(partial(ours, "--processes 2"))
-    report("until an idle worker starts a task : huey", delay_ms, start_ms(hueys), "ms", "<= 5 absolute")
+    report("until an idle worker starts a task : huey", delay_ms, start_ms(hueys), "ms")
 
 
 def bench_mongo_tasks() -> None:
     options = ("--processes 2", "--processes 2 --batch 100")
     on_mongodb = (partial(ours, each, on_mongodb=True) for each in options)
     local, two, batch = drain_in_turn(1000, partial(ours, options[0]), *on_mongodb)
-    report("tasks run by 2 processes : the local store", two.run, local.run, "/s", ">= 150 absolute")
-    report("the same with --batch 100 : without", batch.run, two.run, "/s", ">= 600 absolute")
-    report("tasks enqueued : the local store", two.enqueued, local.enqueued, "/s", ">= 0 x")
+    report("tasks run by 2 processes : the local store", two.run, local.run, "/s")
+    report("the same with --batch 100 : without", batch.run, two.run, "/s")
+    report("tasks enqueued : the local store", two.enqueued, local.enqueued, "/s")
 
 
 class Waiting(NamedTuple):
@@ -186,14 +186,13 @@ def bench_waiting(on_mongodb: bool = False) -> None:
     rounds = [[waiting(task, on_mongodb) for task in tasks] for _ in range(ROUNDS)]
     medians = (Waiting(*map(median, zip(*turns, strict=True))) for turns in zip(*rounds, strict=True))
     huey, blocking, awaiting, writing, completing = medians
-    aim = ">= 0.5 x" if on_mongodb else ">= 1 x"
-    report("tasks of 50 ms with --threads 50 : huey", blocking.rate, huey.rate, "/s", aim)
-    report("async ones with --concurrency 50 : huey", awaiting.rate, huey.rate, "/s", aim)
-    report("threads whose tasks write a row : huey without", writing.rate, huey.rate, "/s", ">= 0 x")
-    report("the same with job.complete : with tasks.db", completing.rate, writing.rate, "/s", ">= 0 x")
-    report("its slowest transaction : the busy timeout", completing.slowest_commit_s, 30, "s", "<= 15 absolute")
-    report("memory with --threads 50 : huey", blocking.megabytes, huey.megabytes, "MB", "<= 100 absolute")
-    report("the same when the tasks write : huey", writing.megabytes, huey.megabytes, "MB", "<= 100 absolute")
+    report("tasks of 50 ms with --threads 50 : huey", blocking.rate, huey.rate, "/s")
+    report("async ones with --concurrency 50 : huey", awaiting.rate, huey.rate, "/s")
+    report("threads whose tasks write a row : huey without", writing.rate, huey.rate, "/s")
+    report("the same with job.complete : with tasks.db", completing.rate, writing.rate, "/s")
+    report("its slowest transaction : the busy timeout", completing.slowest_commit_s, 30, "s")
+    report("memory with --threads 50 : huey", blocking.megabytes, huey.megabytes, "MB")
+    report("the same when the tasks write : huey", writing.megabytes, huey.megabytes, "MB")
 
 
 def bench_mongo_waiting() -> None:

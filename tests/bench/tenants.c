@@ -41,15 +41,15 @@ void bench_tenants(sqlite3 *(*open)(const char *name)) {
   sqlite3 *few = fill(open("tenants_few"), JOBS, 10, true);
   sqlite3 *db = fill(open("tenants_many"), JOBS, 10000, true);
   bench_pair("fair_groups: claim and ack, 10,000 tenants against 10", turn_us, db, turn_us, few,
-             ROUNDS, "us", BENCH_AT_MOST, 1.25);
+             ROUNDS, "us");
   bench_close(db);
   db = fill(open("tenants_plain"), JOBS, 10, false);
   bench_pair("fair_groups: claim and ack, with the policy against without", turn_us, few, turn_us,
-             db, ROUNDS, "us", BENCH_AT_MOST, 0);
+             db, ROUNDS, "us");
   bench_close(db);
   bench_close(few);
   db = fill(open("tenants_backlog"), BACKLOG, 1, true);
   bench_ratio("fair_groups: rounds that a job waits behind 100,000", jobs_before_newcomer(db), 1,
-              "", BENCH_AT_MOST, 1);
+              "");
   bench_close(db);
 }

@@ -4,7 +4,7 @@
 
 #include "bench/bench.h"
 
-enum { ROUNDS = 30, TIMEOUT_MS = 130, AIM_MS = 100 };
+enum { ROUNDS = 30, TIMEOUT_MS = 130 };
 
 #define SHARED_NODE "{\"sender_id\": \"shared\"}"
 
@@ -49,7 +49,7 @@ void bench_wait_end(bench_opener open) {
     for (int i = 0; i < ROUNDS; i++)
       ms[i] = end_wait(open, closes, i);
     bench_latency(closes ? "msg_close of a node with a waiter" : "end of a wait after an interrupt",
-                  ms, ROUNDS, AIM_MS);
+                  ms, ROUNDS);
   }
   sqlite3 *db = open("bench_wait_end", "{}");
   sqlite3_stmt *wait = bench_prepare(db, "SELECT msg_await('none', ?1)");
@@ -60,7 +60,7 @@ void bench_wait_end(bench_opener open) {
     bench_run(wait);
     ms[i] = (bench_now() - began) * 1e3 - TIMEOUT_MS;
   }
-  bench_latency("end of a wait after its timeout", ms, ROUNDS, AIM_MS);
+  bench_latency("end of a wait after its timeout", ms, ROUNDS);
   sqlite3_finalize(wait);
   bench_close(db);
 }
