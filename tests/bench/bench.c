@@ -20,6 +20,7 @@
 
 static char directory[256];
 static const char *self;
+bool bench_variants;
 
 void bench_die(const char *what, const char *why) {
   fprintf(stderr, "bench: %s: %s\n", what, why);
@@ -306,14 +307,14 @@ static int play(int argc, char **argv) {
   return 127;
 }
 
-/* A run without arguments leaves these out, so that it takes about 35 minutes. */
-static bool is_long(const char *name) {
-  static const char *const LONG[] = {
-      "local_match",       "local_monitor", "mongo_callers",       "mongo_ramp",    "mongo_flow",
-      "mongo_idle",        "mongo_topics",  "mongo_history_depth", "mongo_monitor", "mongo_depth",
-      "mongo_scale_kinds", "sharded_wake",  "sharded_scale"};
-  for (size_t i = 0; i < sizeof LONG / sizeof *LONG; i++)
-    if (!strcmp(name, LONG[i]))
+/* A run without arguments measures what docs/operations/speed.md shows, within ten minutes. */
+static bool is_default(const char *name) {
+  static const char *const NAMES[] = {
+      "python_tasks", "python_waiting", "python_bus",    "local_send",    "local_plain",
+      "local_claim",  "local_work",     "local_history", "mongo_request", "mongo_send",
+      "mongo_claim",  "mongo_bus",      "mongo_scale"};
+  for (size_t i = 0; i < sizeof NAMES / sizeof *NAMES; i++)
+    if (!strcmp(name, NAMES[i]))
       return true;
   return false;
 }
@@ -323,7 +324,7 @@ static bool is_wanted(size_t bench, int argc, char **argv) {
     if (!strcmp(argv[i], benches[bench].name) || !strcmp(argv[i], benches[bench].store) ||
         !strcmp(argv[i], "all"))
       return true;
-  return argc < 2 && !is_long(benches[bench].name);
+  return argc < 2 && is_default(benches[bench].name);
 }
 
 /* The first argument that names none. */
@@ -356,8 +357,12 @@ static bool any_wanted(const char *store, int argc, char **argv) {
 
 static void run(const char *store, int argc, char **argv) {
   for (size_t i = 0; i < sizeof benches / sizeof *benches; i++)
-    if (!strcmp(benches[i].store, store) && is_wanted(i, argc, argv))
+    if (!strcmp(benches[i].store, store) && is_wanted(i, argc, argv)) {
+      double start = bench_now();
       benches[i].run();
+      printf("(%s took %.0f s)\n", benches[i].name, bench_now() - start);
+      fflush(stdout);
+    }
 }
 
 /* ---- the servers ---- */
@@ -453,10 +458,13 @@ int main(int argc, char **argv) {
   snprintf(directory, sizeof directory, "%s/msg-bench-XXXXXX", root);
   if (!mkdtemp(directory))
     die("mkdtemp", NULL);
+  bench_variants = argc > 1;
+  setenv("BENCH_VARIANTS", bench_variants ? "1" : "0", 1); /* figures.py reads it. */
+  double start = bench_now();
   run_wanted(argc, argv);
-
-  if (argc < 2)
-    puts("The long benchmarks were left out. MSG_BENCH=all includes them.");
+  printf("\nThe run took %.0f s.\n", bench_now() - start);
+  if (!bench_variants)
+    puts("These are the figures of docs/operations/speed.md. MSG_BENCH=all measures many more.");
   char command[300];
   snprintf(command, sizeof command, "rm -rf '%s'", directory);
   return system(command) == 0 ? 0 : 1;

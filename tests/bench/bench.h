@@ -13,6 +13,10 @@
 
 #define BENCH_PAYLOAD 256 /* bytes of a message's value */
 
+/* True if the run names its benchmarks. Otherwise each one measures only its rows of
+ * docs/operations/speed.md, whose labels it prints. */
+extern bool bench_variants;
+
 /* ---- clocks ---- */
 double bench_now(void); /* monotonic seconds */
 double bench_cpu(void); /* CPU seconds of this process, user and system */

@@ -21,7 +21,7 @@ from statistics import median
 import nats
 import sqlite_msg
 from children import processes
-from figures import FOLDER, report
+from figures import FOLDER, VARIANTS, report
 from task_queues import megabytes, new_database
 
 ROUNDS = 3
@@ -33,7 +33,8 @@ VALUE = b"x" * 256
 
 
 class Ours:
-    def __init__(self, on_mongodb):
+    def __init__(self, on_mongodb, **serve_options):
+        self.serve_options = serve_options
         self.path = os.path.join(tempfile.mkdtemp(dir=FOLDER), "bus.db")
         self.target = new_database() if on_mongodb else "local"
         with closing(sqlite3.connect(self.path)) as db:
@@ -57,7 +58,14 @@ class Ours:
     async def serve(self, ready):
         await self.connect()
         ready()
-        sqlite_msg.serve(self.db, "echo", "SELECT :value", batch=IN_FLIGHT, idle_ms=WAIT_S * 1000)
+        sqlite_msg.serve(self.db, "echo", "SELECT :value", idle_ms=WAIT_S * 1000, **self.serve_options)
+
+
+class OursInSql(Ours):
+    async def call(self, value):
+        """This blocks the event loop, so it suits only a lone caller."""
+        [(answer,)] = self.db.execute("SELECT msg_call('echo', ?, ?)", [value, WAIT_S * 1000]).fetchall()
+        return answer
 
 
 class OursWithResponder(Ours):
@@ -148,26 +156,29 @@ async def delivery_rate(bus):
         all_arrived.clear()
         await bus.publish([VALUE] * BROADCASTS)
         await asyncio.wait_for(all_arrived.wait(), WAIT_S)
-    return [delivered / seconds]
+    return delivered / seconds
 
 
-async def call_speeds(bus):
-    """Returns the median milliseconds of a lone call, and the calls a second with IN_FLIGHT callers."""
+async def keep_calling(bus):
+    times, end = [], time.perf_counter() + WINDOW_S
+    while (start := time.perf_counter()) < end:
+        value = uuid.uuid4().bytes + VALUE[16:]
+        if await bus.call(value) != value:
+            raise AssertionError("A call got the answer to another one.")
+        times.append(time.perf_counter() - start)
+    return times
 
-    async def keep_calling(seconds):
-        times, end = [], time.perf_counter() + seconds
-        while (start := time.perf_counter()) < end:
-            value = uuid.uuid4().bytes + VALUE[16:]
-            if await bus.call(value) != value:
-                raise AssertionError("A call got the answer to another one.")
-            times.append(time.perf_counter() - start)
-        return times
 
+async def lone_call_ms(bus):
     await bus.call(VALUE)  # The first call opens a connection.
-    alone_ms = median(await keep_calling(WINDOW_S / 2)) * 1000
+    return median(await keep_calling(bus)) * 1000
+
+
+async def call_rate(bus):
+    await bus.call(VALUE)
     start = time.perf_counter()
-    callers = await asyncio.gather(*(keep_calling(WINDOW_S) for _ in range(IN_FLIGHT)))
-    return alone_ms, sum(map(len, callers)) / (time.perf_counter() - start)
+    callers = await asyncio.gather(*(keep_calling(bus) for _ in range(IN_FLIGHT)))
+    return sum(map(len, callers)) / (time.perf_counter() - start)
 
 
 def run_connected(measure, bus):
@@ -183,32 +194,39 @@ def in_new_process(measure, bus):
         return pool.submit(run_connected, measure, bus).result()
 
 
-def with_responder(bus):
+def with_responder(measure, bus):
     with processes(1, lambda ready: asyncio.run(bus.serve(ready))):
-        return in_new_process(call_speeds, bus)
+        return in_new_process(measure, bus)
 
 
 def in_turn(measure, *products):
-    """Lets the products take turns, and returns the medians of each one's figures."""
+    """Lets the products take turns, and returns the median of each."""
     rounds = [[measure(product()) for product in products] for _ in range(ROUNDS)]
-    return [list(map(median, zip(*turns, strict=True))) for turns in zip(*rounds, strict=True)]
+    return [median(turns) for turns in zip(*rounds, strict=True)]
 
 
 def bench_bus(on_mongodb=False):
+    ours, batched = partial(Ours, on_mongodb), partial(Ours, on_mongodb, batch=IN_FLIGHT)
+    in_sql, responder = partial(OursInSql, on_mongodb), partial(OursWithResponder, on_mongodb)
+    alone, together = partial(with_responder, lone_call_ms), partial(with_responder, call_rate)
     with nats_server() as url:
-        ours, responder, peer = partial(Ours, on_mongodb), partial(OursWithResponder, on_mongodb), partial(Nats, url)
+        peer = partial(Nats, url)
+        report("Deliveries to 200 listeners : NATS", *in_turn(partial(in_new_process, delivery_rate), ours, peer), "/s")
+        report("One msg_call : NATS", *in_turn(alone, in_sql, peer), "ms")
+        plain_rate, batched_rate, nats_rate = in_turn(together, ours, batched, peer)
+        report("call_async, 100 in flight : NATS", plain_rate, nats_rate, "/s")
+        report("The same with batch 100 : NATS", batched_rate, nats_rate, "/s")
+        if not VARIANTS:
+            return
+        report("The same to an async responder : NATS", *in_turn(together, responder, peer), "/s")
+        batched_ms, responder_ms, nats_ms = in_turn(alone, batched, responder, peer)
+        report("One call_async to msg_serve with batch 100 : NATS", batched_ms, nats_ms, "ms")
+        report("One call_async to an async responder : NATS", responder_ms, nats_ms, "ms")
         costs = [in_new_process(listener_costs, product()) for product in (ours, peer)]
-        [deliveries], [nats_deliveries] = in_turn(partial(in_new_process, delivery_rate), ours, peer)
-        (sql_ms, sql), (python_ms, python), (nats_ms, nats_calls) = in_turn(with_responder, ours, responder, peer)
     threads, descriptors, memory = zip(*costs, strict=True)
-    report("threads that 1,000 listeners add : NATS", *threads, "")
-    report("descriptors that they add : NATS", *descriptors, "")
-    report("memory that they add : NATS", *memory, "MB")
-    report("deliveries to 200 listeners : NATS", deliveries, nats_deliveries, "/s")
-    report("calls to msg_serve with batch, 100 in flight : NATS", sql, nats_calls, "/s")
-    report("the same to an async responder : NATS", python, nats_calls, "/s")
-    report("one call to msg_serve : NATS", sql_ms, nats_ms, "ms")
-    report("one call to the async responder : NATS", python_ms, nats_ms, "ms")
+    report("Threads that 1,000 listeners add : NATS", *threads, "")
+    report("Descriptors that they add : NATS", *descriptors, "")
+    report("Memory that they add : NATS", *memory, "MB")
 
 
 def bench_mongo_bus():

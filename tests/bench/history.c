@@ -48,10 +48,10 @@ static double rate(void *arg) {
 
 static void compare_rates(sqlite3 *keeping, sqlite3 *plain) {
   bench_exec(keeping, "INSERT INTO msg_policies(topic, keep_ms) VALUES ('*', '7d')");
-  bench_pair("claim + ack singly, with history", rate, &(workload){keeping, 1, SINGLES}, rate,
+  bench_pair("Claims with history, NORMAL : without", rate, &(workload){keeping, 1, SINGLES}, rate,
              &(workload){plain, 1, SINGLES}, ROUNDS, "/s");
-  bench_pair("claim + ack by 100, with history", rate, &(workload){keeping, 100, HUNDREDS}, rate,
-             &(workload){plain, 100, HUNDREDS}, ROUNDS, "/s");
+  bench_pair("The same in batches of 100 : without", rate, &(workload){keeping, 100, HUNDREDS},
+             rate, &(workload){plain, 100, HUNDREDS}, ROUNDS, "/s");
   if (bench_int(keeping, "SELECT count(*) FROM msg_runs") == 0)
     bench_die("history", "no run was recorded");
 }
@@ -77,11 +77,13 @@ void bench_local_history(void) {
   sqlite3 *keeping = bench_open("history.db", "NORMAL", true);
   sqlite3 *plain = bench_open("no-history.db", "NORMAL", true);
   compare_rates(keeping, plain);
-  for (int i = 0; i < RUNS; i += FILL_BATCH)
-    rate(&(workload){keeping, FILL_BATCH, 1});
-  bench_exec(keeping, "PRAGMA wal_checkpoint(TRUNCATE)");
-  bench_exec(plain, "PRAGMA wal_checkpoint(TRUNCATE)");
-  bench_history_depth(keeping, plain);
+  if (bench_variants) {
+    for (int i = 0; i < RUNS; i += FILL_BATCH)
+      rate(&(workload){keeping, FILL_BATCH, 1});
+    bench_exec(keeping, "PRAGMA wal_checkpoint(TRUNCATE)");
+    bench_exec(plain, "PRAGMA wal_checkpoint(TRUNCATE)");
+    bench_history_depth(keeping, plain);
+  }
   bench_close(keeping);
   bench_close(plain);
   (void)remove(bench_path("history.db"));

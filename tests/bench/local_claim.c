@@ -131,7 +131,8 @@ static void single_pair(const char *synchronous, const char *statement, const ch
     b[i] = singles(&bare, SINGLES);
   }
   double floor = bench_median(b, ROUNDS);
-  snprintf(figure, sizeof figure, "claim + ack singly (%s), synchronous=%s", form, synchronous);
+  snprintf(figure, sizeof figure, "msg_claim%s and msg_ack, %s",
+           strcmp(form, "table") ? " as a function" : "", synchronous);
   bench_ratio(figure, bench_median(a, ROUNDS), floor, "/s");
   close_side(&ours);
   close_side(&bare);
@@ -160,10 +161,12 @@ static void batch_pair(const char *synchronous) {
 }
 
 void bench_local_claim(void) {
-  for (int full = 1; full >= 0; full--) {
-    const char *synchronous = full ? "FULL" : "NORMAL";
-    single_pair(synchronous, CLAIM_JSON, "function");
-    single_pair(synchronous, CLAIM_ROWS, "table");
-    batch_pair(synchronous);
-  }
+  single_pair("NORMAL", CLAIM_ROWS, "table");
+  if (!bench_variants)
+    return;
+  single_pair("NORMAL", CLAIM_JSON, "function");
+  batch_pair("NORMAL");
+  single_pair("FULL", CLAIM_ROWS, "table");
+  single_pair("FULL", CLAIM_JSON, "function");
+  batch_pair("FULL");
 }

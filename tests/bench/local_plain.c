@@ -72,12 +72,14 @@ static double claim_and_ack(void *arg) {
 
 void bench_local_plain(void) {
   queue ours = open_queue(true), plain = open_queue(false);
-  bench_pair("msg_enqueue singly, NORMAL : one-table queue", send_singly, &ours, send_singly,
-             &plain, ROUNDS, "/s");
-  bench_pair("claim + ack singly, NORMAL : one-table queue", claim_and_ack, &ours, claim_and_ack,
-             &plain, ROUNDS, "/s");
-  bench_pair("msg_enqueue by 100, NORMAL : one-table queue", send_batches, &ours, send_batches,
-             &plain, ROUNDS, "/s");
+  bench_pair("msg_enqueue, NORMAL : one-table queue", send_singly, &ours, send_singly, &plain,
+             ROUNDS, "/s");
+  if (bench_variants) {
+    bench_pair("claim + ack singly, NORMAL : one-table queue", claim_and_ack, &ours, claim_and_ack,
+               &plain, ROUNDS, "/s");
+    bench_pair("msg_enqueue by 100, NORMAL : one-table queue", send_batches, &ours, send_batches,
+               &plain, ROUNDS, "/s");
+  }
   close_queue(&ours);
   close_queue(&plain);
 }

@@ -71,8 +71,8 @@ static void pair(const char *synchronous, int exclusive, int batch) {
     a[i] = rate(&ours, exclusive, transactions, batch);
     b[i] = rate(&bare, exclusive, transactions, batch);
   }
-  snprintf(figure, sizeof figure, "%s, %d a transaction, synchronous=%s",
-           exclusive ? "msg_enqueue" : "msg_send", batch, synchronous);
+  snprintf(figure, sizeof figure, "%s%s, %s", exclusive ? "msg_enqueue" : "msg_send",
+           batch > 1 ? ", 100 in a commit" : "", synchronous);
   bench_ratio(figure, bench_median(a, ROUNDS), bench_median(b, ROUNDS), "/s");
   sqlite3_finalize(ours.send);
   sqlite3_finalize(bare.send);
@@ -82,9 +82,14 @@ static void pair(const char *synchronous, int exclusive, int batch) {
 }
 
 void bench_local_send(void) {
-  for (int full = 1; full >= 0; full--)
-    for (int exclusive = 1; exclusive >= 0; exclusive--) {
-      pair(full ? "FULL" : "NORMAL", exclusive, 1);
-      pair(full ? "FULL" : "NORMAL", exclusive, 100);
-    }
+  pair("FULL", 0, 1);
+  pair("FULL", 1, 1);
+  pair("NORMAL", 1, 1);
+  pair("NORMAL", 1, 100);
+  if (!bench_variants)
+    return;
+  pair("FULL", 0, 100);
+  pair("FULL", 1, 100);
+  pair("NORMAL", 0, 1);
+  pair("NORMAL", 0, 100);
 }

@@ -1,10 +1,18 @@
-/* local_work.c - msg_work against a loop in C, and its memory over a million jobs. */
+/* local_work.c - msg_work against bare SQL and a loop in C, and its memory over a million jobs. */
 #include <stdio.h>
 #include <string.h>
 
+#include "bench/bare.h"
 #include "bench/bench.h"
 
-enum { ROUNDS = 9, BATCH = 100, JOBS = 4000, MANY_JOBS = 1000000, WARM_JOBS = 100000 };
+enum {
+  ROUNDS = 9,
+  BATCH = 100,
+  SINGLES = 400,
+  JOBS = 4000,
+  MANY_JOBS = 1000000,
+  WARM_JOBS = 100000
+};
 
 #define HANDLER "INSERT INTO done VALUES (:id, :value)"
 
@@ -20,18 +28,65 @@ static sqlite3 *open_filled(const char *name, int jobs) {
   return db;
 }
 
-static void work(sqlite3 *db, const char *handler, int jobs) {
+static void work(sqlite3 *db, const char *handler, int batch, int jobs) {
   char *sql = sqlite3_mprintf(
       "SELECT msg_work('orders', %Q, json_object('batch', %d, 'max', %d, 'idle_ms', 0))", handler,
-      BATCH, jobs);
+      batch, jobs);
   if (bench_int(db, sql) != jobs)
     bench_die("msg_work", "some jobs were not done");
   sqlite3_free(sql);
 }
 
+static double singly(void *db) {
+  double start = bench_now();
+  work(db, HANDLER, 1, SINGLES);
+  return SINGLES / (bench_now() - start);
+}
+
+/* Commits a claim, and then commits the handler's row together with the removal of the job. */
+static double singly_in_bare_sql(void *db) {
+  double start = bench_now();
+  sqlite3_stmt *claim = bench_prepare(db, BARE_CLAIM), *ack = bench_prepare(db, BARE_ACK);
+  sqlite3_stmt *handler = bench_prepare(db, HANDLER);
+  int64_t lease = bench_epoch_ms();
+  sqlite3_bind_text(claim, 1, "orders", -1, SQLITE_STATIC);
+  sqlite3_bind_int64(claim, 2, lease);
+  sqlite3_bind_int(claim, 3, 1);
+  sqlite3_bind_int64(ack, 2, lease);
+  for (int i = 0; i < SINGLES; i++) {
+    if (sqlite3_step(claim) != SQLITE_ROW)
+      bench_die("claim", sqlite3_errmsg(db));
+    sqlite3_bind_value(handler, 1, sqlite3_column_value(claim, 0));
+    sqlite3_bind_value(handler, 2, sqlite3_column_value(claim, 1));
+    sqlite3_bind_value(ack, 1, sqlite3_column_value(claim, 0));
+    bench_run(claim);
+    bench_exec(db, "BEGIN IMMEDIATE");
+    bench_run(handler);
+    bench_run(ack);
+    if (sqlite3_changes(db) != 1)
+      bench_die("ack", "the job was not removed");
+    bench_exec(db, "COMMIT");
+  }
+  sqlite3_finalize(claim);
+  sqlite3_finalize(handler);
+  sqlite3_finalize(ack);
+  return SINGLES / (bench_now() - start);
+}
+
+static void compare_singly(void) {
+  bench_close(open_filled("work-singly.db", (ROUNDS + 1) * SINGLES));
+  bench_close(open_filled("work-bare.db", (ROUNDS + 1) * SINGLES));
+  sqlite3 *ours = bench_open("work-singly.db", "FULL", true);
+  sqlite3 *bare = bench_open("work-bare.db", "FULL", false);
+  bench_exec(bare, BARE_SHAPE);
+  bench_pair("msg_work, FULL", singly, ours, singly_in_bare_sql, bare, ROUNDS, "/s");
+  bench_close(ours);
+  bench_close(bare);
+}
+
 static double with_msg_work(void *db) {
   double start = bench_now();
-  work(db, HANDLER, JOBS);
+  work(db, HANDLER, BATCH, JOBS);
   return JOBS / (bench_now() - start);
 }
 
@@ -86,18 +141,21 @@ static void sample(sqlite3_context *ctx, int argc, sqlite3_value **argv) {
 }
 
 void bench_local_work(void) {
+  compare_singly();
   sqlite3 *ours = open_filled("work.db", (ROUNDS + 1) * JOBS);
   sqlite3 *loop = open_filled("work-loop.db", (ROUNDS + 1) * JOBS);
-  bench_pair("msg_work by 100 (floor: a loop in C)", with_msg_work, ours, with_a_loop, loop, ROUNDS,
-             "/s");
+  bench_pair("msg_work with batch 100, NORMAL : a loop of msg_claim", with_msg_work, ours,
+             with_a_loop, loop, ROUNDS, "/s");
   bench_close(ours);
   bench_close(loop);
+  if (!bench_variants)
+    return;
 
   /* Each job enqueues another, so that the file stays small. */
   struct memory m = {0};
   sqlite3 *db = open_filled("work-memory.db", BATCH);
   sqlite3_create_function(db, "sample", 0, SQLITE_UTF8, &m, sample, NULL, NULL);
-  work(db, "SELECT sample(), msg_enqueue(:topic, :value)", MANY_JOBS);
+  work(db, "SELECT sample(), msg_enqueue(:topic, :value)", BATCH, MANY_JOBS);
   bench_ratio("msg_work, memory at job 1,000,000 (floor: 100,000)", m.last_mib, m.warm_mib, "MiB");
   bench_close(db);
 }

@@ -5,7 +5,7 @@
 
 #include "bench/mongo.h"
 
-enum { HUNDREDS = 20, COUNT = 100 };
+enum { HUNDREDS = 20, COUNT = 100, SINGLES = 200 };
 
 /* ---- claim 100 + ack ---- */
 
@@ -53,10 +53,14 @@ static double claim_and_ack(void *arg) {
   return HUNDREDS * s->count / (seconds + remove_acked(s));
 }
 
+static bson_t *ready_jobs(void) {
+  return BCON_NEW("topic", "jobs", "recipients", BCON_NULL, "exclusive", BCON_BOOL(true),
+                  "processed_by", "{", "$in", "[", BCON_NULL, "[", "]", "]", "}");
+}
+
 static void work(bare *b) {
   bson_t ids = BSON_INITIALIZER;
-  bson_t *filter = BCON_NEW("topic", "jobs", "recipients", BCON_NULL, "exclusive", BCON_BOOL(true),
-                            "processed_by", "{", "$in", "[", BCON_NULL, "[", "]", "]", "}");
+  bson_t *filter = ready_jobs();
   bson_t *opts = BCON_NEW("sort", "{", "priority", BCON_INT32(1), "timestamp", BCON_INT32(1), "_id",
                           BCON_INT32(1), "}", "limit", BCON_INT64(COUNT), "hint", "sq_claim");
   bson_t *mark = BCON_NEW("$addToSet", "{", "processed_by", "bare", "}");
@@ -79,6 +83,45 @@ static double bare_claim_and_ack(void *arg) {
   return HUNDREDS * COUNT / (bench_now() - t);
 }
 
+static double with_msg_work(void *arg) {
+  side *s = arg;
+  bare_fill(&s->b, SINGLES);
+  double t = bench_now();
+  if (bench_int(s->db, "SELECT msg_work('jobs', 'SELECT 1', json_object('idle_ms', 0))") != SINGLES)
+    bench_die("msg_work", "some jobs were not done");
+  double seconds = bench_now() - t;
+  return SINGLES / (seconds + remove_acked(s));
+}
+
+/* The baseline of msg_work takes one findAndModify and one delete for each job. */
+static double bare_singly(void *arg) {
+  bare *b = &((side *)arg)->b;
+  bson_t *filter = ready_jobs();
+  bson_t *claim =
+      BCON_NEW("findAndModify", "msg", "query", BCON_DOCUMENT(filter), "sort", "{", "priority",
+               BCON_INT32(1), "timestamp", BCON_INT32(1), "_id", BCON_INT32(1), "}", "hint",
+               "sq_claim", "update", "{", "$addToSet", "{", "processed_by", "bare", "}", "}");
+  bare_fill(b, SINGLES);
+  double t = bench_now();
+  for (int i = 0; i < SINGLES; i++) {
+    bson_t reply;
+    bson_iter_t it, id;
+    bson_error_t error;
+    bare_check(mongoc_collection_write_command_with_opts(b->messages, claim, NULL, &reply, &error),
+               "claim", &error);
+    if (!bson_iter_init(&it, &reply) || !bson_iter_find_descendant(&it, "value._id", &id))
+      bench_die("claim", "no job is ready");
+    bson_t *job = BCON_NEW("_id", BCON_OID(bson_iter_oid(&id)));
+    bare_check(mongoc_collection_delete_one(b->messages, job, NULL, NULL, &error), "delete",
+               &error);
+    bson_destroy(job);
+    bson_destroy(&reply);
+  }
+  bson_destroy(claim);
+  bson_destroy(filter);
+  return SINGLES / (bench_now() - t);
+}
+
 static void open_side(side *s, const char *database, const char *options, int count) {
   bare_open(&s->b, database, "jobs", true, options);
   s->db = mongo_node(database, options);
@@ -97,11 +140,12 @@ static void close_side(side *s) {
   bare_close(&s->b);
 }
 
-static void compare(const char *figure, const char *options) {
+static void compare(const char *figure, const char *options, bench_work turn,
+                    bench_work bare_turn) {
   side ours, floor;
   bare_open(&floor.b, "bench_claim_bare", "jobs", true, options);
   open_side(&ours, "bench_claim", options, COUNT);
-  const mongo_way ways[] = {{claim_and_ack, &ours}, {bare_claim_and_ack, &floor}};
+  const mongo_way ways[] = {{turn, &ours}, {bare_turn, &floor}};
   mongo_sustained(figure, ways, 2);
   close_side(&ours);
   bare_close(&floor.b);
@@ -124,8 +168,10 @@ void bench_mongo_history(void) {
 }
 
 void bench_mongo_claim(void) {
-  compare("claim 100 + ack + removal", NULL);
-  compare("claim 100 + ack + removal, lean", MONGO_LEAN);
+  compare("msg_work", NULL, with_msg_work, bare_singly);
+  compare("msg_claim and msg_ack in batches of 100", NULL, claim_and_ack, bare_claim_and_ack);
+  if (bench_variants)
+    compare("The same with lean indexes", MONGO_LEAN, claim_and_ack, bare_claim_and_ack);
 }
 
 /* ---- a million waiting ---- */

@@ -12,7 +12,7 @@ enum { LONG_CALLS = 48 }; /* seconds of them: seen marks, put off for 2 s, are w
 enum { RATE, P95, VALUES }; /* of a turn of callers */
 enum { TURNS = 16 /* of each layout; even */, SETTLE_US = 600000 };
 
-/* How: awaiting or claiming, or many that await; "dual" before it: in that layout. */
+/* How: awaiting, claiming or serving, or many that await; "dual" before it: in that layout. */
 static const char *how_of(const char *how) {
   return strncmp(how, "dual", 4) == 0 ? how + 4 : how;
 }
@@ -37,10 +37,15 @@ static void *answer(void *arg) {
                                                : "SELECT id FROM msg_await('ask', 600000, 1)");
   sqlite3_stmt *reply = bench_prepare(db, "SELECT msg_reply(?1, ?2)");
   sqlite3_stmt *ack = bench_prepare(db, "SELECT msg_ack(?1)");
-  if (!claims)
+  bool serves = strcmp(argv[1], "serve") == 0;
+  if (!claims && !serves)
     bench_exec(db, "SELECT msg_listen('ask')");
   puts("ready");
   fflush(stdout);
+  if (serves) {
+    bench_exec(db, "SELECT msg_serve('ask', 'SELECT :value', json_object('idle_ms', 600000))");
+    return NULL;
+  }
   for (;;) {
     if (!mongo_text(get, id, sizeof id))
       continue;
@@ -121,10 +126,13 @@ static int answerer(const char *role, const char *database, const char *how, int
   return pid;
 }
 
-static sqlite3_stmt *prepare(sqlite3 *db, bool exclusive) {
-  sqlite3_stmt *s =
-      bench_prepare(db, exclusive ? "SELECT msg_request('ask', ?1, 10000, '{\"exclusive\": true}')"
-                                  : "SELECT msg_request('ask', ?1, 10000)");
+static sqlite3_stmt *prepare(sqlite3 *db, const char *how) {
+  const char *sql = "SELECT msg_request('ask', ?1, 10000)";
+  if (strcmp(how, "serve") == 0)
+    sql = "SELECT msg_call('ask', ?1, 10000)";
+  else if (strcmp(how, "claim") == 0)
+    sql = "SELECT msg_request('ask', ?1, 10000, '{\"exclusive\": true}')";
+  sqlite3_stmt *s = bench_prepare(db, sql);
   sqlite3_bind_text(s, 1, bench_payload(), -1, SQLITE_STATIC);
   return s;
 }
@@ -132,7 +140,7 @@ static sqlite3_stmt *prepare(sqlite3 *db, bool exclusive) {
 static void start(asking *a, const char *database, const char *how) {
   a->db = node(database, how, NULL);
   a->pid = answerer("mongo-answerer", database, how, 1);
-  a->request = prepare(a->db, strcmp(how, "claim") == 0);
+  a->request = prepare(a->db, how);
 }
 
 static void stop(asking *a) {
@@ -144,7 +152,7 @@ static void stop(asking *a) {
 static void ask(sqlite3_stmt *request) {
   char value[BENCH_PAYLOAD + 1];
   if (!mongo_text(request, value, sizeof value))
-    bench_die("msg_request", "no answer");
+    bench_die(sqlite3_sql(request), "no answer");
 }
 
 static double p50(void *arg) {
@@ -195,9 +203,12 @@ void bench_mongo_request(void) {
   bare_open(&floor.b, "bench_ask_bare", "ask", false, NULL);
   int pid = answerer("mongo-bare-answerer", "bench_ask_bare", NULL, 1);
   floor.stream = watch(&floor.b, true);
-  pair("request and answer, idle, p50", "bench_ask", "await", &floor);
-  pair("exclusive request and answer, idle, p50", "bench_ask_exclusive", "claim", &floor);
-  pair("request and answer on dual, idle, p50", "bench_ask_dual", "dualawait", &floor);
+  pair("msg_call answered by msg_serve", "bench_call", "serve", &floor);
+  if (bench_variants) {
+    pair("request and answer, idle, p50", "bench_ask", "await", &floor);
+    pair("exclusive request and answer, idle, p50", "bench_ask_exclusive", "claim", &floor);
+    pair("request and answer on dual, idle, p50", "bench_ask_dual", "dualawait", &floor);
+  }
   bench_stop(pid);
   mongoc_change_stream_destroy(floor.stream);
   bare_close(&floor.b);
@@ -254,7 +265,7 @@ static void gather(crowd *c, const char *database, const char *how, const char *
   c->pid = answerer("mongo-answerer", database, how, ANSWERERS);
   for (int i = 0; i < CALLERS; i++) {
     c->caller[i].db = node(database, how, id);
-    c->caller[i].request = prepare(c->caller[i].db, false);
+    c->caller[i].request = prepare(c->caller[i].db, how);
   }
 }
 

@@ -1,4 +1,4 @@
-/* mongo_send.c - sending: ten thousand by one INSERT, and singly from 16 threads. */
+/* mongo_send.c - sending: ten thousand by one INSERT, and singly from one or 16 threads. */
 #include <pthread.h>
 #include <stdio.h>
 #include <stdlib.h>
@@ -142,7 +142,7 @@ static void bulk_pair(const char *figure, const char *options, bool received) {
   bare_close(&floor.b);
 }
 
-void bench_mongo_send(void) {
+static void compare_bulk(void) {
   const char *full = "{\"write_timeout_ms\": 60000}",
              *lean = "{\"indexes\": \"lean\", \"write_timeout_ms\": 60000}";
   bulk_pair("INSERT of 10,000", full, false);
@@ -151,7 +151,7 @@ void bench_mongo_send(void) {
   bulk_pair("INSERT of 10,000, to another process, lean", lean, true);
 }
 
-/* ---- 16 threads ---- */
+/* ---- singly ---- */
 
 typedef struct sender {
   sqlite3_stmt *send; /* NULL: bare */
@@ -185,6 +185,32 @@ static double rate(void *arg) {
   for (int i = 0; i < THREADS; i++)
     pthread_join(thread[i], NULL);
   return THREADS * SINGLES / (bench_now() - t);
+}
+
+static double rate_alone(void *arg) {
+  double t = bench_now();
+  send_singly(arg);
+  return SINGLES / (bench_now() - t);
+}
+
+void bench_mongo_send(void) {
+  sqlite3 *db = mongo_node("bench_single", NULL);
+  sender ours = {.send = bench_prepare(db, "SELECT msg_send('single', ?1)")}, floor = {0};
+  sqlite3_bind_text(ours.send, 1, bench_payload(), -1, SQLITE_STATIC);
+  bare_open(&floor.b, "bench_single_bare", "single", false, NULL);
+  bench_run(ours.send);
+  const mongo_way ways[] = {{rate_alone, &ours}, {rate_alone, &floor}};
+  mongo_sustained("msg_send", ways, 2);
+  sqlite3_finalize(ours.send);
+  bench_close(db);
+  /* The server would otherwise remove the expired messages during a later benchmark. */
+  bare_join(&ours.b, "bench_single", NULL);
+  bare_drop(&ours.b);
+  bare_drop(&floor.b);
+  bare_close(&ours.b);
+  bare_close(&floor.b);
+  if (bench_variants)
+    compare_bulk();
 }
 
 void bench_mongo_threads(void) {

@@ -73,6 +73,7 @@ static void fill(sqlite3 *db, int count) {
   sqlite3_finalize(send);
 }
 
+/* $MSG_BENCH_WAITING sets the size of the backlog. */
 void bench_monitor(sqlite3 *monitored, sqlite3 *plain) {
   const char *given = getenv("MSG_BENCH_WAITING");
   int waiting = given ? (int)strtol(given, NULL, 10) : DEEP;

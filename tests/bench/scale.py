@@ -17,7 +17,7 @@ from statistics import median, quantiles
 import pymongo
 import sqlite_msg
 from children import processes
-from figures import FOLDER, report
+from figures import FOLDER, VARIANTS, report
 from task_queues import new_database
 
 COUNTS = 1, 4, 16, 32
@@ -197,11 +197,14 @@ def most_overtaken(count):
 
 
 def bench_mongo_scale():
-    for count in COUNTS:
+    for count in COUNTS if VARIANTS else (4, 32):
         ours, bare = drain(count), drain(count, claim_bare, fill_bare, SHORT_WARM_UP_S)
-        report(f"jobs of 20 ms, {count} processes : pymongo", ours.rate, bare.rate, "/s")
-        report("  commands for a job : pymongo", ours.commands, bare.commands, "")
-        report("  a claim's p99 : pymongo", ours.p99_ms, bare.p99_ms, "ms")
+        report(f"Jobs, {count} processes : pymongo", ours.rate, bare.rate, "/s")
+        report(f"Commands for a job, {count} processes : pymongo", ours.commands, bare.commands, "")
+        if VARIANTS:
+            report("  a claim's p99 : pymongo", ours.p99_ms, bare.p99_ms, "ms")
+    if not VARIANTS:
+        return
     report("later jobs that start before a job, at most, 32 processes", most_overtaken(32), 0, "")
     results = {count: wait(count) for count in COUNTS}
     for count, ours in results.items():

@@ -48,6 +48,7 @@ static void compare(const char *what, sender ours, sender baseline) {
   bench_close(baseline.db);
 }
 
+/* $MSG_BENCH_BASELINE may name the msg.so of another build to compare with. */
 static void compare_builds(const char *what, bench_opener open, const char *sql, int per_commit) {
   const char *own = bench_library, *other = getenv("MSG_BENCH_BASELINE");
   if (!other)

@@ -17,7 +17,7 @@ from typing import Any, NamedTuple
 from urllib.parse import urlsplit
 
 import sqlite_msg
-from figures import FOLDER, report
+from figures import FOLDER, VARIANTS, report
 
 ROUNDS = 3
 WAIT_S = 120
@@ -120,15 +120,16 @@ def start_ms(product: Product) -> float:
 
 
 def bench_tasks() -> None:
-    options = ("--processes 1", "--processes 2", "--processes 4", "--processes 2 --batch 100")
-    huey, one, two, four, batch = drain_in_turn(5000, hueys, *(partial(ours, each) for each in options))
-    report("tasks run by 2 processes : huey", two.run, huey.run, "/s")
-    report("the same with --batch 100 : huey", batch.run, huey.run, "/s")
-    report("tasks run by 2 processes : by 1", two.run, one.run, "/s")
-    report("tasks run by 4 processes : by 1", four.run, one.run, "/s")
-    report("tasks enqueued : huey", two.enqueued, huey.enqueued, "/s")
+    counts = (1, 4) if VARIANTS else ()
+    options = ("--processes 2", "--processes 2 --batch 100", *(f"--processes {count}" for count in counts))
+    huey, two, batch, *others = drain_in_turn(5000, hueys, *(partial(ours, each) for each in options))
+    report("Tasks enqueued : huey", two.enqueued, huey.enqueued, "/s")
+    report("Tasks run by two processes : huey", two.run, huey.run, "/s")
+    report("The same with --batch 100 : huey without", batch.run, huey.run, "/s")
+    for count, other in zip(counts, others, strict=True):
+        report(f"Tasks run with --processes {count} : with 2", other.run, two.run, "/s")
     delay_ms = start_ms(partial(ours, "--processes 2"))
-    report("until an idle worker starts a task : huey", delay_ms, start_ms(hueys), "ms")
+    report("Until an idle worker starts a task : huey", delay_ms, start_ms(hueys), "ms")
 
 
 def bench_mongo_tasks() -> None:
@@ -182,17 +183,20 @@ def waiting(task: str, on_mongodb: bool) -> Waiting:
 
 
 def bench_waiting(on_mongodb: bool = False) -> None:
-    tasks = "huey", "blocking", "awaiting", "writing", "completing"
+    tasks = "huey", "blocking", "completing", *(("awaiting", "writing") if VARIANTS else ())
     rounds = [[waiting(task, on_mongodb) for task in tasks] for _ in range(ROUNDS)]
     medians = (Waiting(*map(median, zip(*turns, strict=True))) for turns in zip(*rounds, strict=True))
-    huey, blocking, awaiting, writing, completing = medians
-    report("tasks of 50 ms with --threads 50 : huey", blocking.rate, huey.rate, "/s")
-    report("async ones with --concurrency 50 : huey", awaiting.rate, huey.rate, "/s")
-    report("threads whose tasks write a row : huey without", writing.rate, huey.rate, "/s")
-    report("the same with job.complete : with tasks.db", completing.rate, writing.rate, "/s")
-    report("its slowest transaction : the busy timeout", completing.slowest_commit_s, 30, "s")
-    report("memory with --threads 50 : huey", blocking.megabytes, huey.megabytes, "MB")
-    report("the same when the tasks write : huey", writing.megabytes, huey.megabytes, "MB")
+    huey, blocking, completing, *others = medians
+    report("Tasks with --threads 50 : huey", blocking.rate, huey.rate, "/s")
+    report("Resident memory of the whole command : huey", blocking.megabytes, huey.megabytes, "MB")
+    report("Tasks that commit a row with job.complete : huey without", completing.rate, huey.rate, "/s")
+    report("The slowest of those transactions", completing.slowest_commit_s, 0, "s")
+    if not VARIANTS:
+        return
+    awaiting, writing = others
+    report("Async tasks with --concurrency 50 : huey", awaiting.rate, huey.rate, "/s")
+    report("Tasks that write a row on tasks.db : huey without", writing.rate, huey.rate, "/s")
+    report("Resident memory with those tasks : huey", writing.megabytes, huey.megabytes, "MB")
 
 
 def bench_mongo_waiting() -> None:
