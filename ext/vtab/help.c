@@ -16,7 +16,8 @@ enum option_syntax { JSON_MEMBER, MODULE_ARGUMENT };
 static const char *const CORE_NAMES[] = {
     "msg_send",     "msg_listen", "msg_await",    "msg_subscriptions", "msg_call",
     "msg_serve",    "msg_jobs",   "msg_enqueue",  "msg_work",          "msg_status",
-    "msg_policies", "msg_queues", "msg_backlogs", "msg_doctor",        "msg_open"};
+    "msg_policies", "msg_queues", "msg_backlogs", "msg_doctor",        "msg_open",
+    "msg_claim",    "msg_ack",    "msg_locks",    "msg_participants",  "msg_lanes"};
 enum { CORE_COUNT = sizeof CORE_NAMES / sizeof *CORE_NAMES };
 
 /* Returns the place of a core name, or CORE_COUNT for any other name. */

@@ -40,10 +40,10 @@ class Help(Case):
 
     def test_the_core_comes_first_here_in_the_reference_and_in_the_man_page(self) -> None:
         core = self.core()
-        self.assertEqual(len(core), 15)
-        self.assertEqual(list(dict.fromkeys(self.db().column("SELECT name FROM msg_help")))[:15], core)
+        self.assertEqual(core[15:], ["msg_claim", "msg_ack", "msg_locks", "msg_participants", "msg_lanes"])
+        self.assertEqual(list(dict.fromkeys(self.db().column("SELECT name FROM msg_help")))[:20], core)
         for page, entry in ("docs/reference/functions.md", r"^\| `(msg_\w+)"), ("man/msg.7", r"^\.TP\n\.B (msg_\w+)"):
-            self.assertEqual(re.findall(entry, Path(SOURCE, page).read_text("utf-8"), re.MULTILINE)[:15], core, page)
+            self.assertEqual(re.findall(entry, Path(SOURCE, page).read_text("utf-8"), re.MULTILINE)[:20], core, page)
 
     def test_rows_are_sorted_and_have_short_sentences(self) -> None:
         rows, rank = self.db().rows("SELECT * FROM msg_help"), {name: n for n, name in enumerate(self.core())}
