@@ -31,10 +31,10 @@ show() {
   local line
   while IFS= read -r line; do printf '%s%s>%s %s\n' "$dim" "$1" "$plain" "$line"; done <<<"${2#$'\n'}"
 }
-# run WHO SQL: print the statements, then run them.
+# run WHO SQL: print the statements, then run them in the folder of the SQL scripts.
 run() {
   show "$1" "$2"
-  shell -box <<<"$2"
+  shell -box -cmd ".cd '$here/..'" <<<"$2"
 }
 # value SQL: one value, silently.
 value() { shell <<<"$1"; }
@@ -53,7 +53,8 @@ note "Each row of the application remembers the id of its message. Nobody sees e
 run main "
 PRAGMA journal_mode = WAL;
 SELECT msg_sample() > 0 AS monitoring;
-CREATE TABLE entry(list TEXT, code TEXT, name TEXT, message TEXT UNIQUE, PRIMARY KEY(list, code));
+CREATE TABLE entry(list TEXT, code TEXT, name TEXT, message TEXT UNIQUE,
+                   PRIMARY KEY(list, code));
 BEGIN;
 INSERT INTO entry(list, code, name, message)
   WITH file AS MATERIALIZED (
@@ -93,7 +94,8 @@ worker 2 & two=$!
 wait "$one"
 wait "$two"
 run main "
-SELECT worker, count(*) AS messages, count(DISTINCT message) AS different, min(name) AS first FROM got GROUP BY worker;
+SELECT worker, count(*) AS messages, count(DISTINCT message) AS different, min(name) AS first
+  FROM got GROUP BY worker;
 SELECT topic, depth FROM msg_topics;"
 acks=$(awk '{ n += $1 } END { print n + 0 }' "$work"/worker?.acks)
 check "written down by the workers" "$(value 'SELECT count(*) FROM got')" "$total"
@@ -107,7 +109,8 @@ check "still waiting" "$(value "SELECT count(*) FROM msg_messages WHERE topic = 
 title "3. Ask and answer: one process knows the names of countries, another asks"
 questions=(DEU JPN BRA XXX) # The last one has no name, so its answer is NULL.
 answer="
-SELECT msg_serve('country.name', 'SELECT name FROM entry WHERE list = ''3166-1'' AND code = :value',
+SELECT msg_serve('country.name',
+                 'SELECT name FROM entry WHERE list = ''3166-1'' AND code = :value',
                  json_object('batch', 100, 'max', ${#questions[@]}, 'idle_ms', '30s'));"
 show atlas "SELECT msg_open('$target', '{\"sender_id\":\"atlas\"}');"
 show atlas "$answer"
@@ -118,7 +121,7 @@ show atlas "$answer"
 } | shell >"$work/atlas.out" & atlas=$!
 answers=()
 for code in "${questions[@]}"; do
-  ask="SELECT msg_request('country.name', '$code', 30000);"
+  ask="SELECT msg_call('country.name', '$code', '30s');"
   show main "$ask"
   answers+=("$(shell -nullvalue NULL <<<"$ask")")
   note "${answers[-1]}"
@@ -136,26 +139,32 @@ SELECT name, value FROM msg_stats WHERE value > 0;"
 check "dead letters" "$(value 'SELECT sum(dead) FROM msg_topics')" 1
 
 title "5. Follow a job: a summary waits for a set of counts, one of which fails at first"
-note "The history keeps each attempt with its result or error. The summary runs once, after the last count."
+note "The history keeps each attempt with its result or error. The summary runs after the last count."
 count="SELECT CASE WHEN :value = ''639-3'' AND :attempts = 1 THEN json(''not json'')
-                   ELSE (SELECT count(*) FROM entry WHERE list = :value) END"
+               ELSE (SELECT count(*) FROM entry WHERE list = :value) END"
 run main "
 INSERT INTO msg_policies(topic, keep_ms, backoff_ms) VALUES ('lists.*', '7d', 0);
 CREATE TABLE summary(job TEXT);
 BEGIN;
-INSERT INTO msg_jobs(topic, value, part_of) SELECT DISTINCT 'lists.count', list, 'counts' FROM entry;
+INSERT INTO msg_jobs(topic, value, part_of)
+  SELECT DISTINCT 'lists.count', list, 'counts' FROM entry;
 INSERT INTO summary SELECT msg_enqueue('lists.sum', NULL, '{\"wait_for\":\"counts\"}');
 COMMIT;
 SELECT * FROM msg_sets;
 SELECT msg_status(job) ->> 'state' AS summary FROM summary;"
 check "the summary before the counts" "$(value "SELECT msg_status(job) ->> 'state' FROM summary")" blocked
 run worker "
-SELECT msg_work('lists.count', '$count', '{\"idle_ms\":0}') AS counted;
-SELECT msg_work('lists.sum', 'SELECT sum(result) FROM msg_runs WHERE topic = ''lists.count''',
-                '{\"max\":1, \"idle_ms\":\"30s\"}') AS summed;"
+SELECT msg_work('lists.count',
+  '$count',
+  '{\"idle_ms\":0}') AS counted;
+SELECT msg_work('lists.sum',
+  'SELECT sum(result) FROM msg_runs WHERE topic = ''lists.count''',
+  '{\"max\":1, \"idle_ms\":\"30s\"}') AS summed;"
 run main "
-SELECT value, attempt, outcome, result, error FROM msg_runs WHERE topic = 'lists.count' AND value LIKE '639%';
-SELECT msg_status(job) ->> 'state' AS state, msg_status(job) ->> 'result' AS result FROM summary;"
+SELECT value, attempt, outcome, result, error FROM msg_runs
+  WHERE topic = 'lists.count' AND value LIKE '639%';
+SELECT msg_status(job) ->> 'state' AS state, msg_status(job) ->> 'result' AS result
+  FROM summary;"
 check "failed attempts" "$(value "SELECT count(*) FROM msg_runs WHERE outcome = 'failed'")" 1
 check "the summary's result" "$(value "SELECT msg_status(job) ->> 'result' FROM summary")" "$total"
 
@@ -163,37 +172,60 @@ title "6. Publish and subscribe: two services each handle every event, although 
 note "The publisher does not know the services. Each subscription turns an event into a job of its own."
 run main "
 CREATE TABLE handled(service TEXT, event TEXT, topic TEXT, name TEXT);
-INSERT OR IGNORE INTO msg_subscriptions(name, topic) VALUES ('billing', 'market.*'), ('shipping', 'market.opened');"
+INSERT OR IGNORE INTO msg_subscriptions(name, topic)
+  VALUES ('billing', 'market.*'), ('shipping', 'market.opened');"
 run publisher "
-INSERT INTO msg_messages(topic, value) SELECT 'market.opened', name FROM entry WHERE list = '3166-1';"
+INSERT INTO msg_messages(topic, value)
+  SELECT 'market.opened', name FROM entry WHERE list = '3166-1';"
 countries=$(value "SELECT count(*) FROM entry WHERE list = '3166-1'")
 for service in billing shipping; do
   run "$service" "
-SELECT msg_work('$service', 'INSERT INTO handled VALUES (:topic, :event_id, :event_topic, :value)',
+SELECT msg_work('$service',
+                'INSERT INTO handled VALUES (:topic, :event_id, :event_topic, :value)',
                 json_object('batch', $batch_size, 'idle_ms', 0)) AS handled;"
   check "events handled by $service, and different ones" \
     "$(value "SELECT count(*), count(DISTINCT event) FROM handled WHERE service = '$service'")" "$countries|$countries"
 done
 
-title "7. Look inside"
+title "7. Send a direct message: it waits in the lane of its recipient, and nobody else gets it"
 run main "
-SELECT msg_open('$target', '{\"sender_id\":\"inspector\"}');
-SELECT * FROM msg_queues;
-SELECT * FROM msg_topics;
-SELECT * FROM msg_participants;
-.read '$here/../msg_views.sql'
+SELECT msg_send('greeting', 'hello', '{\"recipient\":\"atlas\", \"ttl_ms\":\"5m\"}') AS id;
+SELECT owner, depth FROM msg_lanes WHERE owner = 'atlas';"
+await_greeting() { # await_greeting NODE TIMEOUT WANTED
+  local got sql="
+SELECT msg_open('$target', '{\"sender_id\":\"$1\"}');
+SELECT msg_await('greeting', '$2') ->> 'value';"
+  show "$1" "$sql"
+  got=$(shell -nullvalue NULL <<<"$sql SELECT msg_close();" | sed -n 2p)
+  check "direct message received by $1" "$got" "$3"
+}
+await_greeting bystander 200ms NULL
+await_greeting atlas 30s hello
+
+title "8. Look inside"
+run main "
+SELECT msg_open('$target', '{\"sender_id\":\"inspector\"}') AS node;
+SELECT queue, depth, ready, delayed, claimed, dead, broadcasts, oldest_age_ms FROM msg_queues;
+SELECT topic, depth, ready, delayed, claimed, dead, broadcasts, oldest_age_ms FROM msg_topics;
+SELECT node, implementation, layout, alive FROM msg_participants;
+.read msg_views.sql
+.mode box --wrap 40 --ww
 SELECT * FROM msg_check;"
 
-title "8. Look back: the workers recorded samples"
+title "9. Look back: the workers recorded samples"
 report=${DEMO_REPORT:-$(cd "$(dirname "$msg_so")" && pwd)/queues.html}
 run main "
 SELECT msg_sample() > 0 AS sampled;
-SELECT topic, sum(sent) AS sent, sum(acked) AS acked, max(wait_p99_ms) AS wait_p99_ms FROM msg_history GROUP BY topic;"
+SELECT topic, sum(sent) AS sent, sum(acked) AS acked, max(wait_p99_ms) AS wait_p99_ms
+  FROM msg_history GROUP BY topic;"
 check "acknowledgements in the history" "$(value "SELECT sum(acked) FROM msg_history WHERE topic = 'iso'")" "$total"
 value 'SELECT msg_report()' >"$report"
 
 title "$( ((failed)) && echo "FAILED" || echo "Done"): $total messages, each exactly once, in $((SECONDS - began)) s"
-note "Next: make shell FILE=..., and the scripts in sql/examples/, each in a new file."
 note "Depth of 'iso': $(value "SELECT msg_sparkline(depth, 60) FROM msg_history WHERE topic = 'iso'")"
-note "Report: $report"
+note "Report: ${report#"$PWD"/}"
+note "Next: make shell FILE=..., and the scripts in sql/examples/, each in a new file."
+if [[ $target == local ]]; then
+  note "To see the same demonstration on a temporary MongoDB server: make run-mongodb"
+fi
 exit "$failed"

@@ -3,6 +3,7 @@
 . "$(dirname "$0")/support.sh"
 run=$source_dir/sql/examples/run.sh
 export TMPDIR=$work/tmp
+export DEMO_REPORT=$PWD/queues.html
 mkdir "$TMPDIR"
 
 if ! bash "$run" >out 2>&1; then
@@ -11,6 +12,9 @@ if ! bash "$run" >out 2>&1; then
 fi
 grep -q '^Done: [0-9]* messages, each exactly once' out || fail "run.sh does not say that it is done"
 grep -q WRONG out && fail "a count is wrong"
+grep -q '^  ok  *direct message received by atlas  *hello$' out || fail "it shows no direct message"
+[[ $(tail -n 1 out) == *'make run-mongodb' ]] || fail "it does not end by naming make run-mongodb"
+LC_ALL=C.UTF-8 grep -E '^.{101}' out && fail "these lines are wider than 100 columns"
 seconds=$(sed -nE 's/^Done: .* in ([0-9]+) s$/\1/p' out)
 ((${seconds:-99} < 60)) || fail "it took $seconds s"
 [[ -z $(ls -A "$TMPDIR") ]] || fail "it left files behind"
