@@ -44,7 +44,7 @@ awk '/^```$/ && inside { exit } inside; /^```python$/ { inside = 1 }' README.md 
 cd "$app"
 
 python venv/Scripts/python.exe readme.py | tee readme.log
-grep -qF "[('tea',)]" readme.log
+grep -qF 'shipped tea' readme.log
 python venv/Scripts/python.exe -m unittest -v test_platforms
 # Python and Node.js have different C runtimes. Each must be able to exit while it is connected to MongoDB.
 sql="SELECT msg_await('news', 10), msg_enqueue('exit', 1)"

@@ -102,6 +102,22 @@ class Portable(unittest.TestCase):
         return done.stdout.decode().strip()
 
 
+class Transactions(Portable):
+    def test_a_task_completes_its_job_on_its_own_connection(self):
+        @self.tasks.task(name="ship")
+        def ship(item):
+            with closing(sqlite3.connect(self.folder / "shop.db", timeout=PATIENCE_S)) as db, db:
+                db.execute("INSERT INTO shipments VALUES (?)", (item,))
+                self.tasks.current_job.complete(db)
+
+        self.db.execute("CREATE TABLE shipments(item TEXT)")
+        with self.db:
+            ship.enqueue(self.db, "tea")
+        self.tasks.drain()
+        self.assertEqual(self.db.execute("SELECT item FROM shipments").fetchall(), [("tea",)])
+        self.assertEqual(self.db.execute("SELECT id FROM msg_jobs").fetchall(), [])
+
+
 class Workers(Portable):
     def enqueue(self, name, *args, timeout_ms=None, **options):
         with self.db:
