@@ -146,7 +146,7 @@ fn wrapped_errors_are_recognized_but_not_their_texts() {
 fn the_connection_keeps_its_hooks_after_a_rejection_and_a_snooze() {
     let (folder, db, _) = start();
     enqueue(&db, &[0, 1, 2]);
-    let (hooked, (sender, tables)) = (connect(&folder), mpsc::channel());
+    let (mut hooked, (sender, tables)) = (connect(&folder), mpsc::channel());
     let hook = move |_: Action, _: &str, table: &str, _| sender.send(table.to_owned()).unwrap();
     let _ = hooked.update_hook(Some(hook)); // Only newer versions of rusqlite return a Result.
     let worker = Worker::new(hooked).unwrap().commit(RECORD).max(3);
