@@ -367,8 +367,8 @@ class Locks(Case):
         return working.result()
 
     def read_all(self, pattern):
-        tables = self.app.column("SELECT name FROM sqlite_schema WHERE rootpage AND type = 'table' AND name GLOB ?", pattern)
-        return "BEGIN;" + "".join(f"SELECT * FROM {table};" for table in tables)
+        tables = "SELECT name FROM sqlite_schema WHERE rootpage AND type = 'table' AND name GLOB ?"
+        return "BEGIN;" + "".join(f"SELECT * FROM {table};" for table in self.app.column(tables, pattern))
 
     def test_a_locked_table_neither_repeats_run_nor_uses_an_attempt(self):
         self.app.rows("CREATE VIRTUAL TABLE texts USING fts5(text)")
