@@ -35,6 +35,16 @@ func WithClaim(ctx context.Context) context.Context {
 	return derived
 }
 
+// claimState returns "held" unless the claim is known to have ended. A broadcast has an empty token.
+func (c *connection) claimState(id, token string) any {
+	if token != "" {
+		if rows, err := c.query("SELECT msg_claim_state(?, ?)", id, token); err == nil {
+			return rows[0][0]
+		}
+	}
+	return "held"
+}
+
 // watchClaim calls work in a goroutine and follows the claim until that has ended.
 // The queries must stay in the calling goroutine, whose thread holds the connection's mutex.
 func (c *connection) watchClaim(ctx context.Context, id, token string, work func(context.Context)) {
@@ -47,17 +57,16 @@ func (c *connection) watchClaim(ctx context.Context, id, token string, work func
 	}()
 	ticker := time.NewTicker(claimPollInterval)
 	defer ticker.Stop()
-	for token != "" && claim.Err() == nil {
+	for claim.Err() == nil {
 		select {
 		case <-done:
 			return
 		case <-ticker.C:
 		}
-		switch rows, err := c.query("SELECT msg_claim_state(?, ?)", id, token); {
-		case err != nil: // The next tick asks again.
-		case rows[0][0] == "cancelled":
+		switch c.claimState(id, token) {
+		case "cancelled":
 			end(ErrCancelled)
-		case rows[0][0] == "lost":
+		case "lost":
 			end(ErrClaimLost)
 		}
 	}

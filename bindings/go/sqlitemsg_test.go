@@ -129,13 +129,14 @@ func TestAnyTextRejectsAJob(t *testing.T) {
 }
 
 func TestATimeoutEndsTheContextAndFailsTheAttempt(t *testing.T) {
-	db := open(t)
+	db, logged := open(t), captureLog(t)
 	enqueue(t, db, "slow")
 	same(t, db.Work(background, "t", func(ctx context.Context, _ msg.Message) (any, error) {
 		<-ctx.Done()
 		return nil, ctx.Err()
 	}, msg.Options{Max: 1, Timeout: 20 * time.Millisecond}), nil)
 	same(t, column(t, db, "SELECT reason FROM msg_jobs"), []any{"The handler exceeded its timeout of 20 ms."})
+	same(t, []any{len(logged()), strings.Contains(logged()[0], "claim=timed_out")}, []any{1, true})
 }
 
 // captureLog returns a function that lists the logged errors and warnings.

@@ -113,7 +113,7 @@ func (w *worker) handle(token string, row ...driver.Value) (any, error) {
 		return nil, err
 	}
 	// The handler's own failure is logged here, because on_error waits for the commit and gets a shorter text.
-	w.log("sqlitemsg: a handler failed", message, e.reason, e.stack...)
+	w.log(message, token, e.reason, e.stack...)
 	w.loggedID = message.ID
 	if e.isRejected {
 		_, _ = w.c.query("SELECT msg_reject(?, ?, nullif(?, ''))", message.ID, e.reason, token)
@@ -129,12 +129,15 @@ func (w *worker) isBlob() bool {
 
 func (w *worker) onError(reason, id, topic string, attempts int64) any {
 	if id != w.loggedID {
-		w.log("sqlitemsg: an attempt failed", Message{ID: id, Topic: topic, Attempts: int(attempts)}, reason)
+		w.log(Message{ID: id, Topic: topic, Attempts: int(attempts)}, "", reason)
 	}
 	return nil
 }
 
-func (w *worker) log(text string, message Message, reason string, more ...any) {
+func (w *worker) log(message Message, token, reason string, more ...any) {
 	log := slog.With("topic", message.Topic, "id", message.ID, "attempt", message.Attempts).With(more...)
-	log.ErrorContext(w.ctx, text, "error", fmt.Sprintf("%.4000s", reason))
+	if state := w.c.claimState(message.ID, token); state != "held" { // This may be why the handler has failed.
+		log = log.With("claim", state)
+	}
+	log.ErrorContext(w.ctx, "sqlitemsg: a handler failed", "error", fmt.Sprintf("%.4000s", reason))
 }

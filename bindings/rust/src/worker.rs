@@ -109,11 +109,11 @@ impl Worker {
                 handle(db, context, &is_logged, &mut *handler.borrow_mut())
             })?;
         self.db
-            .create_scalar_function("msg_rust_on_error", 3, flags(), move |context| {
+            .create_scalar_function("msg_rust_on_error", 4, flags(), move |context| {
                 if !was_logged.swap(false, Relaxed) {
                     let [reason, id, topic] =
                         [0, 1, 2].map(|i| context.get::<String>(i).unwrap_or_default());
-                    log::error!("An attempt of '{topic}' failed for message {id}: {reason}");
+                    log_failure(&topic, &id, &reason, context.get(3)?, "");
                 }
                 Ok(0)
             })
@@ -134,7 +134,7 @@ impl Worker {
         let sql = format!(
             "SELECT {function}(?, ?, json_object('max', ?, 'idle_ms', ?, 'lease_ms', ?, 'timeout_ms', ?,
                'run', 'SELECT msg_rust_handler(:token, {PARAMETERS})',
-               'on_error', 'SELECT msg_rust_on_error(:error, :id, :topic)'))"
+               'on_error', 'SELECT msg_rust_on_error(:error, :id, :topic, :attempts)'))"
         );
         let [idle, lease, timeout] = [self.idle, self.lease, self.timeout].map(millis);
         let arguments = params![topic, self.commit, self.max, idle, lease, timeout];
@@ -145,6 +145,10 @@ impl Worker {
 /// `Duration::MAX` gives `None`, which means the default.
 fn millis(duration: Option<Duration>) -> Option<i64> {
     duration?.as_millis().try_into().ok()
+}
+
+fn log_failure(topic: &str, id: &str, reason: &str, attempt: u32, claim: &str) {
+    log::error!("The handler of '{topic}' failed for message {id}: {reason:.4000} (attempt {attempt}{claim})");
 }
 
 fn handle<T>(
@@ -169,7 +173,12 @@ fn handle<T>(
     let ending = Ending::of(&*error);
     // The handler's own failure is logged here, because on_error waits for the commit and gets a shorter text.
     if let Ending::Retry(reason) | Ending::Reject(reason) = &ending {
-        log::error!("The handler of '{topic}' failed for message {id}: {reason:.4000}");
+        // The end of its claim may be why the handler has failed.
+        let sql = "SELECT ', claim ' || nullif(msg_claim_state(?, ?), 'held')";
+        let claim: String = db
+            .query_row(sql, (id, &token), |row| row.get(0))
+            .unwrap_or_default();
+        log_failure(topic, id, reason, message.attempts, &claim);
         is_logged.store(true, Relaxed);
     }
     // msg_work ignores the error if the job is settled, or if only a lock or an outage has prevented that.

@@ -197,7 +197,23 @@ fn each_failed_attempt_is_logged_once() {
     let lines = LOGGED.take();
     let reasons = Vec::from_iter(lines.iter().map(|line| line.split_once(": ").unwrap().1));
     let migrated = "table done has 2 columns but 1 values were supplied";
-    assert_eq!(reasons, ["not now", "never", migrated]);
+    assert_eq!(
+        reasons,
+        ["not now", "never", migrated].map(|text| format!("{text} (attempt 1)"))
+    );
+
+    let (_folder, db, worker) = start();
+    enqueue(&db, &["slow"]);
+    let timeout = Duration::from_millis(20);
+    let ended = worker.max(1).timeout(timeout).work::<Null>("t", move |_| {
+        thread::sleep(timeout);
+        Err("late".into())
+    });
+    assert_eq!(ended, Ok(()));
+    assert!(LOGGED
+        .take()
+        .concat()
+        .ends_with("late (attempt 1, claim timed_out)"));
 }
 
 #[test]
