@@ -93,7 +93,7 @@ func isTemporary(err error) bool {
 		strings.HasPrefix(cause.Error(), "msg: UNAVAILABLE:"))
 }
 
-// Close ends the subscriptions and a Next that is waiting.
+// Close stops listening, and ends a Next that is waiting.
 func (l *Listener) Close() error {
 	l.close()
 	l.mutex.Lock()
