@@ -45,9 +45,11 @@ func column(t *testing.T, db *msg.DB, query string, arguments ...any) (all []any
 }
 
 // open returns a pool with one connection, which a worker or listener must leave to the application.
-func open(t *testing.T) *msg.DB {
+func open(t *testing.T) *msg.DB { return openWith(t, "") }
+
+func openWith(t *testing.T, parameters string) *msg.DB {
 	t.Setenv("MSG_OPTIONS", fmt.Sprintf(`{"queue": "q%d"}`, time.Now().UnixNano()))
-	db, err := msg.Open("sqlite3", filepath.Join(t.TempDir(), "app.db")+"?_journal_mode=wal&_busy_timeout=60000")
+	db, err := msg.Open("sqlite3", "file:"+filepath.Join(t.TempDir(), "app.db")+"?_journal_mode=wal&_busy_timeout=60000"+parameters)
 	same(t, err, nil)
 	t.Cleanup(func() { db.Close() })
 	db.SetMaxOpenConns(1)
@@ -186,6 +188,26 @@ func TestWrappedErrorsAreRecognizedButNotTheirTexts(t *testing.T) {
 		"delayed 1 the job is snoozed for 1h0m0s", "delayed 1 failed: file already closed", "ready 0",
 	})
 	same(t, len(column(t, db, "SELECT * FROM done")), 0)
+}
+
+func TestALockedSchemaChangesNoEnding(t *testing.T) {
+	db := openWith(t, "&cache=shared")
+	for state, ending := range map[string]error{
+		"dead 1 never": msg.Reject(errors.New("never")), "delayed 0 ": msg.Snooze(time.Hour),
+		`delayed 1 a\0b`: errors.New("a\x00b"),
+	} {
+		enqueue(t, db, 1)
+		committed := make(chan error, 1)
+		same(t, db.Work(background, "t", func(context.Context, msg.Message) (any, error) {
+			migration, _ := db.Begin()
+			_, err := migration.Exec("DROP TABLE done; CREATE TABLE done(value)")
+			time.AfterFunc(300*time.Millisecond, func() { committed <- errors.Join(err, migration.Commit()) })
+			return nil, ending
+		}, msg.Options{Commit: record, Max: 1}), nil)
+		same(t, <-committed, nil)
+		same(t, column(t, db, "SELECT format('%s %d %s', state, attempts, reason) FROM msg_jobs"), []any{state})
+		column(t, db, "DELETE FROM msg_jobs")
+	}
 }
 
 func TestOnlyTheContextOfWithClaimEndsWithTheClaim(t *testing.T) {

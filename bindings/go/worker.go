@@ -7,6 +7,7 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
+	"strings"
 	"time"
 )
 
@@ -50,6 +51,8 @@ func (db *DB) run(ctx context.Context, function, topic string, handler Handler, 
 	w := &worker{c: c, ctx: context.WithoutCancel(ctx), handler: handler, timeout: options.Timeout}
 	err = errors.Join(
 		c.RegisterFunc("msg_go_handler", w.handle, false),
+		c.RegisterFunc("msg_go_settlement", w.settlement, false),
+		c.RegisterFunc("msg_go_fail", w.fail, false),
 		c.RegisterFunc("msg_go_is_blob", w.isBlob, false),
 		c.RegisterFunc("msg_go_on_error", w.onError, false),
 	)
@@ -65,11 +68,15 @@ func (db *DB) run(ctx context.Context, function, topic string, handler Handler, 
 	return err
 }
 
+// This statement settles the job itself, because no other can be compiled while a shared cache's schema is locked.
+const runSQL = `SELECT ifnull(msg_go_handler(ifnull(:token, ''), ` + messageParameters + `),
+	CASE typeof(msg_go_settlement())
+	WHEN 'text' THEN msg_go_fail(msg_reject(:id, msg_go_settlement(), :token))
+	WHEN 'integer' THEN msg_go_fail(msg_snooze(:id, msg_go_settlement(), :token))
+	ELSE iif(msg_go_is_blob(), x'', NULL) END)`
+
 func (o Options) json() string {
-	all := map[string]any{
-		"run":      "SELECT ifnull(msg_go_handler(ifnull(:token, ''), " + messageParameters + "), iif(msg_go_is_blob(), x'', NULL))",
-		"on_error": "SELECT msg_go_on_error(:error, :id, :topic, :attempts)",
-	}
+	all := map[string]any{"run": runSQL, "on_error": "SELECT msg_go_on_error(:error, :id, :topic, :attempts)"}
 	if o.Max != 0 {
 		all["max"] = o.Max
 	}
@@ -104,21 +111,34 @@ func (w *worker) handle(token string, row ...driver.Value) (any, error) {
 	if e.succeeded {
 		return e.result, nil
 	}
-	// msg_work ignores the errors below if the job is settled, or if only a lock or an outage has prevented that.
 	if e.snooze != nil {
-		_, err := w.c.query("SELECT msg_snooze(?, ?, nullif(?, ''))", message.ID, e.snooze.delay.Milliseconds(), token)
-		if err == nil {
-			err = errors.New("the handler cannot snooze a message on which it has no claim")
-		}
-		return nil, err
+		e.reason = "the handler cannot snooze a message on which it has no claim"
+		return nil, nil
 	}
 	// The handler's own failure is logged here, because on_error waits for the commit and gets a shorter text.
 	w.log(message, token, e.reason, e.stack...)
 	w.loggedID = message.ID
+	e.reason = strings.ReplaceAll(e.reason, "\x00", `\0`) // go-sqlite3 cuts a function's text at a NUL.
 	if e.isRejected {
-		_, _ = w.c.query("SELECT msg_reject(?, ?, nullif(?, ''))", message.ID, e.reason, token)
+		return nil, nil
 	}
-	return nil, errors.New(e.reason)
+	return w.fail(0)
+}
+
+// settlement returns the reason of a rejection, the delay of a snooze, or nil.
+func (w *worker) settlement() any {
+	switch {
+	case w.last.isRejected:
+		return w.last.reason
+	case w.last.snooze != nil:
+		return w.last.snooze.delay.Milliseconds()
+	}
+	return nil
+}
+
+// fail keeps the SQL of Commit from running. msg_work ignores this error if the job is settled.
+func (w *worker) fail(int64) (any, error) {
+	return nil, errors.New(w.last.reason)
 }
 
 // isBlob is needed because go-sqlite3 turns an empty blob into NULL.

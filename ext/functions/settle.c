@@ -201,6 +201,8 @@ static int settle(msg_invocation *in, const msg_settle *how, struct batch *b, ms
   msg_call call;
   int done = 0, rc = msg_in_call(in, NULL, MSG_CALL_SETTLE, &o, &call, err);
   link_tokens(b);
+  for (msg_opened *any = in->c->nodes; rc != MSG_OK && b->n == 1 && any; any = any->next)
+    rc = msg_running_job_note(any->running, how, b->items, rc, err);
   if (rc == MSG_OK && b->n > 0)
     rc = how->verb == MSG_SETTLE_EXTEND
              ? msg_connection_extend(in->c, o, &call, how, b->items, b->n, err)

@@ -297,7 +297,12 @@ static int handle(msg_worker *w, job *j, msg_err *err) {
   note_running(w, j);
   msg_value_clear(&j->result);
   w->c->last_native_error = 0;
+  /* SQLite compiles a broken statement against the schema that it has read last, so it would not
+   * notice a migration that has repaired the table. */
+  if (w->sql_has_failed && msg_worker_locks(w))
+    sqlite3_exec(db, "SELECT 1 FROM sqlite_master WHERE 0", NULL, NULL, NULL);
   rc = msg_handler_run(&w->handler, j->m, &j->run_value, wants_result ? &j->result : NULL, err);
+  w->sql_has_failed = rc != MSG_OK;
   w->o->running = NULL;
   if (j->run.rejection && rc == MSG_OK) /* A function in the handler has ignored the error. */
     rc = MSG_REMOTE;

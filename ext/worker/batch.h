@@ -22,6 +22,7 @@ typedef struct msg_worker {
   msg_handler on_error;                       /* Without that option, this has no statement. */
   sqlite3_stmt *control[MSG_WORKER_CONTROLS]; /* BEGIN, COMMIT and so on */
   int64_t done;                               /* messages whose success is committed */
+  bool sql_has_failed;       /* The last execution of the handler's SQL has failed. */
   bool has_backlog;          /* The worker has not had to wait since its last batch. */
   bool batches_answers;      /* The answers to broadcasts and direct messages may share a write. */
   msg_answer_batch *answers; /* Unless this is NULL, it has answers that may not be stored yet. */

@@ -246,7 +246,12 @@ static int run_statement(const struct msg_handler_statement *s, const msg_messag
   if (code != SQLITE_DONE) {
     sqlite3 *db = sqlite3_db_handle(s->stmt);
     rc = msg_handler_fail(db, code, "handler", err);
-    snprintf(err->text, sizeof err->text, "%s", sqlite3_errmsg(db));
+    msg_value text = msg_value_text(sqlite3_errmsg(db)); /* Its end may name the root cause. */
+    if (msg_run_truncate_middle(&text, sizeof err->text - 1, err) == MSG_OK)
+      snprintf(err->text, sizeof err->text, "%s", text.p);
+    else
+      rc = MSG_NOMEM;
+    msg_value_clear(&text);
   }
   sqlite3_reset(s->stmt);
   /* After sqlite3_clear_bindings, SQLite 3.54 would compile many statements again. */

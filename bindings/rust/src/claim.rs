@@ -33,28 +33,49 @@ impl Claim {
     /// Tells whether the job was cancelled, its claim is lost or has timed out, or the handler has
     /// returned. The answer comes from memory, so a loop can ask in each round.
     pub fn has_ended(&self) -> Result<bool> {
-        let Some(delivery) = self.0.upgrade() else {
-            return Ok(true);
+        match self.0.upgrade() {
+            Some(delivery) => Ok(delivery.state()? != "held"),
+            None => Ok(true),
+        }
+    }
+}
+
+impl Delivery {
+    fn state(&self) -> Result<String> {
+        let Some(token) = &self.token else {
+            return Ok("held".into()); // A broadcast has no claim that it could lose.
         };
-        let Some(token) = &delivery.token else {
-            return Ok(false); // A broadcast has no claim that it could lose.
-        };
-        let mut db = delivery.db.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut db = self.db.lock().unwrap_or_else(PoisonError::into_inner);
         let db = match &mut *db {
             Some(db) => db,
             none => none.insert(Connection::open_in_memory()?),
         };
-        let sql = "SELECT msg_claim_state(?, ?) <> 'held'";
-        db.query_row(sql, [&delivery.id, token], |row| row.get(0))
+        let sql = "SELECT msg_claim_state(?, ?)";
+        db.query_row(sql, [&self.id, token], |row| row.get(0))
+    }
+}
+
+/// While this exists, its claim is the current one of the thread.
+pub(crate) struct Scope {
+    delivery: Arc<Delivery>,
+    outer: Option<Claim>,
+}
+
+impl Scope {
+    pub(crate) fn enter(id: &str, token: Option<String>) -> Self {
+        let (id, db) = (id.into(), Mutex::default());
+        let delivery = Arc::new(Delivery { id, token, db });
+        let outer = CURRENT.replace(Some(Claim(Arc::downgrade(&delivery))));
+        Self { delivery, outer }
     }
 
-    /// Makes this claim the current one during `work`, which must not panic.
-    pub(crate) fn scope<T>(id: String, token: Option<String>, work: impl FnOnce() -> T) -> T {
-        let db = Mutex::default();
-        let delivery = Arc::new(Delivery { id, token, db });
-        let outer = CURRENT.replace(Some(Self(Arc::downgrade(&delivery))));
-        let result = work();
-        CURRENT.set(outer);
-        result
+    pub(crate) fn state(&self) -> Result<String> {
+        self.delivery.state()
+    }
+}
+
+impl Drop for Scope {
+    fn drop(&mut self) {
+        CURRENT.set(self.outer.take());
     }
 }

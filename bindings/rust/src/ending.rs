@@ -67,6 +67,7 @@ impl Error for Snoozed {}
 const MAX_CAUSES: usize = 100;
 
 /// What a handler's error asks for. A reason has the texts of the error and of its causes.
+#[derive(Clone)]
 pub(crate) enum Ending {
     Retry(String),
     Reject(String),
@@ -90,5 +91,16 @@ impl Ending {
             }
         }
         Self::Retry(reason)
+    }
+
+    pub(crate) fn to_error(&self) -> rusqlite::Error {
+        let text = match self {
+            // rusqlite drops the text of an error that has a NUL.
+            Self::Retry(reason) | Self::Reject(reason) => reason.replace('\0', "\\0"),
+            Self::Snooze(_) => {
+                "the handler cannot snooze a message on which it has no claim".into()
+            }
+        };
+        rusqlite::Error::UserFunctionError(text.into())
     }
 }

@@ -1,13 +1,14 @@
+use crate::claim::Scope;
 use crate::ending::Ending;
 use crate::message::{Message, PARAMETERS};
-use crate::{Claim, StopHandle};
+use crate::StopHandle;
 use rusqlite::functions::{Context, FunctionFlags};
+use rusqlite::types::{Null, Value};
 use rusqlite::{params, Connection, Result, ToSql};
 use std::cell::RefCell;
 use std::error::Error;
 use std::panic::{catch_unwind, AssertUnwindSafe};
-use std::sync::atomic::{AtomicBool, AtomicPtr, Ordering::Relaxed};
-use std::sync::Arc;
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 /// What a handler returns. An error or a panic fails the attempt.
@@ -91,32 +92,46 @@ impl Worker {
         self.run("msg_serve", topic, handler)
     }
 
-    /// Defines the SQL functions that `msg_work` calls. The worker must not move afterwards.
+    /// Defines the SQL functions that `msg_work` calls.
     fn define_functions<T: ToSql>(
         &self,
         handler: impl FnMut(&Message) -> HandlerResult<T> + Send + 'static,
     ) -> Result<()> {
         let flags = || FunctionFlags::SQLITE_UTF8 | FunctionFlags::SQLITE_DIRECTONLY;
-        let handler = RefCell::new(handler);
-        let is_logged = Arc::new(AtomicBool::new(false));
-        let was_logged = Arc::clone(&is_logged);
-        // Before rusqlite 0.39, Context::get_connection removes the connection's hooks and authorizer.
-        let db = AtomicPtr::new((&self.db as *const Connection).cast_mut());
-        self.db
-            .create_scalar_function("msg_rust_handler", -1, flags(), move |context| {
-                // SAFETY: Only the query in `run` gets here, in its own thread and while it borrows `db`.
-                let db = unsafe { &*db.load(Relaxed) };
-                handle(db, context, &is_logged, &mut *handler.borrow_mut())
-            })?;
-        self.db
-            .create_scalar_function("msg_rust_on_error", 4, flags(), move |context| {
-                if !was_logged.swap(false, Relaxed) {
-                    let [reason, id, topic] =
-                        [0, 1, 2].map(|i| context.get::<String>(i).unwrap_or_default());
-                    log_failure(&topic, &id, &reason, context.get(3)?, "");
-                }
-                Ok(0)
+        let (db, handler) = (&self.db, RefCell::new(handler));
+        // The mutex guards the ending of the last attempt, unless its handler has succeeded.
+        let ending = Arc::new(Mutex::new(None));
+        let last = Arc::clone(&ending);
+        db.create_scalar_function("msg_rust_handler", -1, flags(), move |context| {
+            let result = handle(context, &mut *handler.borrow_mut());
+            *last.lock().unwrap() = result.as_ref().err().cloned();
+            match result {
+                Err(ending @ Ending::Retry(_)) => Err(ending.to_error()),
+                other => Ok(other.ok()),
+            }
+        })?;
+        let last = Arc::clone(&ending);
+        db.create_scalar_function("msg_rust_settlement", 0, flags(), move |_| {
+            Ok(match &*last.lock().unwrap() {
+                Some(Ending::Reject(reason)) => Value::Text(reason.clone()),
+                Some(Ending::Snooze(delay)) => millis(Some(*delay)).unwrap_or(i64::MAX).into(),
+                _ => Value::Null,
             })
+        })?;
+        // This error keeps the SQL of `commit` from running. msg_work ignores it if the job is settled.
+        let last = Arc::clone(&ending);
+        db.create_scalar_function("msg_rust_fail", 1, flags(), move |_| {
+            let ending = last.lock().unwrap();
+            ending.as_ref().map_or(Ok(Null), |it| Err(it.to_error()))
+        })?;
+        db.create_scalar_function("msg_rust_on_error", 4, flags(), move |context| {
+            if let None | Some(Ending::Snooze(_)) = ending.lock().unwrap().take() {
+                let [reason, id, topic] =
+                    [0, 1, 2].map(|i| context.get::<String>(i).unwrap_or_default());
+                log_failure(&topic, &id, &reason, context.get(3)?, "");
+            }
+            Ok(Null)
+        })
     }
 
     fn run<T: ToSql>(
@@ -131,13 +146,19 @@ impl Worker {
         if let Ok(warning) = self.db.query_row(check, [], |row| row.get::<_, String>(0)) {
             log::warn!("The worker has found {warning}.");
         }
+        // This statement settles the job itself, because no other can be compiled while the schema
+        // of a shared cache is locked.
+        let run = format!(
+            "SELECT ifnull(msg_rust_handler(:token, {PARAMETERS}), CASE typeof(msg_rust_settlement())
+               WHEN 'text' THEN msg_rust_fail(msg_reject(:id, msg_rust_settlement(), :token))
+               WHEN 'integer' THEN msg_rust_fail(msg_snooze(:id, msg_rust_settlement(), :token)) END)"
+        );
         let sql = format!(
             "SELECT {function}(?, ?, json_object('max', ?, 'idle_ms', ?, 'lease_ms', ?, 'timeout_ms', ?,
-               'run', 'SELECT msg_rust_handler(:token, {PARAMETERS})',
-               'on_error', 'SELECT msg_rust_on_error(:error, :id, :topic, :attempts)'))"
+               'run', ?, 'on_error', 'SELECT msg_rust_on_error(:error, :id, :topic, :attempts)'))"
         );
         let [idle, lease, timeout] = [self.idle, self.lease, self.timeout].map(millis);
-        let arguments = params![topic, self.commit, self.max, idle, lease, timeout];
+        let arguments = params![topic, self.commit, self.max, idle, lease, timeout, run];
         self.db.query_row(&sql, arguments, |_| Ok(()))
     }
 }
@@ -152,16 +173,13 @@ fn log_failure(topic: &str, id: &str, reason: &str, attempt: u32, claim: &str) {
 }
 
 fn handle<T>(
-    db: &Connection,
     context: &Context,
-    is_logged: &AtomicBool,
     handler: &mut impl FnMut(&Message) -> HandlerResult<T>,
-) -> Result<T> {
-    let token: Option<String> = context.get(0)?;
+) -> Result<T, Ending> {
     let message = Message::read(|i| context.get_raw(i + 1));
     let (id, topic) = (&message.id, &message.topic);
-    let call = || catch_unwind(AssertUnwindSafe(|| handler(&message)));
-    let error = match Claim::scope(id.clone(), token.clone(), call) {
+    let scope = Scope::enter(id, context.get(0).ok());
+    let error = match catch_unwind(AssertUnwindSafe(|| handler(&message))) {
         Ok(Ok(result)) => return Ok(result),
         Ok(Err(error)) => error,
         Err(cause) => {
@@ -174,28 +192,11 @@ fn handle<T>(
     // The handler's own failure is logged here, because on_error waits for the commit and gets a shorter text.
     if let Ending::Retry(reason) | Ending::Reject(reason) = &ending {
         // The end of its claim may be why the handler has failed.
-        let sql = "SELECT ', claim ' || nullif(msg_claim_state(?, ?), 'held')";
-        let claim: String = db
-            .query_row(sql, (id, &token), |row| row.get(0))
-            .unwrap_or_default();
+        let claim = match scope.state() {
+            Ok(state) if state != "held" => format!(", claim {state}"),
+            _ => String::new(),
+        };
         log_failure(topic, id, reason, message.attempts, &claim);
-        is_logged.store(true, Relaxed);
     }
-    // msg_work ignores the error if the job is settled, or if only a lock or an outage has prevented that.
-    let reason = match ending {
-        Ending::Retry(reason) => reason,
-        Ending::Reject(reason) => {
-            let _ = db.query_row("SELECT msg_reject(?, ?, ?)", (id, &reason, token), |_| {
-                Ok(())
-            });
-            reason
-        }
-        Ending::Snooze(delay) => {
-            let delay = millis(Some(delay)).unwrap_or(i64::MAX);
-            db.query_row("SELECT msg_snooze(?, ?, ?)", (id, delay, token), |_| Ok(()))?;
-            "the handler cannot snooze a message on which it has no claim".into()
-        }
-    };
-    let text = reason.replace('\0', "\\0"); // rusqlite drops the text of an error that has a NUL.
-    Err(rusqlite::Error::UserFunctionError(text.into()))
+    Err(ending)
 }

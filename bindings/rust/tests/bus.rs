@@ -2,7 +2,7 @@
 
 use rusqlite::hooks::Action;
 use rusqlite::types::{FromSql, Null, Value};
-use rusqlite::{Connection, Params};
+use rusqlite::{Connection, OpenFlags, Params};
 use sqlite_msg::{Claim, Listener, Reject, Snooze, Worker};
 use std::cell::RefCell;
 use std::error::Error;
@@ -25,8 +25,12 @@ fn texts(db: &Connection, sql: &str) -> Vec<String> {
 }
 
 fn connect(folder: &TempDir) -> Connection {
+    connect_with(folder, OpenFlags::default())
+}
+
+fn connect_with(folder: &TempDir, flags: OpenFlags) -> Connection {
     sqlite_msg::register().unwrap();
-    let db = Connection::open(folder.path().join("app.db")).unwrap();
+    let db = Connection::open_with_flags(folder.path().join("app.db"), flags).unwrap();
     db.busy_timeout(Duration::from_secs(60)).unwrap();
     let queue = folder.path().file_name().unwrap().to_str().unwrap();
     let open = "SELECT msg_open(NULL, json_object('queue', lower(?)))";
@@ -157,6 +161,32 @@ fn the_connection_keeps_its_hooks_after_a_rejection_and_a_snooze() {
     });
     assert_eq!(ended, Ok(()));
     assert!(tables.try_iter().any(|table| table == "done"));
+}
+
+#[test]
+fn a_locked_schema_changes_no_ending() {
+    let (folder, db, _) = start();
+    let shared = OpenFlags::default() | OpenFlags::SQLITE_OPEN_SHARED_CACHE;
+    for number in 0..2 {
+        enqueue(&db, &[number]);
+        let mut other = Some(connect_with(&folder, shared));
+        let worker = Worker::new(connect_with(&folder, shared)).unwrap();
+        let ended = worker.max(1).work::<Null>("t", move |_| {
+            let other = other.take().unwrap();
+            other.execute_batch("BEGIN; CREATE TABLE new(value)")?;
+            thread::spawn(move || {
+                thread::sleep(Duration::from_millis(300));
+                drop(other);
+            });
+            match number {
+                0 => Err(Reject("never".into()).into()),
+                _ => Err(Snooze(HOUR).into()),
+            }
+        });
+        assert_eq!(ended, Ok(()));
+    }
+    let jobs = "SELECT format('%s %d', state, attempts) FROM msg_jobs ORDER BY value";
+    assert_eq!(texts(&db, jobs), ["dead 1", "delayed 0"]);
 }
 
 thread_local! {

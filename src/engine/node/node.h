@@ -27,6 +27,10 @@ typedef struct msg_running_job {
 } msg_running_job;
 
 void msg_running_job_clear(msg_running_job *job);
+/** If `item` is the running job, tell the worker how the handler has settled it, or has tried to.
+ *  `job` may be NULL. This returns the settlement's result `rc`, or MSG_NOMEM. */
+int msg_running_job_note(msg_running_job *job, const msg_settle *how, const msg_settle_item *item,
+                         int rc, msg_err *err);
 
 /* With this, another thread ends a connection's wait early. The global lock guards all members,
  * but the connection's thread may read `is_reserved` without it. */

@@ -92,12 +92,13 @@ void msg_running_job_clear(msg_running_job *job) {
   msg_free(job->rejection);
 }
 
-/* Tells the worker how its handler has settled the running job, or has tried to. The worker must
- * not make up for an acknowledgement, because that error may have kept the handler from its work.
- * Returns the settlement's result `rc`, or MSG_NOMEM. */
-static int note_running(msg_running_job *job, const msg_settle *how, bool done, int rc,
-                        msg_err *err) {
-  const bool is_settled = rc == MSG_OK && done;
+/* The worker must not make up for an acknowledgement, because that error may have kept the handler
+ * from its work. */
+int msg_running_job_note(msg_running_job *job, const msg_settle *how, const msg_settle_item *item,
+                         int rc, msg_err *err) {
+  if (!job || msg_oid_cmp(&item->id, &job->id) != 0)
+    return rc;
+  const bool is_settled = rc == MSG_OK && item->done;
   const bool is_blocked = (rc == MSG_BUSY || rc == MSG_UNAVAILABLE) && !job->settled &&
                           (how->verb == MSG_SETTLE_RELEASE || how->verb == MSG_SETTLE_REJECT);
   if (!is_settled && !is_blocked)
@@ -120,8 +121,7 @@ static int settle(msg_use *u, msg_call *call, const msg_settle *how, msg_settle_
   if (rc == MSG_OK && how->verb != MSG_SETTLE_EXTEND && how->allow_lapsed)
     rc = settle_lapsed(u, call, how, items, n, err);
   for (size_t i = 0; how->verb != MSG_SETTLE_EXTEND && i < n; i++) {
-    if (call->running && msg_oid_cmp(&items[i].id, &call->running->id) == 0)
-      rc = note_running(call->running, how, items[i].done, rc, err);
+    rc = msg_running_job_note(call->running, how, &items[i], rc, err);
     if (rc == MSG_OK && items[i].done)
       rc = msg_keep_repeat(u, call, &items[i].id, err);
   }

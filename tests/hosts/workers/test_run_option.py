@@ -138,6 +138,18 @@ class Failures(Case):
         self.assertEqual(self.jobs(), [('"bad"', "delayed", 1, refused), ("{", "delayed", 1, "malformed JSON")])
         self.assertEqual(self.done(), [('"good"', "good")])
 
+    def test_a_long_error_keeps_both_ends(self):
+        self.app.rows(f"CREATE TRIGGER t BEFORE INSERT ON done BEGIN SELECT RAISE(ABORT, 'a{'ü' * 700}z'); END")
+        self.app.enqueue("t", 1)
+        self.assertEqual(self.work(), 0)
+        self.assertRegex(self.jobs()[0][3], r"^aü+\s\[cut\]\sü+z\s*\[truncated from 1402 bytes\]$")
+
+    def test_the_first_job_after_the_repair_of_a_table_succeeds(self):
+        migrations = {1: "ALTER TABLE done ADD COLUMN note", 2: "ALTER TABLE done DROP COLUMN note"}
+        self.during = lambda value: self.app.rows(migrations[value])
+        self.app.enqueue("t", 1), self.app.enqueue("t", 2)
+        self.assertEqual((self.work(), self.done()), (1, [(2, 2)]))
+
     def test_the_caller_gets_the_error(self):
         for run, error in ("SELECT json(:value)", "malformed JSON"), ("SELECT msg_reject(:id, 'no')", "no"):
             id = self.call("{")
@@ -391,7 +403,8 @@ class Locks(Case):
 
     def test_a_lock_changes_no_ending_of_run(self):
         other = self.share_cache()
-        for locking_sql in "BEGIN IMMEDIATE", self.read_all("msg*"):
+        migration = "BEGIN; DROP TABLE IF EXISTS new; CREATE TABLE new(value)"
+        for locking_sql in migration, "BEGIN IMMEDIATE", self.read_all("msg*"):
             for ending, expected in [
                 ("json('{')", ("delayed", 1, "malformed JSON")),
                 ("msg_reject(:id, 'no')", ("dead", 1, "no")),
@@ -401,7 +414,7 @@ class Locks(Case):
                 work = partial(self.work, run=f"SELECT iif(handle(1), {ending}, 0)", max=1, idle_ms="1m")
                 self.assertEqual((self.work_beside(other, locking_sql, work), self.jobs()), (0, [(1, *expected)]))
                 self.app.rows("DELETE FROM msg_jobs")
-        self.assertEqual((len(self.handled), self.done()), (6, []))
+        self.assertEqual((len(self.handled), self.done()), (9, []))
 
 
 class Stopping(Case):
