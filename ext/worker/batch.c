@@ -117,6 +117,15 @@ static int begin(const msg_worker *w, msg_err *err) {
   }
 }
 
+/* SQLite compiles a broken statement against the schema that it has read last, so it would not
+ * notice a migration that has repaired the table. The host's authorizer may forbid this read. */
+static int refresh_schema(const msg_worker *w, msg_err *err) {
+  int code = sqlite3_exec(w->c->db, "SELECT 1 FROM sqlite_master WHERE 0", NULL, NULL, NULL);
+  if (code == SQLITE_OK || code == SQLITE_AUTH)
+    return MSG_OK;
+  return msg_handler_fail(w->c->db, code, w->function, err);
+}
+
 /* --- one job ------------------------------------------------------------------------------- */
 
 /* One job can cause these errors, by a huge value for example, but so can the machine. */
@@ -297,10 +306,6 @@ static int handle(msg_worker *w, job *j, msg_err *err) {
   note_running(w, j);
   msg_value_clear(&j->result);
   w->c->last_native_error = 0;
-  /* SQLite compiles a broken statement against the schema that it has read last, so it would not
-   * notice a migration that has repaired the table. */
-  if (w->sql_has_failed && msg_worker_locks(w))
-    sqlite3_exec(db, "SELECT 1 FROM sqlite_master WHERE 0", NULL, NULL, NULL);
   rc = msg_handler_run(&w->handler, j->m, &j->run_value, wants_result ? &j->result : NULL, err);
   w->sql_has_failed = rc != MSG_OK;
   w->o->running = NULL;
@@ -451,6 +456,8 @@ static int run_jobs(msg_worker *w, job *jobs, size_t *size, msg_err *err) {
   for (size_t i = 0; i < n; i++)
     jobs[i].run.settled = false;
   int rc = begin(w, err);
+  if (rc == MSG_OK && w->sql_has_failed && w->handler.writes)
+    rc = refresh_schema(w, err);
   if (rc != MSG_OK)
     return rc;
   if (local)

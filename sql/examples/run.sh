@@ -207,9 +207,9 @@ run main "
 SELECT msg_open('$target', '{\"sender_id\":\"inspector\"}') AS node;
 SELECT queue, depth, ready, delayed, claimed, dead, broadcasts, oldest_age_ms FROM msg_queues;
 SELECT topic, depth, ready, delayed, claimed, dead, broadcasts, oldest_age_ms FROM msg_topics;
+.mode box --wrap 40 --ww
 SELECT node, implementation, layout, alive FROM msg_participants;
 .read msg_views.sql
-.mode box --wrap 40 --ww
 SELECT * FROM msg_check;"
 
 title "9. Look back: the workers recorded samples"
