@@ -132,7 +132,7 @@ static int note_idle(void *arg, const msg_named_record *record, msg_err *err) {
   double rate = msg_policies_find(page->policies, record->name)->rate_per_s;
   double idle_ms = (double)page->now_ms - (double)msg_fields_int(record->body, "at", 0);
   page->listed++;
-  if (idle_ms < IDLE_MS || (rate > 0 && rate * idle_ms < 1000) ||
+  if (idle_ms < (double)IDLE_MS || (rate > 0 && rate * idle_ms < 1000) ||
       msg_fields_int(record->body, "locked_until", 0) > page->now_ms)
     return MSG_OK;
   page->versions[page->names.n] = record->version;
