@@ -4,6 +4,7 @@ still building, which the server lists as if they were there.
 import re
 
 from harness import Background, Case, OwnServer, java_message, main, support, until
+from intercept import intercepted
 
 
 @support.fresh_database
@@ -61,6 +62,25 @@ class Lost(Case):
         for value in "123":
             sender.rows(send, value)
         self.assertEqual([m["value"] for m in self.db("n").claims("t")], ["1"])
+
+
+@support.fresh_database
+class FirstUse(OwnServer, Listing):
+    def test_the_collection_exists_before_its_indexes_are_created(self):
+        """Otherwise the server builds all indexes once for each of the nodes that start together."""
+        existed = []
+        with intercepted(self, "createIndexes", "msg", lambda: existed.append(self.admin.collections(self.database))):
+            node = self.db("n", {"outbox": False})
+        node.enqueue("t", "x")
+        self.assertIn("msg", existed[0])
+        self.assertIn("sq_claim", self.listed())
+
+    def test_a_refusal_to_create_it_does_not_fail_the_send(self):
+        self.fail_point("alwaysOn", failCommands=["create"], errorCode=13)  # Unauthorized
+        before = self.entered()
+        self.db("n", {"outbox": False}).enqueue("t", "x")
+        self.assertGreater(self.entered(), before)
+        self.assertIn("sq_claim", self.listed())
 
 
 class Older(OwnServer, Listing):

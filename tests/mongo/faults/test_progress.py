@@ -1,5 +1,7 @@
 """A call ends after write_timeout_ms, but may take longer if each of its steps makes progress."""
-from harness import Between, OwnServer, date, java_message, main, now_ms, support, until
+import time
+
+from harness import Background, Between, OwnServer, clock, date, java_message, main, now_ms, support, until
 from intercept import intercepted
 from stepped import STEP_MS, SteppedWorker
 
@@ -12,6 +14,23 @@ class Progress(OwnServer):
         # The key needs a transaction, so a commit follows the second slow command.
         worker.run_through(holds, "SELECT msg_enqueue('work', 1, json_object('key', 'k'))")
         self.assertEqual(len(self.find()), 1)
+
+    @support.fresh_database
+    def test_a_send_waits_while_another_thread_creates_the_indexes(self):
+        options, sends = {"outbox": False, "write_timeout_ms": 60_000}, []
+
+        def step():
+            if not sends:
+                sends.append(Background(second.enqueue, "work", 2))
+            time.sleep(0.3)  # No event shows that the second send waits, or that it has read the clock.
+            clock.skip(30_000)
+            time.sleep(0.3)
+
+        with intercepted(self, "createIndexes", "msg", step), intercepted(self, "createIndexes", "msg_lck", step):
+            first, second = self.db("first", options), self.db("second", options)
+        first.enqueue("work", 1)
+        sends[0].result()
+        self.assertEqual(len(self.find()), 2)
 
     @support.fresh_database
     def test_a_statement_writes_to_two_collections(self):

@@ -229,6 +229,22 @@ static int create(msg_mongo_use *u, const char *collection, const struct index *
   return rc;
 }
 
+/* If several clients create the indexes of a missing collection at once, the server builds all of
+ * them for each client, and then discards all builds but one. Once the collection exists, it builds
+ * them once. A refusal is no error, because createIndexes can still make the collection. */
+static int create_collection(msg_mongo_use *u, const char *collection, msg_err *err) {
+  bson_t *cmd = BCON_NEW("create", BCON_UTF8(collection), "maxTimeMS", BCON_INT32(CREATE_MS));
+  bson_t reply;
+  bson_error_t error;
+  int rc = MSG_OK;
+  if (!mongoc_client_write_command_with_opts(u->client, u->store->db, cmd, NULL, &reply, &error) &&
+      error.domain != MONGOC_ERROR_SERVER)
+    rc = msg_mongo_fail(u->store, "create collection", &error, &reply, err);
+  bson_destroy(&reply);
+  bson_destroy(cmd);
+  return rc;
+}
+
 static bool is_ours(const struct index *x) {
   return strncmp(x->name, "sq_", 3) == 0;
 }
@@ -302,6 +318,9 @@ static int ensure_once(msg_mongo_session *s, msg_mongo_use *u, const char *colle
   int rc = look(u, collection, "look at indexes", want, n, &found, err);
   if (rc == MSG_OK && !found.exists && if_absent == SKIP)
     return MSG_NOTFOUND;
+  /* The other collections have too few indexes to be worth the round trip. */
+  if (rc == MSG_OK && !found.exists && want == of_messages && !u->store->plain)
+    rc = create_collection(u, collection, err);
   uint64_t there = found.there;
   for (size_t i = 0; i < n; i++)
     if (want[i].flags & OF_SETS && there >> i & 1)

@@ -20,7 +20,7 @@ typedef struct msg_mongo_timeout {
   int64_t ms;
   int64_t progress_ms; /* The call began or last made progress at this monotonic time. */
   bool is_fixed;       /* While the caller sets this, nothing moves the reply deadline. */
-  _Atomic int64_t *shared_progress_ms; /* This is NULL or the `progress_ms` of a msg_unit. */
+  _Atomic int64_t *shared_progress_ms; /* If this is set, other threads read the progress here. */
   /* The remaining fields are private. */
   int64_t upload_ms;               /* The last command got this much time for its bytes. */
   bool has_given_up;               /* A loop has reached its retry deadline. */

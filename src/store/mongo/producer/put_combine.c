@@ -56,6 +56,8 @@ struct batch {
   const bson_t *docs[BATCH_ROWS];
   size_t n;
   int64_t until_ms; /* monotonic: the end of the first whose time ends */
+  /* This is NULL or the `setup_ms` of the queue that the batch comes from. */
+  _Atomic int64_t *setup_ms;
 };
 
 static void fail_all(struct batch *b, int rc, const msg_err *err) {
@@ -169,9 +171,11 @@ static void run(struct batch *b) {
   if (rc == MSG_OK) {
     b->u = &u;
     u.timeout.progress_ms = b->until_ms - u.timeout.ms; /* The wait for this batch counts. */
+    u.timeout.shared_progress_ms = b->setup_ms;
     rc = msg_mongo_indexes(b->s, &u, &err);
     if (rc == MSG_OK)
       rc = msg_mongo_place_admit(b->s, &u, b->at[0]->message->topic, &err);
+    u.timeout.shared_progress_ms = NULL;
     if (rc == MSG_OK)
       insert(b);
   }
@@ -190,6 +194,9 @@ typedef struct msg_mongo_send_queue {
   size_t senders;                         /* sends in the last batch and behind it, */
   int64_t served_at_ms;                   /* when it was done, monotonic */
   msg_cond *inserted;                     /* immutable; with the store's mtx */
+  /* A batch has last made progress in setting up the collection at this monotonic time. Its thread
+   * writes this without the mutex. */
+  _Atomic int64_t setup_ms;
 } send_queue;
 
 /* Returns NULL when memory is out. */
@@ -224,6 +231,13 @@ static bool goes_with(const msg_mongo_place *p, const waiting *first, const wait
          (p->kind != MSG_MONGO_TOPIC || strcmp(first->message->topic, w->message->topic) == 0);
 }
 
+/* The timeout of a waiting send starts again whenever the setup of its collection makes progress,
+ * as it would if that send created the indexes itself. */
+static int64_t send_deadline(const send_queue *p, const waiting *w) {
+  const int64_t after_setup_ms = p->setup_ms + w->timeout_ms;
+  return BSON_MAX(w->until_ms, after_setup_ms);
+}
+
 static void take_batch_locked(send_queue *p, struct batch *b) {
   size_t bytes = 0;
   while (p->first && b->n < BATCH_ROWS &&
@@ -231,7 +245,8 @@ static void take_batch_locked(send_queue *p, struct batch *b) {
                         goes_with(b->s->place, b->at[0], p->first)))) {
     waiting *w = take_first_locked(p);
     w->taken = true;
-    b->until_ms = w->until_ms < b->until_ms ? w->until_ms : b->until_ms;
+    const int64_t until_ms = send_deadline(p, w);
+    b->until_ms = BSON_MIN(until_ms, b->until_ms);
     bytes += w->doc->len;
     b->docs[b->n] = w->doc;
     b->at[b->n++] = w;
@@ -284,7 +299,7 @@ static bool may_lead_locked(const send_queue *p, const waiting *w) {
 /* Thread: holds the lock at begin and end. While one gathers, a second may lead with all of
  * them. */
 static void lead(msg_mongo_session *s, send_queue *p, const waiting *w) {
-  struct batch b = {.s = s, .until_ms = w->until_ms};
+  struct batch b = {.s = s, .until_ms = send_deadline(p, w), .setup_ms = &p->setup_ms};
   if (p->inserting++ == 0)
     gather_locked(s, p);
   take_batch_locked(p, &b);
@@ -303,7 +318,6 @@ static void lead(msg_mongo_session *s, send_queue *p, const waiting *w) {
 
 int msg_mongo_combine(msg_mongo_session *s, const msg_message *m, const bson_t *doc, msg_err *err) {
   int64_t begin_ms = msg_clock_mono_ms(), timeout_ms = s->write_timeout_ms;
-  int64_t late_ms = begin_ms + timeout_ms - timeout_ms / LATE_PART;
   waiting w = {.message = m,
                .doc = doc,
                .session = s,
@@ -323,7 +337,7 @@ int msg_mongo_combine(msg_mongo_session *s, const msg_message *m, const bson_t *
   append_locked(p, &w);
   while (!w.done) {
     int64_t now_ms = msg_clock_mono_ms();
-    if (!w.taken && now_ms >= late_ms)
+    if (!w.taken && now_ms >= send_deadline(p, &w) - timeout_ms / LATE_PART)
       give_up_locked(s, p, &w);
     else if (may_lead_locked(p, &w))
       lead(s, p, &w);
