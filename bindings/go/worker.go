@@ -137,6 +137,7 @@ func (w *worker) settlement() any {
 }
 
 // fail keeps the SQL of Commit from running. msg_work ignores this error if the job is settled.
+// Its unused argument makes SQLite call msg_reject or msg_snooze first.
 func (w *worker) fail(int64) (any, error) {
 	return nil, errors.New(w.last.reason)
 }

@@ -201,6 +201,8 @@ static int settle(msg_invocation *in, const msg_settle *how, struct batch *b, ms
   msg_call call;
   int done = 0, rc = msg_in_call(in, NULL, MSG_CALL_SETTLE, &o, &call, err);
   link_tokens(b);
+  /* A lock can already fail the lookup of the node, so that the engine never sees this settlement.
+   * A worker must still learn that its handler has tried it. */
   for (msg_opened *any = in->c->nodes; rc != MSG_OK && b->n == 1 && any; any = any->next)
     rc = msg_running_job_note(any->running, how, b->items, rc, err);
   if (rc == MSG_OK && b->n > 0)

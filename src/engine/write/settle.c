@@ -92,8 +92,8 @@ void msg_running_job_clear(msg_running_job *job) {
   msg_free(job->rejection);
 }
 
-/* The worker must not make up for an acknowledgement, because that error may have kept the handler
- * from its work. */
+/* The worker repeats a release or rejection that a lock or an outage has blocked. It must not do so
+ * for an acknowledgement, whose failure may have kept the handler from the rest of its work. */
 int msg_running_job_note(msg_running_job *job, const msg_settle *how, const msg_settle_item *item,
                          int rc, msg_err *err) {
   if (!job || msg_oid_cmp(&item->id, &job->id) != 0)

@@ -150,6 +150,13 @@ class Failures(Case):
         self.app.enqueue("t", 1), self.app.enqueue("t", 2)
         self.assertEqual((self.work(), self.done()), (1, [(2, 2)]))
 
+    def test_a_repaired_table_may_be_in_an_attached_file(self):
+        for db in self.app, self.me:
+            db.rows("ATTACH ? AS other", f"{self.directory}/other.db")
+        self.app.rows("DROP TABLE done")
+        self.app.rows("CREATE TABLE other.done(value, result)")
+        self.test_the_first_job_after_the_repair_of_a_table_succeeds()
+
     def test_the_caller_gets_the_error(self):
         for run, error in ("SELECT json(:value)", "malformed JSON"), ("SELECT msg_reject(:id, 'no')", "no"):
             id = self.call("{")
