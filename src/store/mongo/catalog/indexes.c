@@ -318,8 +318,9 @@ static int ensure_once(msg_mongo_session *s, msg_mongo_use *u, const char *colle
   int rc = look(u, collection, "look at indexes", want, n, &found, err);
   if (rc == MSG_OK && !found.exists && if_absent == SKIP)
     return MSG_NOTFOUND;
-  /* The other collections have too few indexes to be worth the round trip. */
-  if (rc == MSG_OK && !found.exists && want == of_messages && !u->store->plain)
+  /* The other collections have few indexes, and a lane is usually made by its owner alone. */
+  if (rc == MSG_OK && !found.exists && want == of_messages && s->place->kind != MSG_MONGO_LANES &&
+      !u->store->plain)
     rc = create_collection(u, collection, err);
   uint64_t there = found.there;
   for (size_t i = 0; i < n; i++)
