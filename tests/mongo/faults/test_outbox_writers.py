@@ -6,6 +6,8 @@ import sqlite3
 from harness import OwnServer, clock, main, support, until
 
 PATIENT = {"write_timeout_ms": 120000}
+# One delivery is held, and the next takes the rest. A relay that takes over can save one, and a late one can add one.
+SHARED_DELIVERIES = (1, 2, 3)
 
 
 class Writers(OwnServer):
@@ -16,8 +18,11 @@ class Writers(OwnServer):
         self.other = self.db(path=self.path + ".other")
         self.other.enqueue("t", 0)  # This creates the collection and its indexes.
 
-    def transactions(self):
-        return self.admin.run("admin", {"serverStatus": 1})["transactions"]["totalCommitted"]
+    def deliveries(self):
+        """Counts the transactions that have written a receipt. Each process's sweep can commit others at any time."""
+        ids = [{field: {"$gt": "outbox:", "$lt": "outbox;"}} for field in ("o._id", "o2._id")]
+        receipt = {"ns": f"{self.database}.msg_keys", "$or": ids}
+        return len(self.admin.find("local", "oplog.rs", {"o.applyOps": {"$elemMatch": receipt}}))
 
     def rows(self):
         return self.file.execute("SELECT count(*) FROM app").fetchall()[0][0]
@@ -50,12 +55,11 @@ class Writers(OwnServer):
 
     def test_waiting_commits_share_a_transaction(self):
         workers, insert = self.queue_up(6)
-        before = self.transactions()
+        before = self.deliveries()
         insert.release()
         for worker in workers:
             worker.result()
-        # The held transaction and one for the rest. A relay that starts late can add a third.
-        self.assertLessEqual(self.transactions() - before, 3)
+        self.assertIn(self.deliveries() - before, SHARED_DELIVERIES)
         self.assertEqual(self.stored(), [1, 2, 3, 4, 5, 6])
 
     def test_waiting_acknowledgements_share_a_transaction(self):
@@ -77,21 +81,21 @@ class Writers(OwnServer):
             worker.start("INSERT INTO app VALUES (msg_ack(?, ?))", *job)
             update.arrived()
             until(lambda count=count: self.rows() == count)
-        before = self.transactions()
+        before = self.deliveries()
         update.release()
         for worker in workers:
             worker.result()
+        # The relay that has delivered for the others may still be releasing the group and the set.
+        self.assertEqual([worker.one("SELECT msg_flush()") for worker in workers], [0] * 6)
         self.assertEqual(self.other.column("SELECT state FROM msg_jobs"), ["ready"] * 2)
-        # The held transaction, one for the rest, and one each for the group and the set.
-        # A relay that starts late can add another.
-        self.assertLessEqual(self.transactions() - before, 5)
+        self.assertIn(self.deliveries() - before, SHARED_DELIVERIES)
 
     def test_interleaved_writers_get_one_receipt_each(self):
         self.abandon(("a", 1), ("b", 2), ("a", 3), ("c", 4), ("b", 5))
         last = self.file.execute("SELECT lower(hex(writer)), max(batch) FROM msg_store_outbox GROUP BY 1").fetchall()
-        before = self.transactions()
+        before = self.deliveries()
         self.assertEqual(self.db().one("SELECT msg_flush()"), 0)
-        self.assertEqual((self.transactions() - before, self.stored()), (1, [1, 2, 3, 4, 5]))
+        self.assertEqual((self.deliveries() - before, self.stored()), (1, [1, 2, 3, 4, 5]))
         receipts = self.find(collection="msg_keys")
         self.assertCountEqual([(r["_id"], r["batch"]) for r in receipts], [("outbox:" + w, b) for w, b in last])
         self.assertEqual([set(r) for r in receipts], [{"_id", "batch", "at"}] * 3)
