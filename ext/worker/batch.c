@@ -119,9 +119,11 @@ static int begin(const msg_worker *w, msg_err *err) {
 
 /* SQLite compiles a broken statement against the schema that it has read last, so it would not
  * notice a migration that has repaired the table. This pragma checks the schema of every attached
- * file. The host's authorizer may forbid it. */
+ * file. If the host's authorizer forbids pragmas, a query checks the main file instead. */
 static int refresh_schema(const msg_worker *w, msg_err *err) {
   int code = sqlite3_exec(w->c->db, "PRAGMA table_info(sqlite_master)", NULL, NULL, NULL);
+  if (code == SQLITE_AUTH)
+    code = sqlite3_exec(w->c->db, "SELECT 1 FROM sqlite_master WHERE 0", NULL, NULL, NULL);
   if (code == SQLITE_OK || code == SQLITE_AUTH)
     return MSG_OK;
   return msg_handler_fail(w->c->db, code, w->function, err);

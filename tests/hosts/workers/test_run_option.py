@@ -1,6 +1,7 @@
 """The option run of msg_work and msg_serve, which is executed before the job's transaction."""
 
 import json
+import sqlite3
 import threading
 import time
 from functools import partial
@@ -155,6 +156,11 @@ class Failures(Case):
             db.rows("ATTACH ? AS other", f"{self.directory}/other.db")
         self.app.rows("DROP TABLE done")
         self.app.rows("CREATE TABLE other.done(value, result)")
+        self.test_the_first_job_after_the_repair_of_a_table_succeeds()
+
+    def test_a_repair_is_noticed_if_the_host_forbids_the_pragma(self):
+        forbidden = sqlite3.SQLITE_PRAGMA, "table_info"
+        self.me.con.set_authorizer(lambda *what: sqlite3.SQLITE_DENY if what[:2] == forbidden else sqlite3.SQLITE_OK)
         self.test_the_first_job_after_the_repair_of_a_table_succeeds()
 
     def test_the_caller_gets_the_error(self):
