@@ -155,8 +155,12 @@ const char *msg_coerce_hint(const char *name, const msg_value *v) {
     return "";
   if (is_time(name))
     return "; as text, write a time like '2030-01-31 08:00:00' or '2030-01-31T09:00+01:00'";
-  return is_duration(name) ? "; as text, write a duration like '500ms', '5s', '10m', '2h' or '7d'"
-                           : "";
+  if (!is_duration(name))
+    return "";
+  if (memchr(v->p, '-', v->n) || memchr(v->p, '.', v->n))
+    return "; as text, write a duration like '500ms' or '1.5h', with no sign and no fraction of a "
+           "millisecond";
+  return "; as text, write a duration like '500ms', '5s', '10m', '2h' or '7d'";
 }
 
 /* Reads the whole part of a number. A spreadsheet gives the time of day as a fraction. */
