@@ -75,6 +75,19 @@ class FirstUse(OwnServer, Listing):
         self.assertIn("msg", existed[0])
         self.assertIn("sq_claim", self.listed())
 
+    def test_the_next_node_creates_the_indexes_after_a_kill(self):
+        self.fail_point("alwaysOn", failCommands=["createIndexes"], errorCode=50)  # MaxTimeMSExpired
+        killed = self.worker("killed", {"offline": True})
+        killed.rows("SELECT msg_enqueue('t', 'x')")
+        until(lambda: "msg" in self.admin.collections(self.database))
+        killed.kill()
+        self.assertEqual(list(self.listed()), ["_id_"])
+        self.fail_point("off")
+        node = self.db("n")
+        self.assertEqual(node.one("SELECT msg_flush(60000)"), 0)
+        self.assertIn("sq_claim", self.listed())
+        self.assertEqual([job["value"] for job in node.claims("t")], ["x"])
+
     def test_a_refusal_to_create_it_does_not_fail_the_send(self):
         self.fail_point("alwaysOn", failCommands=["create"], errorCode=13)  # Unauthorized
         before = self.entered()

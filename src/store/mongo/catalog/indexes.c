@@ -318,7 +318,8 @@ static int ensure_once(msg_mongo_session *s, msg_mongo_use *u, const char *colle
   int rc = look(u, collection, "look at indexes", want, n, &found, err);
   if (rc == MSG_OK && !found.exists && if_absent == SKIP)
     return MSG_NOTFOUND;
-  /* The other collections have few indexes, and a lane is usually made by its owner alone. */
+  /* The other collections have few indexes, and a lane is usually made by its owner alone.
+   * The repeated builds are known only from MongoDB, so PoppyDB gets no extra command. */
   if (rc == MSG_OK && !found.exists && want == of_messages && s->place->kind != MSG_MONGO_LANES &&
       !u->store->plain)
     rc = create_collection(u, collection, err);
