@@ -43,7 +43,7 @@ run-mongodb: deps-test # the same demonstration on a temporary MongoDB server
 mongodb: deps-test # a temporary MongoDB replica set on port 27717, until Ctrl-C
 	@$(CONFIGURE) -DMSG_TESTS=ON
 	@$(COMPILE) --target host_admin
-	@MSG_BUILD="$(BUILD)" exec /usr/bin/python3 -B tests/support/mongod.py serve --port 27717
+	@MSG_BUILD="$(BUILD)" exec /usr/bin/python3 -B tests/support/mongod.py serve --port 27717 --database shop
 
 demo: deps-demo # the dashboard on PORT over a small live workload, until Ctrl-C
 	@$(COMPILE_EXTENSION)

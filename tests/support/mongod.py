@@ -2,7 +2,7 @@
 
   mongod.py fetch                        print the path of a mongod, fetched when there is none
   mongod.py run [CLUSTER] -- COMMAND...  run COMMAND with MSG_TEST_MONGODB_URI set
-  mongod.py serve [CLUSTER] [--port N]   print the URI; serve until interrupted
+  mongod.py serve [CLUSTER] [--port N]   print the URI, with --database NAME if given; serve until interrupted
   mongod.py serve --sharded              the same for a mongos with two shards, as the user root
   mongod.py fixture-start FILE           one node for the caller's life; its URI into FILE
   mongod.py fixture-stop FILE
@@ -160,9 +160,9 @@ def run(cluster, command):
         return subprocess.run(command, env=environment).returncode
 
 
-def serve(cluster):
+def serve(cluster, database):
     with cluster:
-        print(cluster.uri(), flush=True)
+        print(cluster.uri(database=database), flush=True)
         with contextlib.suppress(KeyboardInterrupt):
             signal.signal(signal.SIGTERM, signal.default_int_handler)
             signal.pause()
@@ -177,6 +177,7 @@ def main():
     parser.add_argument("--sharded", action="store_true")
     parser.add_argument("--port", type=int)
     parser.add_argument("--data")
+    parser.add_argument("--database", default="")
     parser.add_argument("rest", nargs="*")
     words = sys.argv[1:]
     end = words.index("--") if "--" in words else len(words)
@@ -184,7 +185,7 @@ def main():
     try:
         if a.verb in ("run", "serve"):
             cluster = ShardedCluster() if a.sharded else Cluster(a.nodes, a.standalone, a.port, data=a.data)
-            return run(cluster, words[end + 1:]) if a.verb == "run" else serve(cluster)
+            return run(cluster, words[end + 1:]) if a.verb == "run" else serve(cluster, a.database)
         if a.verb == "fetch":
             return print(binary())
         if a.verb == "available":
