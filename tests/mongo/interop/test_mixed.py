@@ -182,6 +182,21 @@ class Advice(Mixed):
             "SELECT value, advice FROM msg_doctor WHERE item = 'messages of another layout'")
         return [(value.split("'")[1], advice.split("'")[3]) for value, advice in rows]
 
+    def test_the_manuals_cron_check_does_not_pass_with_forgotten_settings(self):
+        with open(os.path.join(support.SOURCE, "docs", "operations", "inspecting.md")) as page:
+            script = page.read().split("```sh\n")[1].split("```")[0].replace("build/msg", f'"{support.MSG_SO}"')
+
+        def check(target, options):
+            done = subprocess.run(["sh", "-c", script, "check", ":memory:"], cwd=support.SOURCE, capture_output=True,
+                                  text=True, env=dict(os.environ, MSG_TARGET=target, MSG_OPTIONS=options))
+            return f"{done.returncode} {done.stdout}{done.stderr}"
+
+        target = support.target_of(self.path)
+        self.node("multi").enqueue("mail", 1)
+        self.assertEqual(check(target, '{"layout": "multi"}'), "0 ")
+        self.assertRegex(check(target, "{}"), "^1 messages of another layout: .* layout 'multi'")
+        self.assertRegex(check("", "{}"), "^[1-9].*MSG_TARGET: Set it")
+
     def test_messages_in_the_collections_of_other_layouts(self):
         nodes = {layout: self.node(layout, layout) for layout in NAMES}  # The lane of dual has only its keeper.
         self.insert({"topic": "mail"}, collection="msg_archive")  # These two belong to the application.
