@@ -185,14 +185,16 @@ class Servers(test_django.Project):
             with db:
                 msg.enqueue(db, "billing", "real")
             in_file = "DATABASES['default']['TEST'] = {'NAME': 'test_shop.db'}"
-            for change, *classes in (
-                (in_file, "InAFile", "FromTheSettings"),
-                (in_file, "WithoutDatabase"),
-                (in_file, "InATransaction"),
-                ("", "InMemory"),
+            start = "import multiprocessing; multiprocessing.set_start_method({!r}, force=True); ".format
+            for change, count, *classes in (
+                (start("fork") + in_file, 2, "InAFile", "FromTheSettings"),
+                (start("spawn"), 4, "InMemory", "InATransaction"),
+                (in_file, 2, "WithoutDatabase"),
+                (in_file, 2, "InATransaction"),
+                ("", 2, "InMemory"),
             ):
                 names = [f"with_subscribers.{name}" for name in classes]
-                self.assertIn("Ran 2 tests", self.manage("test", "--parallel=2", *names, CHANGE_SETTINGS=change))
+                self.assertIn(f"Ran {count} tests", self.manage("test", "--parallel=2", *names, CHANGE_SETTINGS=change))
             self.assertEqual(column(db, "SELECT value || attempts FROM msg_jobs"), ["real0"])
         self.assertTrue((self.folder / "own.db").exists())
 

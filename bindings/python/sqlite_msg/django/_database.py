@@ -49,7 +49,8 @@ def _test_file(connection: Connection, runs_jobs: bool) -> str | None:
     problem = (
         f"A Tasks object is on the real database {alias!r}, and cannot reach this test's database. Set "
         f"DATABASES[{alias!r}]['TEST']['NAME'] to a file, derive the test from TransactionTestCase instead of "
-        f"TestCase, list {alias!r} in its `databases`, and use --parallel only with processes that fork."
+        f"TestCase, and list {alias!r} in its `databases`. Run it without --parallel, or call "
+        "multiprocessing.set_start_method('fork') in manage.py."
     )
     if runs_jobs:
         raise ImproperlyConfigured(problem)
