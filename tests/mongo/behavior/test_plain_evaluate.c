@@ -221,7 +221,7 @@ static void changes_are_equal(void **state) {
        msg_mongo_change_extend("mark", &(msg_settle){.lease_ms = 9000, .until_ms = 4000000000000})},
       {"reject", msg_mongo_change_bury("mark", "$why")},
       {"revive", msg_mongo_change_revive()},
-      {"redrive", msg_mongo_change_redrive()}};
+      {"redrive", msg_mongo_change_redrive(false)}};
   (void)state;
   for (size_t i = 0; i < sizeof all / sizeof *all; i++) {
     compare(all[i].what, all[i].change);

@@ -86,10 +86,7 @@ int msg_mongo_redrive_matching(msg_mongo_session *s, msg_mongo_use *u, bson_t *f
                                int64_t *count, msg_err *err) {
   msg_mongo_groups groups = {0};
   msg_mongo_result result = {0};
-  bson_t *change = msg_mongo_change_redrive();
-  if (s->place->kind == MSG_MONGO_APART) /* Only a delayed message is moved on from here. */
-    BCON_APPEND(change, "4", "{", "$set", "{", "sq.state", BCON_UTF8("delayed"), "sq.until", "{",
-                "$cond", "[", "$sq.wait_for", "$sq.until", "$$NOW", "]", "}", "}", "}");
+  bson_t *change = msg_mongo_change_redrive(s->place->kind == MSG_MONGO_APART);
   BSON_APPEND_UTF8(filter, "sq.state", "dead");
   int rc = msg_mongo_groups_find(s, u, filter, &groups, err);
   if (rc == MSG_OK)

@@ -1,5 +1,5 @@
 /* change.h - the pipelines that move a message from one state to another. Each is to be destroyed;
- * each keeps fields it does not know. NULL: memory is out. */
+ * each keeps fields it does not know. */
 #ifndef MSG_MONGO_CHANGE_H
 #define MSG_MONGO_CHANGE_H
 
@@ -41,12 +41,16 @@ bson_t *msg_mongo_change_promote(bool fair);
 bson_t *msg_mongo_change_yield(void);
 /** An expired head becomes a follower, which no claim takes and no sweep promotes. */
 bson_t *msg_mongo_change_demote(void);
-/** From the dead: ready or delayed; in a group, a follower. A job with wait_for waits again. */
-bson_t *msg_mongo_change_redrive(void);
+/** From the dead: ready or delayed; in a group, a follower. A job with wait_for waits again. A job
+ *  that is `apart` is always delayed, because the sweep moves no other from there. */
+bson_t *msg_mongo_change_redrive(bool apart);
 /** The same for a job whose ending is undone. It keeps its attempts, so the next claim makes it a
  *  dead letter if they have reached the limit. */
 bson_t *msg_mongo_change_revive(void);
 /** A job stops waiting for its set. If it is `apart`, it stays delayed until the sweep moves it. */
 bson_t *msg_mongo_change_end_wait(bool apart);
+
+/** Returns an expression for the recipients that a message has once its delay has ended. */
+bson_t *msg_mongo_real_recipients(void);
 
 #endif

@@ -8,18 +8,13 @@
 
 #include "base/mem.h"
 #include "base/real.h"
+#include "store/mongo/format/json_reader.h"
 
 #define DEPTH_MAX 80 /* the server takes 100 levels */
 
 /* ---- text to BSON ---- */
 
-struct reader {
-  const char *at;
-  bool failed, nomem;
-  const char *problem; /* Why well-formed JSON was refused, or NULL. */
-};
-
-static void refuse(struct reader *r, const char *problem) {
+static void refuse(msg_json_reader *r, const char *problem) {
   if (!r->failed)
     r->problem = problem;
   r->failed = true;
@@ -35,20 +30,21 @@ static bool is_bson_string(const char *s, size_t n) {
   return true;
 }
 
-static void skip_space(struct reader *r) {
+static void skip_space(msg_json_reader *r) {
   while (*r->at == ' ' || *r->at == '\t' || *r->at == '\n' || *r->at == '\r')
     r->at++;
 }
 
-static bool take(struct reader *r, char c) {
+bool msg_mongo_json_take(msg_json_reader *r, const char *token) {
   skip_space(r);
-  if (*r->at != c)
-    return false;
-  r->at++;
-  return true;
+  size_t n = 0;
+  while (token[n] && r->at[n] == token[n])
+    n++;
+  r->at += token[n] ? 0 : n;
+  return !token[n];
 }
 
-static unsigned hex4(struct reader *r) {
+static unsigned hex4(msg_json_reader *r) {
   unsigned v = 0;
   for (int i = 0; i < 4; i++) {
     char c = *r->at;
@@ -77,10 +73,10 @@ static void append_utf8(msg_str *s, unsigned c) {
 }
 
 /* After the backslash and the 'u'. */
-static void read_unicode(struct reader *r, msg_str *out) {
+static void read_unicode(msg_json_reader *r, msg_str *out) {
   unsigned c = hex4(r);
   if (c >= 0xD800 && c < 0xDC00 && r->at[0] == '\\' && r->at[1] == 'u') {
-    struct reader ahead = {.at = r->at + 2};
+    msg_json_reader ahead = {.at = r->at + 2};
     unsigned low = hex4(&ahead);
     if (!ahead.failed && low >= 0xDC00 && low < 0xE000) {
       r->at = ahead.at;
@@ -90,7 +86,7 @@ static void read_unicode(struct reader *r, msg_str *out) {
   append_utf8(out, c);
 }
 
-static void read_escape(struct reader *r, msg_str *out) {
+static void read_escape(msg_json_reader *r, msg_str *out) {
   static const char from[] = "\"\\/bfnrt", to[] = "\"\\/\b\f\n\r\t";
   const char *known = *r->at ? strchr(from, *r->at) : NULL;
   if (known) {
@@ -104,11 +100,7 @@ static void read_escape(struct reader *r, msg_str *out) {
   }
 }
 
-static void read_string(struct reader *r, msg_str *out) {
-  if (!take(r, '"')) {
-    r->failed = true;
-    return;
-  }
+static void unescape(msg_json_reader *r, msg_str *out) {
   while (!r->failed && *r->at != '"') {
     size_t n = strcspn(r->at, "\"\\");
     msg_str_appendn(out, r->at, n);
@@ -120,10 +112,28 @@ static void read_string(struct reader *r, msg_str *out) {
       r->failed = true;
     }
   }
-  r->at += !r->failed;
   if (out->nomem)
     r->failed = r->nomem = true;
-  else if (!is_bson_string(out->s, out->n))
+}
+
+/* A string without escapes needs no memory, so a template cannot fail for the lack of it. */
+static void read_string(msg_json_reader *r, msg_json_string *out) {
+  if (!msg_mongo_json_take(r, "\"")) {
+    r->failed = true;
+    return;
+  }
+  size_t n = strcspn(r->at, "\"\\");
+  if (r->at[n] == '"') {
+    out->s = r->at;
+    r->at += n;
+  } else {
+    unescape(r, &out->unescaped);
+    out->s = out->unescaped.s;
+    n = out->unescaped.n;
+  }
+  out->n = (int)n;
+  r->at += !r->failed;
+  if (!r->failed && !is_bson_string(out->s, n))
     refuse(r, "a string with an unpaired surrogate or invalid UTF-8");
 }
 
@@ -155,7 +165,7 @@ static bool double_keeps(const char *text, size_t n, bool whole, double d) {
   return same == significant;
 }
 
-static void read_number(struct reader *r, bson_t *doc, const char *key, int len) {
+static void read_number(msg_json_reader *r, bson_t *doc, const char *key, int len) {
   size_t n = strspn(r->at, "+-0123456789.eE");
   char *end = NULL;
   if (n == 0) {
@@ -181,95 +191,85 @@ static void read_number(struct reader *r, bson_t *doc, const char *key, int len)
   r->at += n;
 }
 
-static bool take_word(struct reader *r, const char *word) {
-  size_t n = strlen(word);
-  if (strncmp(r->at, word, n) != 0)
-    return false;
-  r->at += n;
-  return true;
-}
-
-static void read_value(struct reader *r, bson_t *doc, const char *key, int len, int depth);
-
-static void read_members(struct reader *r, bson_t *doc, int depth) {
-  if (take(r, '}'))
+void msg_mongo_json_read_key(msg_json_reader *r, msg_json_container *to, msg_json_string *key) {
+  if (to->is_array) {
+    key->n = (int)bson_uint32_to_string(to->n++, &key->s, key->digits, sizeof key->digits);
     return;
-  do {
-    msg_str key = MSG_STR_INIT;
-    skip_space(r);
-    read_string(r, &key);
-    if (key.n == 0)
-      refuse(r, "an empty key"); /* libmongoc would refuse the whole batch for it. */
-    else if (strlen(key.s) != key.n)
-      refuse(r, "a key with a NUL character");
-    r->failed = r->failed || !take(r, ':');
-    if (!r->failed)
-      read_value(r, doc, key.s, (int)key.n, depth);
-    msg_str_clear(&key);
-  } while (!r->failed && take(r, ','));
-  r->failed = r->failed || !take(r, '}');
+  }
+  read_string(r, key);
+  if (key->n == 0)
+    refuse(r, "an empty key"); /* libmongoc would refuse the whole batch for it. */
+  else if (memchr(key->s, 0, (size_t)key->n))
+    refuse(r, "a key with a NUL character");
+  r->failed = r->failed || !msg_mongo_json_take(r, ":");
 }
 
-static void read_elements(struct reader *r, bson_t *array, int depth) {
-  char buffer[16];
-  const char *key;
-  uint32_t i = 0;
-  if (take(r, ']'))
+void msg_mongo_json_read_items(msg_json_reader *r, msg_json_container *to) {
+  const char *close = to->is_array ? "]" : "}";
+  r->failed = r->failed || !msg_mongo_json_take(r, to->is_array ? "[" : "{");
+  if (r->failed || msg_mongo_json_take(r, close))
     return;
-  do {
-    size_t n = bson_uint32_to_string(i++, &key, buffer, sizeof buffer);
-    read_value(r, array, key, (int)n, depth);
-  } while (!r->failed && take(r, ','));
-  r->failed = r->failed || !take(r, ']');
+  do
+    r->read_item(r, to);
+  while (!r->failed && msg_mongo_json_take(r, ","));
+  r->failed = r->failed || !msg_mongo_json_take(r, close);
 }
 
-static void read_text(struct reader *r, bson_t *doc, const char *key, int len) {
-  msg_str s = MSG_STR_INIT;
-  read_string(r, &s);
+static void read_text(msg_json_reader *r, bson_t *doc, const char *key, int len) {
+  msg_json_string text = {0};
+  read_string(r, &text);
   if (!r->failed)
-    bson_append_utf8(doc, key, len, s.n ? s.s : "", (int)s.n);
-  msg_str_clear(&s);
+    bson_append_utf8(doc, key, len, text.s, text.n);
+  msg_str_clear(&text.unescaped);
 }
 
-static void read_word(struct reader *r, bson_t *doc, const char *key, int len) {
-  if (take_word(r, "true"))
+static void read_word(msg_json_reader *r, bson_t *doc, const char *key, int len) {
+  if (msg_mongo_json_take(r, "true"))
     bson_append_bool(doc, key, len, true);
-  else if (take_word(r, "false"))
+  else if (msg_mongo_json_take(r, "false"))
     bson_append_bool(doc, key, len, false);
-  else if (take_word(r, "null"))
+  else if (msg_mongo_json_take(r, "null"))
     bson_append_null(doc, key, len);
   else
     read_number(r, doc, key, len);
 }
 
-static void read_value(struct reader *r, bson_t *doc, const char *key, int len, int depth) {
+void msg_mongo_json_read_value(msg_json_reader *r, msg_json_container *to,
+                               const msg_json_string *key) {
   bson_t child;
   skip_space(r);
-  if (depth > DEPTH_MAX) {
+  if (to->depth > DEPTH_MAX) {
     refuse(r, "more than 80 levels of nesting");
   } else if (*r->at == '{') {
-    r->at++;
-    bson_append_document_begin(doc, key, len, &child);
-    read_members(r, &child, depth + 1);
-    bson_append_document_end(doc, &child);
+    bson_append_document_begin(to->doc, key->s, key->n, &child);
+    msg_mongo_json_read_items(r, &(msg_json_container){&child, false, 0, to->depth + 1});
+    bson_append_document_end(to->doc, &child);
   } else if (*r->at == '[') {
-    r->at++;
-    bson_append_array_begin(doc, key, len, &child);
-    read_elements(r, &child, depth + 1);
-    bson_append_array_end(doc, &child);
+    bson_append_array_begin(to->doc, key->s, key->n, &child);
+    msg_mongo_json_read_items(r, &(msg_json_container){&child, true, 0, to->depth + 1});
+    bson_append_array_end(to->doc, &child);
   } else if (*r->at == '"') {
-    read_text(r, doc, key, len);
+    read_text(r, to->doc, key->s, key->n);
   } else {
-    read_word(r, doc, key, len);
+    read_word(r, to->doc, key->s, key->n);
   }
 }
 
+static void read_item(msg_json_reader *r, msg_json_container *to) {
+  msg_json_string key = {0};
+  msg_mongo_json_read_key(r, to, &key);
+  if (!r->failed)
+    msg_mongo_json_read_value(r, to, &key);
+  msg_str_clear(&key.unescaped);
+}
+
 int msg_mongo_json_append(bson_t *doc, const char *key, const char *text, msg_err *err) {
-  struct reader r = {.at = text};
+  msg_json_reader r = {.at = text, .read_item = read_item};
   skip_space(&r);
   r.failed = *r.at != '{' && *r.at != '[';
   if (!r.failed)
-    read_value(&r, doc, key, -1, 0);
+    msg_mongo_json_read_value(&r, &(msg_json_container){.doc = doc},
+                              &(msg_json_string){.s = key, .n = -1});
   skip_space(&r);
   if (r.nomem)
     return msg_err_nomem(err);

@@ -18,49 +18,21 @@ void msg_mongo_append_item(bson_t *array, uint32_t *n, bson_t *item) {
 bson_t *msg_mongo_join(const char *op, bson_t *a, bson_t *b) {
   if (!a || !b)
     return a ? a : b;
-  bson_t *both = BCON_NEW(op, "[", BCON_DOCUMENT(a), BCON_DOCUMENT(b), "]");
-  bson_destroy(a);
-  bson_destroy(b);
-  return both;
+  return MSG_BSON({Name(op): [Take(a), Take(b)]});
 }
 
 void msg_mongo_append_oids(bson_t *doc, const char *key, const msg_oid *ids, size_t n) {
-  bson_t array;
-  char buffer[16];
-  const char *k;
-  BSON_APPEND_ARRAY_BEGIN(doc, key, &array);
-  for (size_t i = 0; i < n; i++) {
-    bson_uint32_to_string((uint32_t)i, &k, buffer, sizeof buffer);
-    msg_mongo_append_oid(&array, k, &ids[i]);
-  }
-  bson_append_array_end(doc, &array);
+  MSG_BSON_APPEND(doc, {Name(key): ObjectIds(ids, n)});
 }
 
 void msg_mongo_append_ids(bson_t *doc, const char *key, const char *op, const msg_oid *ids,
                           size_t n) {
-  bson_t in;
-  BSON_APPEND_DOCUMENT_BEGIN(doc, key, &in);
-  msg_mongo_append_oids(&in, op, ids, n);
-  bson_append_document_end(doc, &in);
+  MSG_BSON_APPEND(doc, {Name(key): {Name(op): ObjectIds(ids, n)}});
 }
 
 void msg_mongo_append_texts(bson_t *doc, const char *key, const char *op, char *const *texts,
                             size_t n, bool null) {
-  bson_t in, array;
-  char buffer[16];
-  const char *k;
-  BSON_APPEND_DOCUMENT_BEGIN(doc, key, &in);
-  BSON_APPEND_ARRAY_BEGIN(&in, op, &array);
-  for (size_t i = 0; i < n; i++) {
-    bson_uint32_to_string((uint32_t)i, &k, buffer, sizeof buffer);
-    BSON_APPEND_UTF8(&array, k, texts[i]);
-  }
-  if (null) {
-    bson_uint32_to_string((uint32_t)n, &k, buffer, sizeof buffer);
-    BSON_APPEND_NULL(&array, k);
-  }
-  bson_append_array_end(&in, &array);
-  bson_append_document_end(doc, &in);
+  MSG_BSON_APPEND(doc, {Name(key): {Name(op): [...Texts(texts, n), If(null) null]}});
 }
 
 /* The server turns such an expression into a range of an index. Without memory it matches all. */
@@ -95,36 +67,28 @@ void msg_mongo_append_cover(bson_t *doc, const char *key, const msg_texts *cover
 }
 
 void msg_mongo_append_alive(bson_t *doc, int64_t now_ms) {
-  BCON_APPEND(doc, "delete_at", "{", "$not", "{", "$lte", BCON_DATE_TIME(now_ms), "}", "}");
+  MSG_BSON_APPEND(doc, {"delete_at": {"$not": {"$lte": Date(now_ms)}}});
 }
 
 void msg_mongo_append_alive_now(bson_t *doc) {
-  bson_t now;
-  msg_mongo_now_expr(&now, 0);
-  BCON_APPEND(doc, "$expr", "{", "$or", "[", "{", "$lte", "[", BCON_UTF8("$delete_at"), BCON_NULL,
-              "]", "}", "{", "$gt", "[", BCON_UTF8("$delete_at"), BCON_DOCUMENT(&now), "]", "}",
-              "]", "}");
-  bson_destroy(&now);
+  MSG_BSON_APPEND(doc, {"$expr": {"$or": [{"$lte": ["$delete_at", null]},
+                                          {"$gt": ["$delete_at", Now(0)]}]}});
 }
 
 void msg_mongo_append_untaken(bson_t *doc) {
-  BCON_APPEND(doc, "processed_by", "{", "$in", "[", BCON_NULL, "[", "]", "]", "}");
+  MSG_BSON_APPEND(doc, {"processed_by": {"$in": [null, []]}});
 }
 
 void msg_mongo_append_done(bson_t *doc) {
-  BCON_APPEND(doc, "sq.state", BCON_UTF8("done"), "processed_by.0", "{", "$exists", BCON_BOOL(true),
-              "}");
+  MSG_BSON_APPEND(doc, {"sq.state": "done", "processed_by.0": {"$exists": true}});
 }
 
 void msg_mongo_append_there(bson_t *doc) {
-  bson_t done = BSON_INITIALIZER;
-  msg_mongo_append_done(&done);
-  BCON_APPEND(doc, "$nor", "[", BCON_DOCUMENT(&done), "]");
-  bson_destroy(&done);
+  MSG_BSON_APPEND(doc, {"$nor": [{"sq.state": "done", "processed_by.0": {"$exists": true}}]});
 }
 
 void msg_mongo_append_any_topic(bson_t *doc) {
-  BCON_APPEND(doc, "topic", "{", "$ne", BCON_BOOL(false), "}");
+  MSG_BSON_APPEND(doc, {"topic": {"$ne": false}});
 }
 
 void msg_mongo_now_expr(bson_t *out, int64_t plus_ms) {
@@ -137,16 +101,10 @@ void msg_mongo_now_expr(bson_t *out, int64_t plus_ms) {
 }
 
 bson_t *msg_mongo_waiting_since_expr(void) {
-  bson_t now;
-  msg_mongo_now_expr(&now, 0);
-  bson_t *not_due = BCON_NEW("$and", "[", "{", "$in", "[", BCON_UTF8("$sq.state"), "[", "delayed",
-                             "blocked", "]", "]", "}", "{", "$gt", "[", BCON_UTF8("$timestamp"),
-                             "{", "$toLong", BCON_DOCUMENT(&now), "}", "]", "}", "]");
-  bson_t *since = BCON_NEW("$cond", "[", BCON_DOCUMENT(not_due), BCON_NULL, "{", "$max", "[",
-                           BCON_UTF8("$timestamp"), BCON_UTF8("$sq.sent"), "]", "}", "]");
-  bson_destroy(not_due);
-  bson_destroy(&now);
-  return since;
+  return MSG_BSON({"$cond": [{"$and": [{"$in": ["$sq.state", ["delayed", "blocked"]]},
+                                       {"$gt": ["$timestamp", {"$toLong": Now(0)}]}]},
+                             null,
+                             {"$max": ["$timestamp", "$sq.sent"]}]});
 }
 
 void msg_mongo_append_quoted(msg_str *regex, const char *text) {
@@ -170,7 +128,7 @@ bson_t *msg_mongo_record_range(const msg_record_range *range) {
   char *from = bson_strdup_printf("%s/%s", range->kind, range->from ? range->from : "");
   char *to = range->to ? bson_strdup_printf("%s/%s", range->kind, range->to)
                        : bson_strdup_printf("%s%c", range->kind, '/' + 1);
-  bson_t *filter = BCON_NEW("_id", "{", "$gte", BCON_UTF8(from), "$lt", BCON_UTF8(to), "}");
+  bson_t *filter = MSG_BSON({"_id": {"$gte": Text(from), "$lt": Text(to)}});
   bson_free(from);
   bson_free(to);
   return filter;

@@ -6,6 +6,7 @@
 #include "store/mongo/format/document.h"
 #include "store/mongo/format/driver.h"
 #include "store/mongo/format/lists.h"
+#include "store/mongo/format/template.h"
 #include "store/records.h"
 #include "store/types.h"
 

@@ -45,27 +45,22 @@ static bool fits_a_command(const msg_term *t) {
 static bson_t *compare_text(const msg_term *t, const char *path) {
   static const char *const OPERATORS[] = {"$in", "$ne", "$lt", "$lte", "$gt", "$gte"};
   if (t->op != MSG_TERM_IN)
-    return BCON_NEW(path, "{", OPERATORS[t->op], BCON_UTF8(t->values->p), "}");
-  bson_t *query = bson_new();
+    return MSG_BSON({Name(path): {Name(OPERATORS[t->op]): Text(t->values->p)}});
   char **texts = bson_malloc(t->n * sizeof *texts);
   for (size_t i = 0; i < t->n; i++)
     texts[i] = t->values[i].p;
-  msg_mongo_append_texts(query, path, "$in", texts, t->n, false);
+  bson_t *query = MSG_BSON({Name(path): {"$in": Texts(texts, t->n)}});
   bson_free(texts);
   return query;
 }
 
 static bson_t *exclude(const msg_term *t, const char *path, int64_t from, int64_t to) {
-  bool (*append)(bson_t *, const char *, int, int64_t) =
-      SOURCES[t->field].is_date ? bson_append_date_time : bson_append_int64;
-  bson_t gap = BSON_INITIALIZER;
-  if (from > INT64_MIN || to == INT64_MAX)
-    append(&gap, "$gte", -1, from);
-  if (to < INT64_MAX)
-    append(&gap, "$lte", -1, to);
-  bson_t *query = BCON_NEW(path, "{", "$not", BCON_DOCUMENT(&gap), "}");
-  bson_destroy(&gap);
-  return query;
+  const bool has_from = from > INT64_MIN || to == INT64_MAX, has_to = to < INT64_MAX;
+  if (SOURCES[t->field].is_date)
+    return MSG_BSON({Name(path): {"$not": {If(has_from) "$gte": Date(from),
+                                           If(has_to) "$lte": Date(to)}}});
+  return MSG_BSON({Name(path): {"$not": {If(has_from) "$gte": Long(from),
+                                         If(has_to) "$lte": Long(to)}}});
 }
 
 /* Other clients write fractions, and dates for numbers. The query therefore excludes the integers
@@ -76,18 +71,18 @@ static bson_t *compare_number(const msg_term *t, const char *path) {
   if (t->op == MSG_TERM_NE || t->op == MSG_TERM_LT || t->op == MSG_TERM_GT)
     return exclude(t, path, t->op == MSG_TERM_GT ? INT64_MIN : least,
                    t->op == MSG_TERM_LT ? INT64_MAX : least);
-  bson_t all = BSON_INITIALIZER;
-  uint32_t n = 0;
+  msg_auto_bson *all = bson_new();
   if (t->op != MSG_TERM_LE && least > INT64_MIN)
-    msg_mongo_append_item(&all, &n, exclude(t, path, INT64_MIN, least - 1));
+    MSG_BSON_APPEND(all, [Take(exclude(t, path, INT64_MIN, least - 1))]);
   if (t->op != MSG_TERM_GE && greatest < INT64_MAX)
-    msg_mongo_append_item(&all, &n, exclude(t, path, greatest + 1, INT64_MAX));
-  for (size_t i = 1; i < t->n && n < GAPS_MAX; i++)
-    if (v[i - 1].i < v[i].i && v[i - 1].i + 1 < v[i].i)
-      msg_mongo_append_item(&all, &n, exclude(t, path, v[i - 1].i + 1, v[i].i - 1));
-  bson_t *query = n ? BCON_NEW("$and", BCON_ARRAY(&all)) : NULL;
-  bson_destroy(&all);
-  return query;
+    MSG_BSON_APPEND(all, [Take(exclude(t, path, greatest + 1, INT64_MAX))]);
+  for (size_t i = 1, n = bson_count_keys(all); i < t->n && n < GAPS_MAX; i++) {
+    if (v[i - 1].i < v[i].i && v[i - 1].i + 1 < v[i].i) {
+      MSG_BSON_APPEND(all, [Take(exclude(t, path, v[i - 1].i + 1, v[i].i - 1))]);
+      n++;
+    }
+  }
+  return bson_empty(all) ? NULL : MSG_BSON({"$and": [...Doc(all)]});
 }
 
 /* Matches the documents that have a value at `path` which may meet the term. */
@@ -95,21 +90,19 @@ static bson_t *compare(const msg_term *t, const char *path) {
   bson_t *query = t->n == 0                     ? NULL
                   : t->values->type == MSG_TEXT ? compare_text(t, path)
                                                 : compare_number(t, path);
-  return msg_mongo_join("$and", query, BCON_NEW(path, "{", "$ne", BCON_NULL, "}"));
+  return msg_mongo_join("$and", query, MSG_BSON({Name(path): {"$ne": null}}));
 }
 
 /* Matches the documents that show the default. A text of another type counts as missing. */
 static bson_t *lacks(const msg_term *t, const char *path) {
-  return MSG_TERM_TEXTS >> t->field & 1 ? BCON_NEW(path, "{", "$not", "{", "$gte", "", "}", "}")
-                                        : BCON_NEW(path, BCON_NULL);
+  return MSG_TERM_TEXTS >> t->field & 1 ? MSG_BSON({Name(path): {"$not": {"$gte": ""}}})
+                                        : MSG_BSON({Name(path): null});
 }
 
 static bson_t *compare_exclusive(const msg_term *t) {
   if (!msg_term_admits(t, msg_value_int(0)))
-    return BCON_NEW("exclusive", "{", "$ne", BCON_BOOL(false), "}");
-  return msg_term_admits(t, msg_value_int(1))
-             ? NULL
-             : BCON_NEW("exclusive", "{", "$ne", BCON_BOOL(true), "}");
+    return MSG_BSON({"exclusive": {"$ne": false}});
+  return msg_term_admits(t, msg_value_int(1)) ? NULL : MSG_BSON({"exclusive": {"$ne": true}});
 }
 
 bson_t *msg_mongo_term_query(const msg_term *t, bool may_wait) {
@@ -124,8 +117,7 @@ bson_t *msg_mongo_term_query(const msg_term *t, bool may_wait) {
   if (msg_term_admits(t, source->missing))
     query = msg_mongo_join("$or", query, lacks(t, source->path));
   if (t->field == MSG_FIELD_DELETE_AT) /* Without that field, the ttl ends the lifetime. */
-    query = msg_mongo_join("$or", query,
-                           BCON_NEW("delete_at", BCON_NULL, "ttl", "{", "$ne", BCON_INT32(0), "}"));
+    query = msg_mongo_join("$or", query, MSG_BSON({"delete_at": null, "ttl": {"$ne": 0}}));
   if (!source->override || (t->field == MSG_FIELD_DELIVER_AT && !may_wait))
     return query;
   return msg_mongo_join("$or", compare(t, source->override),
