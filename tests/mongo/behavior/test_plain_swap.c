@@ -6,7 +6,7 @@
 #include <unistd.h>
 
 #include "store/mongo/client/pool.h"
-#include "store/mongo/client/run.h"
+#include "store/mongo/client/read.h"
 #include "store/mongo/open.h"
 #include "support/mongod.h"
 

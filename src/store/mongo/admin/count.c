@@ -13,7 +13,7 @@
 #include "store/mongo/client/clock.h"
 #include "store/mongo/client/fail.h"
 #include "store/mongo/client/pool.h"
-#include "store/mongo/client/run.h"
+#include "store/mongo/client/read.h"
 #include "store/mongo/format/query.h"
 #include "store/mongo/lifecycle/lease_acked.h"
 #include "store/mongo/lifecycle/seen_marks.h"

@@ -3,7 +3,7 @@
 #define MSG_MONGO_ADMIN_COUNT_H
 
 #include "store/mongo/catalog/place.h"
-#include "store/mongo/client/run.h"
+#include "store/mongo/client/read.h"
 #include "store/mongo/lifecycle/locks.h"
 
 /** Count the messages that match `filter` (NULL means all), grouped and sorted by the expression

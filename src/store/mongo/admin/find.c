@@ -5,7 +5,7 @@
 #include "store/mongo/admin/scan.h"
 #include "store/mongo/catalog/place_where.h"
 #include "store/mongo/client/clock.h"
-#include "store/mongo/client/run.h"
+#include "store/mongo/client/read.h"
 #include "store/mongo/lifecycle/seen_marks.h"
 
 #define FIRST_MAX 1000 /* Up to this limit, all rows are read before the first is given. */

@@ -8,7 +8,7 @@
 #include "base/mem.h"
 #include "store/mongo/client/clock.h"
 #include "store/mongo/client/fail.h"
-#include "store/mongo/client/run.h"
+#include "store/mongo/client/read.h"
 #include "store/mongo/client/statement.h"
 #include "store/mongo/client/updates.h"
 #include "store/mongo/format/document.h"

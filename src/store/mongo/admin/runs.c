@@ -2,7 +2,7 @@
 
 #include "base/mem.h"
 #include "store/mongo/client/clock.h"
-#include "store/mongo/client/run.h"
+#include "store/mongo/client/read.h"
 #include "store/mongo/format/query.h"
 #include "store/mongo/format/run_document.h"
 

@@ -5,7 +5,7 @@
 
 #include "base/str.h"
 #include "store/mongo/catalog/place_catalog.h"
-#include "store/mongo/client/run.h"
+#include "store/mongo/client/read.h"
 #include "store/mongo/format/document.h"
 
 #define ITEM      "shard key"

@@ -6,7 +6,7 @@
 #include "store/mongo/admin/admin.h"
 #include "store/mongo/catalog/place_where.h"
 #include "store/mongo/client/clock.h"
-#include "store/mongo/client/run.h"
+#include "store/mongo/client/read.h"
 #include "store/mongo/format/change.h"
 #include "store/mongo/format/query.h"
 #include "store/mongo/lifecycle/ending.h"

@@ -1,7 +1,7 @@
 #include "store/mongo/catalog/group_presence.h"
 
 #include "store/mongo/catalog/place.h"
-#include "store/mongo/client/run.h"
+#include "store/mongo/client/read.h"
 #include "store/mongo/format/query.h"
 
 void msg_mongo_note_grouped(msg_mongo_session *s) {

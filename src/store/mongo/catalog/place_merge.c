@@ -1,5 +1,5 @@
 #include "store/mongo/catalog/place_merge.h"
-#include "store/mongo/client/run.h"
+#include "store/mongo/client/read.h"
 
 #include <string.h>
 

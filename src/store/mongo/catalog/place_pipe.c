@@ -2,7 +2,7 @@
 
 #include <string.h>
 
-#include "store/mongo/client/run.h"
+#include "store/mongo/client/read.h"
 #include "store/mongo/format/query.h"
 
 #define TAG          "at"

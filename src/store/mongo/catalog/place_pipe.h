@@ -4,7 +4,7 @@
 
 #include "store/mongo/catalog/place.h"
 #include "store/mongo/client/pool.h"
-#include "store/mongo/client/run.h"
+#include "store/mongo/client/read.h"
 
 /* True of what is in a lane, in expressions. */
 #define MSG_MONGO_PIPE_LANE "$lane"

@@ -4,7 +4,7 @@
 
 #include "base/mem.h"
 #include "store/mongo/client/fail.h"
-#include "store/mongo/client/run.h"
+#include "store/mongo/client/read.h"
 
 /* ---- old nodes ---- */
 

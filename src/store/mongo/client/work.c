@@ -1,7 +1,7 @@
 #include "store/mongo/client/work.h"
 
 #include "store/mongo/client/fail.h"
-#include "store/mongo/client/run.h"
+#include "store/mongo/client/read.h"
 #include "store/mongo/client/write.h"
 
 #define PAUSE_MS 50

@@ -4,7 +4,7 @@
 #define MSG_MONGO_WORK_H
 
 #include "store/mongo/client/pool.h"
-#include "store/mongo/client/run.h"
+#include "store/mongo/client/read.h"
 
 /* One run of a work. */
 typedef struct msg_mongo_txn {

@@ -19,7 +19,7 @@
 #include "store/mongo/client/clock.h"
 #include "store/mongo/client/events.h"
 #include "store/mongo/client/pool.h"
-#include "store/mongo/client/run.h"
+#include "store/mongo/client/read.h"
 #include "store/mongo/consumer/claiming.h"
 #include "store/mongo/consumer/consumer.h"
 #include "store/mongo/format/change.h"

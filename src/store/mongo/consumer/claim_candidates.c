@@ -7,7 +7,7 @@
 #include "base/mem.h"
 #include "store/mongo/catalog/place.h"
 #include "store/mongo/catalog/place_topics.h"
-#include "store/mongo/client/run.h"
+#include "store/mongo/client/read.h"
 #include "store/mongo/consumer/claiming.h"
 #include "store/mongo/format/query.h"
 #include "store/mongo/lifecycle/group.h"

@@ -4,7 +4,7 @@
 #include "base/clock.h"
 #include "base/mem.h"
 #include "store/mongo/catalog/place_where.h"
-#include "store/mongo/client/run.h"
+#include "store/mongo/client/read.h"
 #include "store/mongo/consumer/claiming.h"
 #include "store/mongo/format/query.h"
 

@@ -2,7 +2,7 @@
 #include "store/mongo/catalog/indexes.h"
 #include "store/mongo/catalog/place_topics.h"
 #include "store/mongo/client/clock.h"
-#include "store/mongo/client/run.h"
+#include "store/mongo/client/read.h"
 #include "store/mongo/consumer/claiming.h"
 #include "store/mongo/consumer/consumer.h"
 #include "store/mongo/format/query.h"

@@ -5,7 +5,7 @@
 #include "base/mem.h"
 #include "model/options.h"
 #include "store/mongo/client/clock.h"
-#include "store/mongo/client/run.h"
+#include "store/mongo/client/read.h"
 #include "store/mongo/client/updates.h"
 #include "store/mongo/format/change.h"
 #include "store/mongo/format/query.h"

@@ -7,7 +7,7 @@
 #include "store/mongo/catalog/settle_split.h"
 #include "store/mongo/client/events.h"
 #include "store/mongo/client/pool.h"
-#include "store/mongo/client/run.h"
+#include "store/mongo/client/read.h"
 #include "store/mongo/client/updates.h"
 #include "store/mongo/consumer/consumer.h"
 #include "store/mongo/consumer/lapsed.h"

@@ -5,7 +5,7 @@
 #include "store/mongo/catalog/place_catalog.h"
 #include "store/mongo/client/clock.h"
 #include "store/mongo/client/pool.h"
-#include "store/mongo/client/run.h"
+#include "store/mongo/client/read.h"
 #include "store/mongo/format/query.h"
 #include "store/mongo/lifecycle/deadline.h"
 #include "store/mongo/lifecycle/group.h"

@@ -11,7 +11,7 @@
 #include "base/clock.h"
 #include "base/mem.h"
 #include "store/mongo/client/clock.h"
-#include "store/mongo/client/run.h"
+#include "store/mongo/client/read.h"
 
 #define REPAIR_MAX 256
 #define SAMPLE     32 /* followers read to learn which groups have some */

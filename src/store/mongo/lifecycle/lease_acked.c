@@ -4,7 +4,7 @@
 #include <stdlib.h>
 #include <string.h>
 
-#include "store/mongo/client/run.h"
+#include "store/mongo/client/read.h"
 #include "store/mongo/format/query.h"
 
 static int note_acked(void *arg, const bson_t *doc, msg_err *err) {

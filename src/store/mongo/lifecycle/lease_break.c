@@ -3,7 +3,7 @@
 
 #include "store/mongo/catalog/place.h"
 #include "store/mongo/client/clock.h"
-#include "store/mongo/client/run.h"
+#include "store/mongo/client/read.h"
 #include "store/mongo/format/change.h"
 #include "store/mongo/format/query.h"
 #include "store/mongo/lifecycle/lease.h"

@@ -1,6 +1,6 @@
 /* lease_tidy.c - documents of leases that are over. */
 #include "store/mongo/client/clock.h"
-#include "store/mongo/client/run.h"
+#include "store/mongo/client/read.h"
 #include "store/mongo/format/change.h"
 #include "store/mongo/format/query.h"
 #include "store/mongo/lifecycle/lease.h"

@@ -4,7 +4,7 @@
 #include <string.h>
 
 #include "model/topic.h"
-#include "store/mongo/client/run.h"
+#include "store/mongo/client/read.h"
 #include "store/mongo/format/change.h"
 #include "store/mongo/format/document.h"
 #include "store/mongo/format/query.h"

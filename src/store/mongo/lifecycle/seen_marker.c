@@ -2,7 +2,7 @@
  * hand-out, all that have gathered by one call. */
 #include "base/clock.h"
 #include "store/mongo/client/pool.h"
-#include "store/mongo/client/run.h"
+#include "store/mongo/client/read.h"
 #include "store/mongo/client/transaction_leftovers.h"
 #include "store/mongo/client/updates.h"
 #include "store/mongo/format/query.h"

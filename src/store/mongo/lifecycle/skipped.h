@@ -4,7 +4,7 @@
 #define MSG_MONGO_SKIPPED_H
 
 #include "store/mongo/client/events.h"
-#include "store/mongo/client/run.h"
+#include "store/mongo/client/read.h"
 
 /** Note those subscriptions in the envelopes. Values are read only if the queue has a match. */
 int msg_mongo_note_skipped(msg_mongo_session *s, msg_mongo_use *u,

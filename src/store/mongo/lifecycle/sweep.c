@@ -9,7 +9,7 @@
 #include "store/mongo/client/clock.h"
 #include "store/mongo/client/events.h"
 #include "store/mongo/client/pool.h"
-#include "store/mongo/client/run.h"
+#include "store/mongo/client/read.h"
 #include "store/mongo/client/transaction_leftovers.h"
 #include "store/mongo/format/change.h"
 #include "store/mongo/format/query.h"

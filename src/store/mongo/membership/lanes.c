@@ -14,7 +14,7 @@
 #include "store/mongo/catalog/queue.h"
 #include "store/mongo/client/clock.h"
 #include "store/mongo/client/pool.h"
-#include "store/mongo/client/run.h"
+#include "store/mongo/client/read.h"
 #include "store/mongo/client/updates.h"
 #include "store/mongo/format/document.h"
 #include "store/mongo/format/query.h"

@@ -6,7 +6,7 @@
 #include "base/str.h"
 #include "store/mongo/client/clock.h"
 #include "store/mongo/client/pool.h"
-#include "store/mongo/client/run.h"
+#include "store/mongo/client/read.h"
 #include "store/mongo/client/warnings.h"
 #include "store/mongo/format/document.h"
 #include "store/mongo/membership/membership.h"

@@ -9,7 +9,7 @@
 #include "store/mongo/catalog/place_catalog.h"
 #include "store/mongo/client/clock.h"
 #include "store/mongo/client/pool.h"
-#include "store/mongo/client/run.h"
+#include "store/mongo/client/read.h"
 #include "store/mongo/format/query.h"
 #include "store/mongo/membership/listen.h"
 #include "store/mongo/membership/membership.h"

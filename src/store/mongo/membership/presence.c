@@ -13,7 +13,7 @@
 #include "store/mongo/client/clock.h"
 #include "store/mongo/client/fail.h"
 #include "store/mongo/client/pool.h"
-#include "store/mongo/client/run.h"
+#include "store/mongo/client/read.h"
 #include "store/mongo/client/updates.h"
 #include "store/mongo/client/warnings.h"
 #include "store/mongo/lifecycle/seen_marks.h"

@@ -7,7 +7,7 @@
 #include "store/closed_nodes.h"
 #include "store/mongo/catalog/queue.h"
 #include "store/mongo/client/clock.h"
-#include "store/mongo/client/run.h"
+#include "store/mongo/client/read.h"
 #include "store/mongo/format/document.h"
 #include "store/mongo/membership/status_answers.h"
 

@@ -1,7 +1,7 @@
 #include "store/mongo/producer/check.h"
 
 #include "store/mongo/client/pool.h"
-#include "store/mongo/client/run.h"
+#include "store/mongo/client/read.h"
 #include "store/mongo/format/query.h"
 #include "store/mongo/lifecycle/compensation.h"
 #include "store/mongo/producer/put_combine.h"

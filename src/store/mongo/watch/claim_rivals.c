@@ -5,7 +5,7 @@
 #include "base/hash.h"
 #include "base/process.h"
 #include "store/mongo/client/clock.h"
-#include "store/mongo/client/run.h"
+#include "store/mongo/client/read.h"
 
 /* FNV-1a, and a mix of its high bits. */
 static uint64_t weight(const char *process, const msg_oid *id) {

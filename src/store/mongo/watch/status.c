@@ -10,7 +10,7 @@
 #include "store/mongo/admin/admin.h"
 #include "store/mongo/catalog/place_catalog.h"
 #include "store/mongo/client/clock.h"
-#include "store/mongo/client/run.h"
+#include "store/mongo/client/read.h"
 #include "store/mongo/consumer/consumer.h"
 #include "store/mongo/format/query.h"
 #include "store/mongo/membership/status_answers.h"

@@ -15,7 +15,7 @@
 #include "store/mongo/catalog/place_where.h"
 #include "store/mongo/client/clock.h"
 #include "store/mongo/client/pool.h"
-#include "store/mongo/client/run.h"
+#include "store/mongo/client/read.h"
 #include "store/mongo/client/warnings.h"
 #include "store/mongo/lifecycle/timers.h"
 #include "store/mongo/membership/tend.h"

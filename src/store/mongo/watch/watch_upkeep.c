@@ -8,7 +8,7 @@
 #include "store/mongo/client/clock.h"
 #include "store/mongo/client/events.h"
 #include "store/mongo/client/pool.h"
-#include "store/mongo/client/run.h"
+#include "store/mongo/client/read.h"
 #include "store/mongo/format/query.h"
 #include "store/mongo/lifecycle/deadline.h"
 #include "store/mongo/lifecycle/finished.h"

@@ -1,5 +1,5 @@
 /* run.c - commands: every one from the primary, bounded, and tried again where that is safe. */
-#include "store/mongo/client/run.h"
+#include "store/mongo/client/read.h"
 #include "store/mongo/client/fail.h"
 #include "store/mongo/client/plain.h"
 #include "store/mongo/client/pool.h"
