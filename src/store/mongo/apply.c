@@ -40,7 +40,7 @@ struct applying {
   bool worked;             /* the work was done: what fails then is the commit */
 };
 
-static int work(msg_mongo_txn *t, void *arg, msg_err *err) {
+static int work(msg_mongo_session *s, msg_mongo_use *u, void *arg, msg_err *err) {
   struct applying *a = arg;
   msg_mongo_putting p = {.actor = a->actor,
                          .items = a->unit->puts,
@@ -52,20 +52,20 @@ static int work(msg_mongo_txn *t, void *arg, msg_err *err) {
   /* In a transaction the receipt goes first, to stop a replay early. Without one it goes last, so
    * that an interruption repeats the batch instead of losing it. */
   const msg_receipt *receipt = a->unit->receipt;
-  if (receipt && t->session)
-    rc = msg_mongo_outbox_receipt_write(t, receipt, err);
+  if (receipt && u->attempt.session)
+    rc = msg_mongo_outbox_receipt_write(s, u, receipt, err);
   if (rc == MSG_OK && a->unit->step_count > 0)
-    rc = msg_mongo_steps_add(t, a->unit, err);
+    rc = msg_mongo_steps_add(s, u, a->unit, err);
   if (rc == MSG_OK)
-    rc = msg_mongo_settle_unit(t, a->unit, &a->settled, err);
+    rc = msg_mongo_settle_unit(s, u, a->unit, &a->settled, err);
   if (rc == MSG_OK)
-    rc = msg_mongo_records_change(t, a->unit->changes, a->unit->change_count, false, err);
+    rc = msg_mongo_records_change(s, u, a->unit->changes, a->unit->change_count, false, err);
   if (rc == MSG_OK && p.n > 0)
-    rc = msg_mongo_put_work(t, &p, err);
+    rc = msg_mongo_put_work(s, u, &p, err);
   if (rc == MSG_OK)
-    rc = msg_mongo_signals_add(t, a->unit, err);
-  if (rc == MSG_OK && receipt && !t->session)
-    rc = msg_mongo_outbox_receipt_write(t, receipt, err);
+    rc = msg_mongo_signals_add(s, u, a->unit, err);
+  if (rc == MSG_OK && receipt && !u->attempt.session)
+    rc = msg_mongo_outbox_receipt_write(s, u, receipt, err);
   a->worked = a->worked || rc == MSG_OK; /* An earlier run may have committed. */
   return rc;
 }
@@ -106,13 +106,13 @@ static int put_alone(msg_mongo_session *s, const msg_actor *actor, msg_unit *uni
   return rc;
 }
 
-static int probe_records(msg_mongo_txn *t, void *arg, msg_err *err) {
+static int probe_records(msg_mongo_session *s, msg_mongo_use *u, void *arg, msg_err *err) {
   char name[MSG_OID_HEX + 1];
   msg_oid unique = msg_oid_new();
   (void)arg;
   msg_oid_hex(&unique, name);
   const msg_change probe[] = {{"probe", name, "", NULL}, {"probe", name, NULL, NULL}};
-  return msg_mongo_records_change(t, probe, 2, false, err);
+  return msg_mongo_records_change(s, u, probe, 2, false, err);
 }
 
 /* Where everything is and goes, before the transaction. */
@@ -216,9 +216,9 @@ int msg_mongo_apply(msg_session *base, const msg_actor *actor, msg_unit *unit, m
 
 /* --- record changes outside a transaction --------------------------------------------------- */
 
-static int restore_records(msg_mongo_txn *t, void *arg, msg_err *err) {
+static int restore_records(msg_mongo_session *s, msg_mongo_use *u, void *arg, msg_err *err) {
   const msg_unit *unit = arg;
-  return msg_mongo_records_change(t, unit->changes, unit->change_count, true, err);
+  return msg_mongo_records_change(s, u, unit->changes, unit->change_count, true, err);
 }
 
 static int run_alone(msg_mongo_session *s, msg_mongo_work run, void *arg, msg_err *err) {

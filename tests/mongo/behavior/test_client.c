@@ -14,7 +14,7 @@
 #include "store/mongo/client/cluster.h"
 #include "store/mongo/client/pool.h"
 #include "store/mongo/client/pool_bounded.h"
-#include "store/mongo/client/updates.h"
+#include "store/mongo/client/write.h"
 #include "store/mongo/format/document.h"
 #include "store/mongo/format/uri.h"
 #include "store/mongo/open.h"
@@ -274,8 +274,6 @@ static void large_updates_are_split_and_report_their_errors(void **state) {
   enum { UPDATES = 18, TEXT_BYTES = 1024 * 1024, IMMUTABLE_FIELD = 66 };
   static char text[TEXT_BYTES];
   msg_mongo_use u;
-  msg_mongo_txn t = {.u = &u, .opts = BSON_INITIALIZER};
-  msg_mongo_updates updates;
   msg_err err = MSG_ERR_INIT;
   (void)state;
   msg_mongo_store *store = open_store(NULL);
@@ -287,19 +285,19 @@ static void large_updates_are_split_and_report_their_errors(void **state) {
   bson_t *count = BCON_NEW("$inc", "{", "n", BCON_INT32(1), "}");
   bson_t *invalid = BCON_NEW("$set", "{", "_id", BCON_INT32(2), "}");
 
-  msg_mongo_updates_begin(&updates, &t, "updates", "test");
-  msg_mongo_updates_add(&updates, one, count, MSG_MONGO_UPSERT);
-  msg_mongo_updates_add(&updates, absent, count, MSG_MONGO_UPSERT);
+  msg_mongo_bulk bulk = msg_mongo_bulk_begin(&u, "updates", "test");
+  msg_mongo_bulk_add(&bulk, one, count, MSG_MONGO_UPSERT);
+  msg_mongo_bulk_add(&bulk, absent, count, MSG_MONGO_UPSERT);
   for (int i = 0; i < UPDATES; i++)
-    msg_mongo_updates_add(&updates, large, count, MSG_MONGO_WRITE_MANY);
-  assert_int_equal(msg_mongo_updates_finish(&updates, &err), MSG_EXISTS);
-  assert_int_equal(updates.matched, 1 + UPDATES);
+    msg_mongo_bulk_add(&bulk, large, count, MSG_MONGO_WRITE_MANY);
+  assert_int_equal(msg_mongo_bulk_finish(&bulk, &err), MSG_EXISTS);
+  assert_int_equal(bulk.matched, 1 + UPDATES);
 
-  msg_mongo_updates_begin(&updates, &t, "updates", "test");
-  msg_mongo_updates_add(&updates, absent, count, MSG_MONGO_UPSERT);
-  msg_mongo_updates_add(&updates, one, invalid, MSG_MONGO_WRITE_ONE);
-  msg_mongo_updates_add(&updates, absent, count, MSG_MONGO_UPSERT);
-  assert_int_equal(msg_mongo_updates_finish(&updates, &err), MSG_BACKEND);
+  bulk = msg_mongo_bulk_begin(&u, "updates", "test");
+  msg_mongo_bulk_add(&bulk, absent, count, MSG_MONGO_UPSERT);
+  msg_mongo_bulk_add(&bulk, one, invalid, MSG_MONGO_WRITE_ONE);
+  msg_mongo_bulk_add(&bulk, absent, count, MSG_MONGO_UPSERT);
+  assert_int_equal(msg_mongo_bulk_finish(&bulk, &err), MSG_BACKEND);
   assert_int_equal(err.native, IMMUTABLE_FIELD);
 
   bson_destroy(invalid);

@@ -9,22 +9,22 @@
 
 enum { PATIENCE_MS = 30000, URI_MAX = 1200 };
 
-static int count_up(msg_mongo_txn *t, msg_err *err) {
+static int count_up(msg_mongo_use *u, msg_err *err) {
   bson_t *all = bson_new(), *count = BCON_NEW("$inc", "{", "n", BCON_INT32(1), "}");
-  int rc = msg_mongo_txn_update(t, "silent", "test", all, count, NULL, err);
+  int rc = msg_mongo_update(u, "silent", "test", all, count, NULL, err);
   bson_destroy(count);
   bson_destroy(all);
   return rc;
 }
 
-static int fall_silent(msg_mongo_txn *t, void *runs, msg_err *err) {
+static int fall_silent(msg_mongo_session *s, msg_mongo_use *u, void *runs, msg_err *err) {
   ++*(int *)runs;
-  int rc = count_up(t, err);
+  int rc = count_up(u, err);
   msg_clock_sleep_ms(300);
-  msg_mongo_leftovers_end(t->u->store);
+  msg_mongo_leftovers_end(s->store);
   msg_clock_sleep_ms(MSG_MONGO_SILENT_MS + 100);
-  msg_mongo_leftovers_end(t->u->store);
-  return rc == MSG_OK ? count_up(t, err) : rc;
+  msg_mongo_leftovers_end(s->store);
+  return rc == MSG_OK ? count_up(u, err) : rc;
 }
 
 static void a_silent_transaction_is_killed_but_its_repeat_is_not(void **state) {

@@ -7,6 +7,7 @@
 
 #include "store/mongo/client/pool.h"
 #include "store/mongo/client/read.h"
+#include "store/mongo/client/write.h"
 #include "store/mongo/open.h"
 #include "support/mongod.h"
 
@@ -44,17 +45,17 @@ static int64_t write_with_fault(const bson_t *change, double probability, bson_t
   msg_mongo_session session = {
       .base.store = store, .store = (msg_mongo_store *)store, .write_timeout_ms = TIMEOUT_MS};
   msg_mongo_use use;
-  msg_mongo_result result;
+  int64_t matched;
   bson_t *all = BCON_NEW("$expr", "{", "$gt", "[", "$_id", BCON_INT32(-1), "]", "}");
   session.store->plain = true;
   assert_int_equal(msg_mongo_take_bounded(&session, "write", &use, &err), MSG_OK);
-  int rc = msg_mongo_update(&use, NAME, "write", all, change, &result, &err);
+  int rc = msg_mongo_update(&use, NAME, "write", all, change, &matched, &err);
   msg_mongo_give(&use);
   bson_destroy(all);
   bson_destroy(fault);
   store->ops->store_close(store);
   assert_true(rc == MSG_OK || rc == MSG_UNAVAILABLE);
-  return rc == MSG_OK ? result.matched + result.deleted : -1;
+  return rc == MSG_OK ? matched : -1;
 }
 
 static int64_t delete_with_delay(int32_t delay_ms) {

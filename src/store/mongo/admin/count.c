@@ -323,20 +323,17 @@ static int by_text(const void *a, const void *b) {
   return strcmp(*(char *const *)a, *(char *const *)b);
 }
 
-static int queue_names(msg_mongo_session *s, msg_mongo_use *u, msg_texts *out, msg_err *err) {
-  mongoc_database_t *db = mongoc_client_get_database(u->client, s->store->db);
-  bson_error_t error;
+static int queue_names(msg_mongo_use *u, msg_texts *out, msg_err *err) {
   char queue[MSG_MONGO_NAME_MAX];
-  char **names = mongoc_database_get_collection_names_with_opts(db, NULL, &error);
-  int rc = names ? MSG_OK : msg_mongo_fail(s->store, "count", &error, NULL, err);
-  for (size_t i = 0; rc == MSG_OK && names[i]; i++)
-    if (msg_mongo_queue_of_collection(names[i], queue) && !msg_texts_have(out, queue) &&
+  msg_texts names = {0};
+  int rc = msg_mongo_collection_names(u, "count", &names, err);
+  for (size_t i = 0; rc == MSG_OK && i < names.n; i++)
+    if (msg_mongo_queue_of_collection(names.at[i], queue) && !msg_texts_have(out, queue) &&
         msg_texts_add(out, queue) != MSG_OK)
       rc = msg_err_nomem(err);
   if (out->n > 1)
     qsort(out->at, out->n, sizeof *out->at, by_text);
-  bson_strfreev(names);
-  mongoc_database_destroy(db);
+  msg_texts_clear(&names);
   return rc;
 }
 
@@ -358,7 +355,7 @@ static int census_load(struct census *all, msg_err *err) {
   int rc = msg_mongo_take_for_call(all->s, "count", &u, err);
   if (rc != MSG_OK)
     return rc;
-  rc = queue_names(all->s, &u, &all->names, err);
+  rc = queue_names(&u, &all->names, err);
   msg_mongo_give(&u);
   if (rc == MSG_OK && !(all->audiences = msg_zalloc((all->names.n + 1) * sizeof *all->audiences)))
     rc = msg_err_nomem(err);
@@ -463,7 +460,7 @@ int msg_mongo_orphaned_lanes(msg_mongo_session *s, msg_mongo_use *u, msg_mongo_p
     return rc;
   rc = msg_texts_add(&queues, s->queue->name);
   if (rc == MSG_OK && s->queue->layout->topics) /* On multi, all queues share the lanes. */
-    rc = queue_names(s, u, &queues, NULL);
+    rc = queue_names(u, &queues, NULL);
   for (size_t i = 0; rc == MSG_OK && i < queues.n; i++)
     rc = keep_orphans(s, u, queues.at[i], out);
   msg_texts_clear(&queues);

@@ -36,9 +36,10 @@ static int report(const struct telling *t, const char *item, const char *value,
 }
 
 /* What cannot be had is told as that. */
-static int tell_failure(const struct telling *t, const char *item, const bson_error_t *error) {
+static int tell_failure(const struct telling *t, const char *item, const bson_error_t *error,
+                        const bson_t *reply) {
   msg_err err = MSG_ERR_INIT;
-  msg_mongo_fail(t->s->store, item, error, NULL, &err);
+  msg_mongo_fail(t->s->store, item, error, reply, &err);
   return report(t, item, "unknown", err.text);
 }
 
@@ -158,7 +159,8 @@ static int tell_topology(const struct telling *t) {
                    "mongod with "
                    "--replSet";
   }
-  int rc = ok ? report(t, "topology", s.s ? s.s : "", advice) : tell_failure(t, "topology", &error);
+  int rc = ok ? report(t, "topology", s.s ? s.s : "", advice)
+              : tell_failure(t, "topology", &error, &reply);
   if (rc == MSG_OK && ok)
     rc = tell_arbiters(t, &reply);
   msg_str_clear(&s);
@@ -199,13 +201,16 @@ static int tell_concern(const struct telling *t) {
     else
       snprintf(text, sizeof text, "w: %lld", (long long)bson_iter_as_int64(&at));
   }
-  bson_destroy(&reply);
+  int rc = MSG_OK;
   if (!t->s->store->replicated)
-    return report(t, "default write concern", "w: 1 (standalone)", NULL);
-  if (!ok && error.code == MSG_MONGO_UNAUTHORIZED)
-    return report(t, "default write concern", "unknown without the role clusterMonitor", NULL);
-  if (!ok)
-    return tell_failure(t, "default write concern", &error);
+    rc = report(t, "default write concern", "w: 1 (standalone)", NULL);
+  else if (!ok && error.code == MSG_MONGO_UNAUTHORIZED)
+    rc = report(t, "default write concern", "unknown without the role clusterMonitor", NULL);
+  else if (!ok)
+    rc = tell_failure(t, "default write concern", &error, &reply);
+  bson_destroy(&reply);
+  if (!ok || !t->s->store->replicated)
+    return rc;
   return report(t, "default write concern", text,
                 majority
                     ? NULL

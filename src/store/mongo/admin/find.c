@@ -183,7 +183,7 @@ static int get_at(msg_mongo_session *at, msg_mongo_use *u, const msg_oid *id, ms
   bool gone = false;
   msg_mongo_append_oid(&filter, "_id", id);
   msg_mongo_append_there(&filter);
-  mongoc_cursor_t *cursor = msg_mongo_query(u, at->names.messages, &filter, NULL);
+  mongoc_cursor_t *cursor = msg_mongo_cursor(u, at->names.messages, &filter, NULL);
   int rc = msg_mongo_next(u, cursor, "get", &doc, err);
   if (rc == MSG_OK)
     rc = msg_mongo_is_acked(at, u, &acked, doc, &gone, err);

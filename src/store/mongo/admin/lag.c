@@ -9,6 +9,7 @@
 #include "store/mongo/catalog/place_catalog.h"
 #include "store/mongo/catalog/place_pipe.h"
 #include "store/mongo/client/clock.h"
+#include "store/mongo/client/read.h"
 #include "store/mongo/client/write.h"
 #include "store/mongo/format/document.h"
 #include "store/mongo/format/query.h"
@@ -130,10 +131,10 @@ static void count_missed(msg_mongo_session *s, msg_mongo_use *u, const subscript
   msg_mongo_field field = msg_mongo_pattern_field("sq_missed.", one->lag.pattern);
   bson_t *filter = BCON_NEW("_id", BCON_UTF8(one->lag.node));
   bson_t *change = BCON_NEW("$inc", "{", field.s, BCON_INT64(missed), "}");
-  bson_t reply;
-  bson_error_t error;
-  msg_mongo_write(u, s->names.participants, filter, change, NULL, &reply, &error);
-  bson_destroy(&reply);
+  msg_mongo_bulk bulk = msg_mongo_bulk_begin(u, s->names.participants, "count");
+  bulk.once = true;
+  msg_mongo_bulk_add(&bulk, filter, change, MSG_MONGO_WRITE_MANY);
+  (void)msg_mongo_bulk_finish(&bulk, NULL);
   bson_destroy(change);
   bson_destroy(filter);
 }

@@ -27,14 +27,14 @@ struct over {
 
 /* Leases that are over: what bears one afterwards was acked by it, and is only still to be
  * removed. */
-static int break_over(msg_mongo_txn *t, void *arg, msg_err *err) {
+static int break_over(msg_mongo_session *s, msg_mongo_use *u, void *arg, msg_err *err) {
   const struct over *w = arg;
   bson_t filter = BSON_INITIALIZER;
   bool plain;
   msg_mongo_append_topics(&filter, w->topics->at + w->from, w->n);
   BCON_APPEND(&filter, "sq.until", "{", "$lte", BCON_DATE_TIME(w->now_ms), "}", "sq.state",
               BCON_UTF8("claimed"), "sq.lease", BCON_BOOL(true));
-  int rc = msg_mongo_leases_break(t, "purge", &filter, &plain, NULL, NULL, err);
+  int rc = msg_mongo_leases_break(s, u, "purge", &filter, &plain, NULL, NULL, err);
   bson_destroy(&filter);
   return rc;
 }
@@ -85,13 +85,13 @@ static int purge(msg_mongo_session *s, msg_mongo_use *u, const msg_actor *actor,
 int msg_mongo_redrive_matching(msg_mongo_session *s, msg_mongo_use *u, bson_t *filter,
                                int64_t *count, msg_err *err) {
   msg_mongo_groups groups = {0};
-  msg_mongo_result result = {0};
+  int64_t matched = 0;
   bson_t *change = msg_mongo_change_redrive(s->place->kind == MSG_MONGO_APART);
   BSON_APPEND_UTF8(filter, "sq.state", "dead");
   int rc = msg_mongo_groups_find(s, u, filter, &groups, err);
   if (rc == MSG_OK)
-    rc = msg_mongo_update(u, s->names.messages, "redrive", filter, change, &result, err);
-  *count += result.matched;
+    rc = msg_mongo_update(u, s->names.messages, "redrive", filter, change, &matched, err);
+  *count += matched;
   if (rc == MSG_OK)
     rc = msg_mongo_groups_reorder(s, u, &groups, err);
   msg_mongo_groups_clear(&groups);

@@ -9,8 +9,7 @@
 #include "store/mongo/client/clock.h"
 #include "store/mongo/client/fail.h"
 #include "store/mongo/client/read.h"
-#include "store/mongo/client/statement.h"
-#include "store/mongo/client/updates.h"
+#include "store/mongo/client/write.h"
 #include "store/mongo/format/document.h"
 #include "store/mongo/format/query.h"
 
@@ -117,25 +116,25 @@ static bson_t *set_body(const char *body, int64_t version) {
 /* Updates one record, or deletes it if `change` is NULL. A compare-and-set must not simply be sent
  * again. findAndModify is the only such command that both carries a maxTimeMS and is retried by the
  * driver without being applied twice. PoppyDB has no retryable writes. */
-static bool change_record(msg_mongo_use *u, const char *collection, msg_mongo_statement one,
-                          bool *matched, bson_t *reply, bson_error_t *error) {
+static int change_record(msg_mongo_use *u, const char *collection, const char *what,
+                         msg_mongo_statement one, bool *matched, msg_err *err) {
   if (u->store->plain) {
-    bool ok = msg_mongo_statement_run(u, collection, one, NULL, reply, error);
-    *matched = msg_mongo_get_int(reply, "n", 0) > 0;
-    return ok;
+    msg_mongo_bulk bulk = msg_mongo_bulk_begin(u, collection, what);
+    bulk.once = true;
+    msg_mongo_bulk_add(&bulk, one.filter, one.change, one.kind);
+    const int rc = msg_mongo_bulk_finish(&bulk, err);
+    *matched = bulk.matched > 0;
+    return rc;
   }
-  bson_t *command = BCON_NEW("findAndModify", BCON_UTF8(collection), "query",
-                             BCON_DOCUMENT(one.filter), "fields", "{", "_id", BCON_INT32(1), "}");
-  if (one.change)
-    BCON_APPEND(command, "update", BCON_DOCUMENT(one.change), "upsert",
-                BCON_BOOL(one.kind == MSG_MONGO_UPSERT));
-  else
-    BSON_APPEND_BOOL(command, "remove", true);
-  bool ok = mongoc_client_write_command_with_opts(u->client, u->store->db, command,
-                                                  msg_mongo_write_opts(u, NULL), reply, error);
-  *matched = msg_mongo_get_int(reply, "lastErrorObject.n", 0) > 0;
-  bson_destroy(command);
-  return ok;
+  msg_auto_bson *command = MSG_BSON({
+    "findAndModify": Name(collection), "query": Doc(one.filter), "fields": {"_id": 1},
+    If(one.change) ...{"update": Doc(one.change), "upsert": Bool(one.kind == MSG_MONGO_UPSERT)},
+    If(!one.change) "remove": true});
+  bson_t reply;
+  const int rc = msg_mongo_write_command(u, u->store->db, what, command, &reply, err);
+  *matched = msg_mongo_get_int(&reply, "lastErrorObject.n", 0) > 0;
+  bson_destroy(&reply);
+  return rc;
 }
 
 /* Stores the record under `version`, or removes it if it has no body. */
@@ -145,35 +144,23 @@ static int write_record(msg_mongo_session *s, const msg_named_record *r, int64_t
   int rc = msg_mongo_take_bounded(s, r->kind, &u, err);
   if (rc != MSG_OK)
     return rc;
-  mongoc_collection_t *c = msg_mongo_collection(&u, s->queue->records);
-  bool inserts = r->body && r->version == MSG_RECORD_ABSENT, ok, written;
-  bson_t *doc = record_filter(r->kind, r->name, inserts ? version : r->version), reply;
-  bson_error_t error;
+  const bool inserts = r->body && r->version == MSG_RECORD_ABSENT;
+  const bool upserts = r->body && !inserts && r->version <= MSG_RECORD_ANY;
+  msg_auto_bson *doc = record_filter(r->kind, r->name, inserts ? version : r->version);
+  bool written;
   if (inserts) {
+    bson_error_t cause;
     BSON_APPEND_UTF8(doc, "body", r->body);
-    written = mongoc_collection_insert_one(c, doc, msg_mongo_write_opts(&u, NULL), &reply, &error);
-    ok = written || msg_mongo_is_duplicate(&error, &reply);
-  } else if (r->body) {
-    bson_t *change = set_body(r->body, version);
-    bool upserts = r->version <= MSG_RECORD_ANY;
-    msg_mongo_statement update = {doc, change, upserts ? MSG_MONGO_UPSERT : MSG_MONGO_WRITE_ONE,
-                                  NULL};
-    ok = change_record(&u, s->queue->records, update, &written, &reply, &error);
-    written = written || upserts;
-    bson_destroy(change);
+    rc = msg_mongo_insert(&u, s->queue->records, r->kind, &(const bson_t *){doc}, 1, &cause, err);
+    written = rc == MSG_OK;
+    rc = msg_mongo_is_duplicate(&cause) ? MSG_OK : rc;
   } else {
-    msg_mongo_statement removal = {.filter = doc, .kind = MSG_MONGO_WRITE_ONE};
-    ok = change_record(&u, s->queue->records, removal, &written, &reply, &error);
+    msg_auto_bson *change = r->body ? set_body(r->body, version) : NULL;
+    msg_mongo_statement one = {doc, change, upserts ? MSG_MONGO_UPSERT : MSG_MONGO_WRITE_ONE, NULL};
+    rc = change_record(&u, s->queue->records, r->kind, one, &written, err);
   }
-  if (!ok)
-    rc = msg_mongo_fail(s->store, r->kind, &error, &reply, err);
-  else if (!written)
-    rc = msg_record_conflict(r->kind, r->name, err);
-  bson_destroy(&reply);
-  bson_destroy(doc);
-  mongoc_collection_destroy(c);
   msg_mongo_give(&u);
-  return rc;
+  return rc == MSG_OK && !written && !upserts ? msg_record_conflict(r->kind, r->name, err) : rc;
 }
 
 int msg_mongo_record_put(msg_session *base, msg_named_record *record, msg_err *err) {
@@ -200,20 +187,19 @@ static void cancel_removal(msg_texts *removed, const char *id) {
 }
 
 /* One command stores all bodies. A second removes the records whose last change is a removal. */
-int msg_mongo_records_change(msg_mongo_txn *t, const msg_change *changes, size_t n, bool undo,
-                             msg_err *err) {
-  const char *collection = t->s->queue->records;
-  msg_mongo_updates updates;
+int msg_mongo_records_change(msg_mongo_session *s, msg_mongo_use *u, const msg_change *changes,
+                             size_t n, bool undo, msg_err *err) {
+  const char *collection = s->queue->records;
   msg_texts removed = {0};
   int rc = MSG_OK;
-  msg_mongo_updates_begin(&updates, t, collection, "commit");
+  msg_mongo_bulk bulk = msg_mongo_bulk_begin(u, collection, "commit");
   for (size_t i = 0; rc == MSG_OK && i < n; i++) {
     const msg_change *c = &changes[undo ? n - 1 - i : i];
     const char *body = undo ? c->previous : c->body;
     bson_t *filter = record_filter(c->kind, c->name, MSG_RECORD_ANY);
     if (body) {
       bson_t *change = set_body(body, msg_record_new_version());
-      msg_mongo_updates_add(&updates, filter, change, MSG_MONGO_UPSERT);
+      msg_mongo_bulk_add(&bulk, filter, change, MSG_MONGO_UPSERT);
       bson_destroy(change);
       cancel_removal(&removed, msg_mongo_get_text(filter, "_id"));
     } else if (msg_texts_add(&removed, msg_mongo_get_text(filter, "_id")) != MSG_OK) {
@@ -221,11 +207,11 @@ int msg_mongo_records_change(msg_mongo_txn *t, const msg_change *changes, size_t
     }
     bson_destroy(filter);
   }
-  int finished = msg_mongo_updates_finish(&updates, rc == MSG_OK ? err : NULL);
+  int finished = msg_mongo_bulk_finish(&bulk, rc == MSG_OK ? err : NULL);
   if (rc == MSG_OK && (rc = finished) == MSG_OK && removed.n > 0) {
     bson_t filter = BSON_INITIALIZER;
     msg_mongo_append_texts(&filter, "_id", "$in", removed.at, removed.n, false);
-    rc = msg_mongo_txn_delete(t, collection, "commit", &filter, NULL, err);
+    rc = msg_mongo_update(u, collection, "commit", &filter, NULL, NULL, err);
     bson_destroy(&filter);
   }
   msg_texts_clear(&removed);
@@ -238,7 +224,7 @@ int msg_mongo_record_remove_range(msg_session *base, const msg_record_range *ran
   bson_t *filter = msg_mongo_record_range(range);
   int rc = msg_mongo_take_bounded(s, range->kind, &u, err);
   if (rc == MSG_OK)
-    rc = msg_mongo_delete(&u, s->queue->records, range->kind, filter, NULL, err);
+    rc = msg_mongo_update(&u, s->queue->records, range->kind, filter, NULL, NULL, err);
   msg_mongo_give(&u);
   bson_destroy(filter);
   return rc;

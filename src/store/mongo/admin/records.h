@@ -14,7 +14,7 @@ int msg_mongo_record_remove(msg_session *base, const char *kind, const char *nam
 int msg_mongo_record_remove_range(msg_session *base, const msg_record_range *range, msg_err *err);
 int64_t msg_mongo_record_now_ms(msg_session *base);
 /** Makes the changes of a unit as part of a work, or restores what they replaced. */
-int msg_mongo_records_change(msg_mongo_txn *t, const msg_change *changes, size_t n, bool undo,
-                             msg_err *err);
+int msg_mongo_records_change(msg_mongo_session *s, msg_mongo_use *u, const msg_change *changes,
+                             size_t n, bool undo, msg_err *err);
 
 #endif

@@ -3,6 +3,7 @@
 #include "base/mem.h"
 #include "store/mongo/client/clock.h"
 #include "store/mongo/client/read.h"
+#include "store/mongo/client/write.h"
 #include "store/mongo/format/query.h"
 #include "store/mongo/format/run_document.h"
 
@@ -90,7 +91,7 @@ static int query_each_topic(listing *l, const char *runs, const msg_run_filter *
       "{", "$replaceWith", "$run", "}", "]");
   /* clang-format on */
   bson_t *opts = BCON_NEW("allowDiskUse", BCON_BOOL(true), "batchSize", BCON_INT32(INT32_MAX));
-  int rc = msg_mongo_aggregate(&l->u, runs, "runs", pipeline, opts, &l->cursor, &l->first, err);
+  int rc = msg_mongo_query(&l->u, runs, "runs", pipeline, opts, &l->cursor, &l->first, err);
   bson_destroy(opts);
   bson_destroy(pipeline);
   bson_destroy(&topics);
@@ -144,8 +145,7 @@ int msg_mongo_runs_find(msg_session *base, const msg_run_filter *filter, msg_run
   if (filter->topic_count && !s->store->plain)
     rc = query_each_topic(l, s->queue->runs, filter, query, err);
   else
-    rc = msg_mongo_query_first(&l->u, s->queue->runs, "runs", query, &opts, &l->cursor, &l->first,
-                               err);
+    rc = msg_mongo_query(&l->u, s->queue->runs, "runs", query, &opts, &l->cursor, &l->first, err);
   bson_destroy(query);
   bson_destroy(&opts);
   if (rc != MSG_OK)
@@ -164,11 +164,11 @@ int msg_mongo_runs_remove(msg_session *base, const msg_oid *id, const char *key,
   int rc = msg_mongo_take_bounded(s, "delete", &u, err);
   if (rc != MSG_OK)
     return rc;
-  msg_mongo_result result = {0};
+  int64_t deleted;
   bson_t filter = BSON_INITIALIZER;
   msg_mongo_append_run_id(&filter, "_id", id, key);
-  rc = msg_mongo_delete(&u, s->queue->runs, "delete", &filter, &result, err);
+  rc = msg_mongo_update(&u, s->queue->runs, "delete", &filter, NULL, &deleted, err);
   bson_destroy(&filter);
   msg_mongo_give(&u);
-  return rc == MSG_OK && result.deleted == 0 ? MSG_NOTFOUND : rc;
+  return rc == MSG_OK && deleted == 0 ? MSG_NOTFOUND : rc;
 }

@@ -11,6 +11,7 @@
 #include "store/mongo/catalog/place_pipe.h"
 #include "store/mongo/catalog/set_catalog.h"
 #include "store/mongo/client/clock.h"
+#include "store/mongo/client/read.h"
 #include "store/mongo/lifecycle/quarantine.h"
 #include "store/mongo/lifecycle/seen_marks.h"
 #include "store/mongo/lifecycle/steps.h"
@@ -164,7 +165,7 @@ static void query_one(msg_mongo_scan *scan, const struct query *q) {
   if (scan->most < INT64_MAX)
     BSON_APPEND_INT64(q->opts, "limit", scan->most);
   msg_mongo_rows_begin(
-      &scan->rows, msg_mongo_query(&scan->u, scan->places.at[0]->at.messages, q->filter, q->opts));
+      &scan->rows, msg_mongo_cursor(&scan->u, scan->places.at[0]->at.messages, q->filter, q->opts));
 }
 
 /* Keeps the first documents of each topic. Each state has its own ranks, and each lock adds one, so

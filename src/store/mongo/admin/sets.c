@@ -5,6 +5,7 @@
 #include "store/hold.h"
 #include "store/mongo/catalog/set_catalog.h"
 #include "store/mongo/client/clock.h"
+#include "store/mongo/client/work.h"
 #include "store/mongo/format/set_query.h"
 #include "store/mongo/lifecycle/sets.h"
 
@@ -43,18 +44,18 @@ static int add_hold(void *arg, const bson_t *doc, msg_err *err) {
   return rc;
 }
 
-static int count_at(msg_mongo_txn *t, const msg_mongo_place *place, struct listing *l,
-                    msg_err *err) {
+static int count_at(msg_mongo_session *s, msg_mongo_use *u, const msg_mongo_place *place,
+                    struct listing *l, msg_err *err) {
   const msg_texts one = {(char **)&l->name, 1, 1}, *sets = l->name ? &one : NULL;
   msg_mongo_ids locks = {0};
-  int rc = msg_mongo_locked_ids(t, place, &locks, err);
+  int rc = msg_mongo_locked_ids(s, u, place, &locks, err);
   const struct {
     bson_t *filter;
     msg_set weights;
   } counts[] = {{msg_mongo_unfinished_members(sets), {.unfinished = 1}},
                 {msg_mongo_locked_members(sets, &locks), {.unfinished = 1}},
                 {msg_mongo_dead_members(sets), {.dead = 1}},
-                {msg_mongo_waiting_jobs(sets, msg_mongo_now_ms(t->s->store)), {.waiting = 1}}};
+                {msg_mongo_waiting_jobs(sets, msg_mongo_now_ms(s->store)), {.waiting = 1}}};
   for (size_t i = 0; i < sizeof counts / sizeof counts[0]; i++) {
     l->weights = counts[i].weights;
     bson_t *pipeline = BCON_NEW("pipeline", "[", "{", "$match", BCON_DOCUMENT(counts[i].filter),
@@ -62,7 +63,7 @@ static int count_at(msg_mongo_txn *t, const msg_mongo_place *place, struct listi
                                 BCON_UTF8(l->weights.waiting ? "$sq.wait_for" : "$sq.part_of"), "n",
                                 "{", "$sum", BCON_INT32(1), "}", "}", "}", "]");
     if (rc == MSG_OK)
-      rc = msg_mongo_aggregate_each(t->u, place->at.messages, "count", pipeline, add_count, l, err);
+      rc = msg_mongo_each(u, place->at.messages, "count", pipeline, NULL, add_count, l, err);
     bson_destroy(pipeline);
     bson_destroy(counts[i].filter);
   }
@@ -70,18 +71,18 @@ static int count_at(msg_mongo_txn *t, const msg_mongo_place *place, struct listi
   return rc;
 }
 
-static int read_rows(msg_mongo_txn *t, void *arg, msg_err *err) {
+static int read_rows(msg_mongo_session *s, msg_mongo_use *u, void *arg, msg_err *err) {
   struct listing *l = arg;
   msg_mongo_places places = {0};
   msg_texts_clear(&l->names);
   l->weights = (msg_set){.holds = 1};
-  int rc = msg_mongo_holds_each(t, add_hold, l, err);
+  int rc = msg_mongo_holds_each(s, u, add_hold, l, err);
   if (rc == MSG_AUTH) /* A user who may not read records still sees the members. */
     rc = MSG_OK;
-  if (rc == MSG_OK && t->s->queue->uses_sets)
-    rc = msg_mongo_set_places(t, &places, err);
+  if (rc == MSG_OK && s->queue->uses_sets)
+    rc = msg_mongo_set_places(s, u, &places, err);
   for (size_t i = 0; rc == MSG_OK && i < places.n; i++)
-    rc = count_at(t, places.at[i], l, err);
+    rc = count_at(s, u, places.at[i], l, err);
   msg_mongo_places_clear(&places);
   return rc;
 }
@@ -145,8 +146,7 @@ static int describe_hold(void *arg, const bson_t *doc, msg_err *err) {
 
 int msg_mongo_holds_describe(msg_mongo_session *s, msg_mongo_use *u, msg_describe_fn fn, void *arg,
                              msg_err *err) {
-  msg_mongo_txn t = {.s = s, .u = u, .opts = BSON_INITIALIZER};
   int rc =
-      msg_mongo_holds_each(&t, describe_hold, &(struct report){s->queue->records, fn, arg}, err);
+      msg_mongo_holds_each(s, u, describe_hold, &(struct report){s->queue->records, fn, arg}, err);
   return rc == MSG_AUTH ? MSG_OK : rc; /* A user may lack the right to read records. */
 }

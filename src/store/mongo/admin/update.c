@@ -180,14 +180,14 @@ struct breaking {
   msg_texts done; /* its lease's token, if that is done */
 };
 
-static int break_in(msg_mongo_txn *t, void *arg, msg_err *err) {
+static int break_in(msg_mongo_session *s, msg_mongo_use *u, void *arg, msg_err *err) {
   struct breaking *w = arg;
   bson_t filter = BSON_INITIALIZER;
   bool plain;
   msg_texts_clear(&w->done);
   msg_mongo_append_oid(&filter, "_id", w->id);
   BSON_APPEND_UTF8(&filter, "sq.state", "claimed");
-  int rc = msg_mongo_leases_break(t, "change", &filter, &plain, &w->done, NULL, err);
+  int rc = msg_mongo_leases_break(s, u, "change", &filter, &plain, &w->done, NULL, err);
   bson_destroy(&filter);
   return rc;
 }
@@ -230,10 +230,8 @@ static int change(struct changing *w, int64_t *matched, msg_err *err) {
   if (rc != MSG_OK)
     return rc;
   bson_t filter = BSON_INITIALIZER, *how = change_of(w);
-  msg_mongo_result result = {0};
   append_guard(w, &filter);
-  rc = msg_mongo_update(w->u, w->s->names.messages, "update", &filter, how, &result, err);
-  *matched = result.matched;
+  rc = msg_mongo_update(w->u, w->s->names.messages, "update", &filter, how, matched, err);
   bson_destroy(how);
   bson_destroy(&filter);
   return rc;
@@ -328,23 +326,23 @@ static void append_expected(const struct removing *w, bson_t *filter) {
   bson_destroy(&untaken);
 }
 
-static int remove_key(msg_mongo_txn *t, const msg_message *m, msg_err *err) {
+static int remove_key(msg_mongo_session *s, msg_mongo_use *u, const msg_message *m, msg_err *err) {
   if (!m->topic || !m->key || (m->reason && strcmp(m->reason, MSG_REASON_IN_TRANSIT) == 0))
     return MSG_OK;
   bson_t *key = BCON_NEW("_id", "{", "t", BCON_UTF8(m->topic), "k", BCON_UTF8(m->key), "}");
   msg_mongo_append_oid(key, "msg", &m->id);
   BSON_APPEND_NULL(key, "copied"); /* A copy in another layout still needs the key. */
-  int rc = msg_mongo_txn_delete(t, t->s->names.keys, "delete", key, NULL, err);
+  int rc = msg_mongo_update(u, s->names.keys, "delete", key, NULL, NULL, err);
   bson_destroy(key);
   return rc;
 }
 
 /* The key goes first, because a key without its message would swallow the next send. If the message
  * stays, MSG_NOTFOUND aborts the transaction, which keeps the key too. */
-static int remove_work(msg_mongo_txn *t, void *arg, msg_err *err) {
+static int remove_work(msg_mongo_session *s, msg_mongo_use *u, void *arg, msg_err *err) {
   const struct removing *w = arg;
   int64_t deleted = 0;
-  int rc = remove_key(t, &w->read.m, err);
+  int rc = remove_key(s, u, &w->read.m, err);
   if (rc != MSG_OK)
     return rc;
   bson_t filter = BSON_INITIALIZER;
@@ -353,8 +351,8 @@ static int remove_work(msg_mongo_txn *t, void *arg, msg_err *err) {
   append_unleased(&filter);
   append_expected(w, &filter);
   msg_mongo_ending ending = {"delete", &filter, .policies = w->policies};
-  rc = t->session ? msg_mongo_end(t, &ending, &deleted, err)
-                  : msg_mongo_end_all(t->s, t->u, &ending, 0, &deleted, err);
+  rc = u->attempt.session ? msg_mongo_end(s, u, &ending, &deleted, err)
+                          : msg_mongo_end_all(s, u, &ending, 0, &deleted, err);
   bson_destroy(&filter);
   return rc == MSG_OK && deleted == 0 ? MSG_NOTFOUND : rc;
 }
@@ -370,10 +368,10 @@ static int note_followers(struct removing *w, msg_err *err) {
 
 /* Deletes a job without reading it first. MSG_NOTFOUND aborts the transaction, which brings back a
  * job that turns out not to be as expected. */
-static int remove_unread_work(msg_mongo_txn *t, void *arg, msg_err *err) {
+static int remove_unread_work(msg_mongo_session *s, msg_mongo_use *u, void *arg, msg_err *err) {
   struct removing *w = arg;
   struct changing *read = &w->read;
-  if (!t->session)
+  if (!u->attempt.session)
     return MSG_NOTFOUND;
   bson_t filter = BSON_INITIALIZER;
   msg_mongo_append_oid(&filter, "_id", read->id);
@@ -382,12 +380,12 @@ static int remove_unread_work(msg_mongo_txn *t, void *arg, msg_err *err) {
   msg_mongo_ending ending = {"delete", &filter, .policies = w->policies, .on_deleted = note,
                              .arg = read};
   read->there = false;
-  int rc = msg_mongo_end(t, &ending, NULL, err);
+  int rc = msg_mongo_end(s, u, &ending, NULL, err);
   bson_destroy(&filter);
   if (rc == MSG_OK && (!read->there || msg_expect_of(&read->m) != w->expect))
     rc = MSG_NOTFOUND;
   if (rc == MSG_OK)
-    rc = remove_key(t, &read->m, err);
+    rc = remove_key(s, u, &read->m, err);
   if (rc == MSG_OK)
     rc = note_followers(w, err);
   if (read->there)

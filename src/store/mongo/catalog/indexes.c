@@ -117,6 +117,7 @@ static int look(msg_mongo_use *u, const char *collection, const char *what,
   mongoc_collection_t *c = msg_mongo_collection(u, collection);
   mongoc_cursor_t *cursor = mongoc_collection_find_indexes_with_opts(c, NULL);
   const bson_t *doc;
+  const bson_t *reply;
   bson_error_t error;
   int rc = MSG_OK;
   *out = (struct listing){0};
@@ -133,8 +134,9 @@ static int look(msg_mongo_use *u, const char *collection, const char *what,
         out->lacks_ttl = msg_show(name);
     }
   }
-  if (mongoc_cursor_error(cursor, &error) && error.code != 26) /* no such collection */
-    rc = msg_mongo_fail(u->store, what, &error, NULL, err);
+  if (mongoc_cursor_error_document(cursor, &error, &reply) &&
+      error.code != 26) /* no such collection */
+    rc = msg_mongo_fail(u->store, what, &error, reply, err);
   mongoc_cursor_destroy(cursor);
   mongoc_collection_destroy(c);
   return rc;
@@ -340,13 +342,16 @@ static int ensure_once(msg_mongo_session *s, msg_mongo_use *u, const char *colle
 /* A drop aborts the index build. The retry lists the indexes again, because all are gone. */
 static int ensure(msg_mongo_session *s, msg_mongo_use *u, const char *collection,
                   const struct index *want, size_t n, msg_err *err) {
+  const msg_mongo_attempt work = msg_mongo_suspend(u); /* No transaction may create indexes. */
   msg_err own = MSG_ERR_INIT;
-  for (int attempt = 0; attempt < MSG_MONGO_GONE_MAX; attempt++) {
-    if (ensure_once(s, u, collection, want, n, CREATE, &own) == MSG_OK)
-      return MSG_OK;
-    if (own.domain != MSG_DOMAIN_SERVER || !msg_mongo_is_gone(own.native))
-      break;
-  }
+  int rc, attempts = 0;
+  do
+    rc = ensure_once(s, u, collection, want, n, CREATE, &own);
+  while (rc != MSG_OK && own.domain == MSG_DOMAIN_SERVER && msg_mongo_is_gone(own.native) &&
+         ++attempts < MSG_MONGO_GONE_MAX);
+  u->attempt = work;
+  if (rc == MSG_OK)
+    return rc;
   if (err)
     *err = own;
   return own.rc;

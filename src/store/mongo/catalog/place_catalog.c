@@ -6,6 +6,8 @@
 #include "store/mongo/catalog/place_pipe.h"
 #include "store/mongo/catalog/place_topics.h"
 #include "store/mongo/client/fail.h"
+#include "store/mongo/client/read.h"
+#include "store/mongo/format/template.h"
 
 static int is_wanted(const msg_mongo_session *s, msg_mongo_use *u, msg_mongo_place *p,
                      const msg_pattern *pattern, bool *out, msg_err *err) {
@@ -41,13 +43,21 @@ msg_mongo_place *msg_mongo_place_named(const msg_mongo_session *s, const char *c
   return msg_mongo_place_of(s->store, s->queue, MSG_MONGO_TOPIC, &at);
 }
 
-int msg_mongo_collection_names(const msg_mongo_session *s, msg_mongo_use *u, char ***out,
-                               msg_err *err) {
-  bson_error_t error;
-  mongoc_database_t *db = mongoc_client_get_database(u->client, s->store->db);
-  *out = mongoc_database_get_collection_names_with_opts(db, NULL, &error);
+int msg_mongo_collection_names(msg_mongo_use *u, const char *what, msg_texts *out, msg_err *err) {
+  msg_auto_bson *opts = MSG_BSON({"nameOnly": true});
+  mongoc_database_t *db = mongoc_client_get_database(u->client, u->store->db);
+  mongoc_cursor_t *cursor = mongoc_database_find_collections_with_opts(db, opts);
+  int rc;
+  for (const bson_t *doc; (rc = msg_mongo_next(u, cursor, what, &doc, err)) == MSG_OK;) {
+    const char *name = msg_mongo_get_text(doc, "name");
+    if (name && msg_texts_add(out, name) != MSG_OK) {
+      rc = msg_err_nomem(err);
+      break;
+    }
+  }
+  mongoc_cursor_destroy(cursor);
   mongoc_database_destroy(db);
-  return *out ? MSG_OK : msg_mongo_fail(s->store, "look for collections", &error, NULL, err);
+  return rc == MSG_NOTFOUND ? MSG_OK : rc;
 }
 
 /* ---- the lists ---- */
@@ -55,19 +65,17 @@ int msg_mongo_collection_names(const msg_mongo_session *s, msg_mongo_use *u, cha
 /* Those of the wanted kinds; of topics where the pattern (NULL: any) meets one in it. */
 static int gather(const msg_mongo_session *s, msg_mongo_use *u, const msg_pattern *pattern,
                   bool all, msg_mongo_places *out, msg_err *err) {
-  char **names;
-  int rc = msg_mongo_collection_names(s, u, &names, err);
-  if (rc != MSG_OK)
-    return rc;
-  for (size_t i = 0; rc == MSG_OK && names[i]; i++) {
-    msg_mongo_place *p = msg_mongo_place_named(s, names[i]);
+  msg_texts names = {0};
+  int rc = msg_mongo_collection_names(u, "look for collections", &names, err);
+  for (size_t i = 0; rc == MSG_OK && i < names.n; i++) {
+    msg_mongo_place *p = msg_mongo_place_named(s, names.at[i]);
     bool wanted = p && all;
     if (p && p->kind == MSG_MONGO_TOPIC)
       rc = is_wanted(s, u, p, pattern, &wanted, err);
     if (rc == MSG_OK && wanted)
       rc = msg_mongo_places_add(out, p, err);
   }
-  bson_strfreev(names);
+  msg_texts_clear(&names);
   return rc;
 }
 

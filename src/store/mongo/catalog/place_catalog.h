@@ -14,9 +14,8 @@ int msg_mongo_places_of(const msg_mongo_session *s, msg_mongo_use *u, const msg_
 /** All of the queue: topics, lanes, what waits apart. */
 int msg_mongo_places_all(const msg_mongo_session *s, msg_mongo_use *u, msg_mongo_places *out,
                          msg_err *err);
-/** Lists the database's collections. The caller frees *out with bson_strfreev. */
-int msg_mongo_collection_names(const msg_mongo_session *s, msg_mongo_use *u, char ***out,
-                               msg_err *err);
+/** Adds the names of the database's collections to *out. */
+int msg_mongo_collection_names(msg_mongo_use *u, const char *what, msg_texts *out, msg_err *err);
 /** The place of a collection that may be the queue's, NULL if it is none. */
 msg_mongo_place *msg_mongo_place_named(const msg_mongo_session *s, const char *collection);
 /** Adds to *out those of the places that hold a matching document, using one command. */

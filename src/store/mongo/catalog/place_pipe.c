@@ -133,7 +133,7 @@ void msg_mongo_pipe_add(msg_mongo_pipe *p, const char *name, const bson_t *what)
 int msg_mongo_pipe_run(msg_mongo_pipe *p, msg_mongo_use *u, const char *what, const bson_t *opts,
                        mongoc_cursor_t **cursor, const bson_t **first, msg_err *err) {
   bson_append_array_end(&p->doc, &p->stages);
-  int rc = msg_mongo_aggregate(u, collection(p, 0), what, &p->doc, opts, cursor, first, err);
+  int rc = msg_mongo_query(u, collection(p, 0), what, &p->doc, opts, cursor, first, err);
   bson_destroy(&p->doc);
   return rc;
 }
@@ -141,7 +141,9 @@ int msg_mongo_pipe_run(msg_mongo_pipe *p, msg_mongo_use *u, const char *what, co
 int msg_mongo_pipe_each(msg_mongo_pipe *p, msg_mongo_use *u, const char *what, msg_mongo_row_fn row,
                         void *arg, msg_err *err) {
   bson_append_array_end(&p->doc, &p->stages);
-  int rc = msg_mongo_aggregate_each(u, collection(p, 0), what, &p->doc, row, arg, err);
+  const msg_mongo_attempt work = msg_mongo_suspend(u);
+  int rc = msg_mongo_each(u, collection(p, 0), what, &p->doc, NULL, row, arg, err);
+  u->attempt = work;
   bson_destroy(&p->doc);
   return rc;
 }

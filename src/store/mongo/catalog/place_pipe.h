@@ -33,11 +33,11 @@ void msg_mongo_pipe_begin_one(msg_mongo_pipe *p, const msg_mongo_places *places,
                               const bson_t *match, const bson_t *project);
 /** One stage more: {name: what}. */
 void msg_mongo_pipe_add(msg_mongo_pipe *p, const char *name, const bson_t *what);
-/** msg_mongo_aggregate of it: from its first row on it reads no collection, if its last stage sorts
+/** msg_mongo_query of it: from its first row on it reads no collection, if its last stage sorts
  *  or groups. */
 int msg_mongo_pipe_run(msg_mongo_pipe *p, msg_mongo_use *u, const char *what, const bson_t *opts,
                        mongoc_cursor_t **cursor, const bson_t **first, msg_err *err);
-/** msg_mongo_aggregate_each of it. */
+/** Runs it by msg_mongo_each, but outside any transaction, which could not have a $unionWith. */
 int msg_mongo_pipe_each(msg_mongo_pipe *p, msg_mongo_use *u, const char *what, msg_mongo_row_fn row,
                         void *arg, msg_err *err);
 /** The place that a row is from. */

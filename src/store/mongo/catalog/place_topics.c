@@ -115,8 +115,8 @@ static int gather_within(const msg_mongo_session *s, msg_mongo_use *u, const msg
       BCON_NEW("pipeline", "[", "{", "$match", BCON_DOCUMENT(&match), "}", "{", "$group", "{",
                "_id", "$topic", "}", "}", "{", "$unionWith", BCON_DOCUMENT(unnamed), "}", "{",
                "$project", "{", "_id", BCON_INT32(0), "values", "[", "$_id", "]", "}", "}", "]");
-  int rc = msg_mongo_aggregate_each(u, s->names.messages, "look for topics", pipeline, note_values,
-                                    found, err);
+  int rc = msg_mongo_each(u, s->names.messages, "look for topics", pipeline, NULL, note_values,
+                          found, err);
   bson_destroy(pipeline);
   bson_destroy(unnamed);
   bson_destroy(&match);

@@ -1,33 +1,34 @@
 #include "store/mongo/catalog/set_catalog.h"
 
 #include "store/mongo/catalog/place_catalog.h"
-#include "store/mongo/client/updates.h"
+#include "store/mongo/client/read.h"
+#include "store/mongo/client/write.h"
 
 #define CATALOG_ID "sets"
 
-int msg_mongo_set_places_add(msg_mongo_txn *t, const msg_put *items, size_t n, msg_err *err) {
+int msg_mongo_set_places_add(msg_mongo_session *s, msg_mongo_use *u, const msg_put *items, size_t n,
+                             msg_err *err) {
   msg_mongo_places places = {0};
-  msg_mongo_updates updates;
   int rc = MSG_OK;
   /* On the layout multi, a job for one recipient moves to that node's lane when it is due. */
   for (size_t i = 0; rc == MSG_OK && i < n; i++)
     if (msg_message_uses_sets(items[i].message))
-      rc = msg_mongo_places_ever(t->s, items[i].message, &places, err);
+      rc = msg_mongo_places_ever(s, items[i].message, &places, err);
   if (rc != MSG_OK || places.n == 0)
     goto done;
 
   /* An update that changes nothing conflicts with no other transaction. */
   bson_t *filter = BCON_NEW("_id", CATALOG_ID);
-  msg_mongo_updates_begin(&updates, t, t->s->names.keys, "send");
+  msg_mongo_bulk bulk = msg_mongo_bulk_begin(u, s->names.keys, "send");
   for (size_t i = 0; i < places.n; i++) {
     bson_t *change =
         BCON_NEW("$addToSet", "{", "collections", BCON_UTF8(places.at[i]->at.messages), "}");
-    msg_mongo_updates_add(&updates, filter, change, MSG_MONGO_UPSERT);
+    msg_mongo_bulk_add(&bulk, filter, change, MSG_MONGO_UPSERT);
     bson_destroy(change);
   }
   bson_destroy(filter);
-  rc = msg_mongo_updates_finish(&updates, err);
-  t->again = t->again || rc == MSG_EXISTS;
+  rc = msg_mongo_bulk_finish(&bulk, err);
+  u->attempt.again = u->attempt.again || rc == MSG_EXISTS;
 done:
   msg_mongo_places_clear(&places);
   return rc;
@@ -53,12 +54,13 @@ static int read_places(void *arg, const bson_t *doc, msg_err *err) {
   return rc;
 }
 
-int msg_mongo_set_places(msg_mongo_txn *t, msg_mongo_places *out, msg_err *err) {
-  if (t->s->queue->main) /* The lanes of the layout dual have no jobs. */
-    return msg_mongo_places_add(out, t->s->queue->main, err);
+int msg_mongo_set_places(msg_mongo_session *s, msg_mongo_use *u, msg_mongo_places *out,
+                         msg_err *err) {
+  if (s->queue->main) /* The lanes of the layout dual have no jobs. */
+    return msg_mongo_places_add(out, s->queue->main, err);
   bson_t *filter = BCON_NEW("_id", CATALOG_ID);
-  int rc = msg_mongo_txn_each(t, t->s->names.keys, "look at sets", filter, NULL, read_places,
-                              &(struct reading){t->s, out}, err);
+  int rc = msg_mongo_each(u, s->names.keys, "look at sets", filter, NULL, read_places,
+                          &(struct reading){s, out}, err);
   bson_destroy(filter);
   return rc;
 }

@@ -10,9 +10,11 @@
 #include "store/mongo/client/work.h"
 
 /** Lists the collections in which these messages can be, if they use sets. */
-int msg_mongo_set_places_add(msg_mongo_txn *t, const msg_put *items, size_t n, msg_err *err);
+int msg_mongo_set_places_add(msg_mongo_session *s, msg_mongo_use *u, const msg_put *items, size_t n,
+                             msg_err *err);
 /** Adds the listed collections to *out. */
-int msg_mongo_set_places(msg_mongo_txn *t, msg_mongo_places *out, msg_err *err);
+int msg_mongo_set_places(msg_mongo_session *s, msg_mongo_use *u, msg_mongo_places *out,
+                         msg_err *err);
 /** Asks the server whether the queue uses sets, unless queue->uses_sets says so already. */
 int msg_mongo_sets_detect(msg_mongo_session *s, msg_mongo_use *u, msg_err *err);
 /** Tells whether the queue is known to use sets. A node that only acknowledges a member has no

@@ -9,20 +9,18 @@
 #include "store/mongo/client/pool_bounded.h"
 #include "store/mongo/client/store.h"
 
-#define DUPLICATE_KEY       11000
-#define TOO_LARGE_FOR_CACHE 388
+#define DUPLICATE_KEY 11000
 
-bool msg_mongo_has_label(const bson_t *reply, const char *label) {
+static bool has_label(const bson_t *reply, const char *label) {
   return reply && mongoc_error_has_label(reply, label);
 }
 
-bool msg_mongo_is_duplicate(const bson_error_t *error, const bson_t *reply) {
-  (void)reply;
+bool msg_mongo_is_duplicate(const bson_error_t *error) {
   return error->code == DUPLICATE_KEY || error->code == 11001 || error->code == 12582;
 }
 
 bool msg_mongo_is_duplicate_id(const bson_error_t *error) {
-  return msg_mongo_is_duplicate(error, NULL) &&
+  return msg_mongo_is_duplicate(error) &&
          (strstr(error->message, "index: _id_") || strstr(error->message, "_id_ dup key"));
 }
 
@@ -61,10 +59,10 @@ static bool is_network_error(const bson_error_t *error) {
           msg_mongo_socket_has_failed());
 }
 
-bool msg_mongo_is_passing(const bson_error_t *error, const bson_t *reply) {
-  return msg_mongo_has_label(reply, "RetryableWriteError") ||
-         msg_mongo_has_label(reply, "RetryableError") || is_network_error(error) ||
-         (is_of_server(error) && is_retryable_code(error->code));
+/* A network error or an election has kept the command from running, or has hidden its outcome. */
+static bool is_retryable(const bson_error_t *error, const bson_t *reply) {
+  return has_label(reply, "RetryableWriteError") || has_label(reply, "RetryableError") ||
+         is_network_error(error) || (is_of_server(error) && is_retryable_code(error->code));
 }
 
 /* A lock times out while a rival creates an index, or waits to do so. */
@@ -125,15 +123,58 @@ static int rc_of(const bson_error_t *error) {
   }
 }
 
+static enum msg_mongo_repeat repeat_of(const bson_error_t *error, const bson_t *reply,
+                                       enum msg_mongo_phase phase) {
+  const bool gone = error->domain == MONGOC_ERROR_SERVER && msg_mongo_is_gone(error->code);
+  const bool aborted = has_label(reply, "TransientTransactionError");
+  const bool killed = error->code == MSG_MONGO_INTERRUPTED;
+  const bool retryable = is_retryable(error, reply);
+  const bool temporary = retryable || aborted || killed || error->code == MSG_MONGO_WRITE_CONFLICT;
+  switch (phase) {
+  case MSG_MONGO_READ:
+    if (gone)
+      return MSG_MONGO_REPEAT_NOW;
+    /* The driver has repeated the query after a network error. Whoever ends a stalled transaction
+     * can kill the next read of its pooled session instead. */
+    return temporary && is_of_server(error) ? MSG_MONGO_REPEAT_COMMAND : MSG_MONGO_REPEAT_NOTHING;
+  case MSG_MONGO_WRITE:
+    return retryable || gone ? MSG_MONGO_REPEAT_COMMAND : MSG_MONGO_REPEAT_NOTHING;
+  case MSG_MONGO_WORK: return temporary || gone ? MSG_MONGO_REPEAT_WORK : MSG_MONGO_REPEAT_NOTHING;
+  case MSG_MONGO_TRANSACTION: return temporary ? MSG_MONGO_REPEAT_WORK : MSG_MONGO_REPEAT_NOTHING;
+  case MSG_MONGO_COMMIT: break;
+  }
+  if (aborted) /* Only this label makes it certain that the transaction has not committed. */
+    return MSG_MONGO_REPEAT_WORK;
+  const bool unknown = retryable || killed || error->code == MSG_MONGO_NO_SUCH_TRANSACTION ||
+                       has_label(reply, "UnknownTransactionCommitResult");
+  return unknown ? MSG_MONGO_REPEAT_COMMAND : MSG_MONGO_REPEAT_NOTHING;
+}
+
+msg_mongo_verdict msg_mongo_classify(const bson_error_t *error, const bson_t *reply,
+                                     enum msg_mongo_phase phase) {
+  const bool is_transient =
+      is_retryable(error, reply) || has_label(reply, "TransientTransactionError") ||
+      error->domain == MONGOC_ERROR_SERVER_SELECTION || error->code == MSG_MONGO_WRITE_CONFLICT;
+  int rc = is_transient || is_unconfirmed(error, reply) ? MSG_UNAVAILABLE : rc_of(error);
+  if (strstr(error->message, "uthentication failed")) /* wrapped by the search for a server */
+    rc = MSG_AUTH;
+  return (msg_mongo_verdict){rc, is_transient, repeat_of(error, reply, phase)};
+}
+
+int msg_mongo_command_fail(msg_mongo_use *u, const char *what, const bson_error_t *error,
+                           const bson_t *reply, msg_err *err) {
+  const enum msg_mongo_phase phase = u->attempt.session ? MSG_MONGO_TRANSACTION : MSG_MONGO_WORK;
+  if (u->attempt.is_running)
+    u->attempt.again = msg_mongo_classify(error, reply, phase).repeat == MSG_MONGO_REPEAT_WORK;
+  return msg_mongo_fail(u->store, what, error, reply, err);
+}
+
 int msg_mongo_fail(const msg_mongo_store *store, const char *what, const bson_error_t *error,
                    const bson_t *reply, msg_err *err) {
-  int rc = rc_of(error);
-  bool passing = msg_mongo_is_passing(error, reply) ||
-                 msg_mongo_has_label(reply, "TransientTransactionError") ||
-                 error->domain == MONGOC_ERROR_SERVER_SELECTION ||
-                 error->code == MSG_MONGO_WRITE_CONFLICT;
+  const msg_mongo_verdict verdict = msg_mongo_classify(error, reply, MSG_MONGO_WORK);
+  const int rc = verdict.rc;
   const char *advice =
-      error->code == TOO_LARGE_FOR_CACHE
+      error->code == MSG_MONGO_CACHE_FULL
           ? ": put fewer messages into one transaction, or enlarge the server's cache"
           : "";
   if (strstr(error->message, "ENABLE_SASL"))
@@ -141,16 +182,12 @@ int msg_mongo_fail(const msg_mongo_store *store, const char *what, const bson_er
   if (strstr(error->message, "initialize TLS state"))
     advice = ": check that tlsCAFile and tlsCertificateKeyFile name readable PEM files, and that "
              "an encrypted key has its tlsCertificateKeyFilePassword";
-  if (passing || is_unconfirmed(error, reply))
-    rc = MSG_UNAVAILABLE;
-  if (strstr(error->message, "uthentication failed")) /* wrapped by the search for a server */
-    rc = MSG_AUTH;
   msg_err own;
   err = err ? err : &own;
   msg_err_native(err, rc, is_of_server(error) ? MSG_DOMAIN_SERVER : MSG_DOMAIN_MONGOC,
                  (int)error->code, "%s: %s (MongoDB at %s)%s", what, error->message, store->hosts,
                  advice);
-  err->retry = passing;
+  err->retry = verdict.is_transient;
   if (rc == MSG_UNAVAILABLE)
     msg_health_note_error(&store->base, err);
   if (rc == MSG_UNAVAILABLE && store->cluster) /* The next open then tests the server. */

@@ -7,8 +7,8 @@
 
 #include "store/mongo/client/pool.h"
 
-/** As msg_mongo_write, for a server like PoppyDB. What still matches after its change may be
- *  changed again: a second run has to be harmless. */
+/** As msg_mongo_statement_run of all matching documents, for a server like PoppyDB. What still
+ *  matches after its change may be changed again: a second run has to be harmless. */
 bool msg_mongo_swap(msg_mongo_use *u, const char *collection, const bson_t *filter,
                     const bson_t *change, bson_t *reply, bson_error_t *error);
 

@@ -121,41 +121,42 @@ static int take(msg_mongo_store *store, enum purpose purpose, const char *what,
 }
 
 /* PoppyDB closes idle connections, and no write to it is tried again by libmongoc. A ping takes the
- * failure instead, and the next command connects anew. Gives the client back if no server is there.
- */
+ * failure instead, and the next command connects anew. This fails if no server is there. */
 static int probe(msg_mongo_use *u, const char *what, msg_err *err) {
   bson_error_t error;
-  bson_t *ping = BCON_NEW("ping", BCON_INT32(1));
-  bool ok = mongoc_client_command_simple(u->client, "admin", ping, NULL, NULL, &error);
+  bson_t *ping = BCON_NEW("ping", BCON_INT32(1)), reply;
+  int rc = MSG_OK;
+  if (!mongoc_client_command_simple(u->client, "admin", ping, NULL, &reply, &error) &&
+      error.domain == MONGOC_ERROR_SERVER_SELECTION)
+    rc = msg_mongo_fail(u->store, what, &error, &reply, err);
+  bson_destroy(&reply);
   bson_destroy(ping);
-  if (ok || error.domain != MONGOC_ERROR_SERVER_SELECTION)
-    return MSG_OK;
-  int rc = msg_mongo_fail(u->store, what, &error, NULL, err);
-  msg_mongo_give(u);
   return rc;
 }
 
 /* A failed measurement fails the call only if it used up the call's time, or waited for a server in
- * vain. The client is then given back. */
+ * vain. */
 static int update_clock(msg_mongo_use *u, const char *what, msg_err *err) {
   bson_error_t error = {0};
   bson_t reply;
-  bool ok = msg_mongo_hello(u->client, &reply, &error);
-  if (ok)
+  int rc = MSG_OK;
+  if (msg_mongo_hello(u->client, &reply, &error))
     msg_mongo_clock_update(u->store, u->client, &reply);
+  else if (error.domain == MONGOC_ERROR_SERVER_SELECTION ||
+           msg_mongo_timeout_left_ms(&u->timeout) <= 0)
+    rc = msg_mongo_fail(u->store, what, &error, &reply, err);
   bson_destroy(&reply);
-  if (ok ||
-      (error.domain != MONGOC_ERROR_SERVER_SELECTION && msg_mongo_timeout_left_ms(&u->timeout) > 0))
-    return MSG_OK;
-  int rc = msg_mongo_fail(u->store, what, &error, NULL, err);
-  msg_mongo_give(u);
   return rc;
 }
 
 static int begin(msg_mongo_use *u, const char *what, msg_err *err) {
   note(u);
   int rc = u->store->plain ? probe(u, what, err) : MSG_OK;
-  return rc == MSG_OK && msg_mongo_clock_is_stale(u->store) ? update_clock(u, what, err) : rc;
+  if (rc == MSG_OK && msg_mongo_clock_is_stale(u->store))
+    rc = update_clock(u, what, err);
+  if (rc != MSG_OK)
+    msg_mongo_give(u);
+  return rc;
 }
 
 int msg_mongo_take(msg_mongo_store *store, const char *what, msg_mongo_use *out, msg_err *err) {
@@ -225,12 +226,25 @@ static int32_t time_limit_ms(const msg_mongo_use *u, int64_t extra_ms, int32_t m
   return ms < INT32_MAX ? (int32_t)ms : INT32_MAX;
 }
 
+msg_mongo_attempt msg_mongo_suspend(msg_mongo_use *u) {
+  const msg_mongo_attempt attempt = u->attempt;
+  u->attempt = (msg_mongo_attempt){0};
+  return attempt;
+}
+
+bson_t *msg_mongo_session_opts(msg_mongo_use *u, const bson_t *opts) {
+  bson_destroy(u->opts);
+  u->opts = opts ? bson_copy(opts) : bson_new();
+  if (u->attempt.session)
+    mongoc_client_session_append(u->attempt.session, u->opts, NULL);
+  return u->opts;
+}
+
 const bson_t *msg_mongo_write_opts(msg_mongo_use *u, const bson_t *opts) {
-  bson_destroy(u->write_opts);
-  u->write_opts = opts ? bson_copy(opts) : bson_new();
+  bson_t *all = msg_mongo_session_opts(u, opts);
   int32_t min_ms = u->compensates ? COMPENSATION_LIMIT_MS : WRITE_LIMIT_MIN_MS;
-  BSON_APPEND_INT32(u->write_opts, "maxTimeMS", time_limit_ms(u, 0, min_ms));
-  return u->write_opts;
+  BSON_APPEND_INT32(all, "maxTimeMS", time_limit_ms(u, 0, min_ms));
+  return all;
 }
 
 /* The driver fixes this limit when the transaction starts, but the commit of a large transaction
@@ -265,7 +279,7 @@ void msg_mongo_give(msg_mongo_use *u) {
   if (u->client && !u->delivers && msg_health_failed_since(&u->store->base, overdue_ms))
     report_timeout(u);
   forget(u);
-  bson_destroy(u->write_opts);
+  bson_destroy(u->opts);
   msg_mongo_timeout_end(&u->timeout);
   if (u->client)
     mongoc_client_pool_push(u->pool, u->client);

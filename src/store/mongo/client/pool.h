@@ -5,17 +5,28 @@
 #include "store/mongo/client/store.h"
 #include "store/mongo/client/timeout.h"
 
+/* The state of the work (work.h) that is running on a client. It is all zero outside a work. */
+typedef struct msg_mongo_attempt {
+  bool is_running;
+  mongoc_client_session_t *session; /* Every command joins this transaction, unless it is NULL. */
+  bool again;                       /* Another attempt may succeed if this one fails. */
+  bool restarts;                    /* The next attempt gets a new retry deadline. */
+  int run_refusals;                 /* See lifecycle/ending.c. The next attempt keeps this. */
+  size_t run_bytes;                 /* The texts that it adds to the history have this size. */
+} msg_mongo_attempt;
+
 /* A client on loan. */
 typedef struct msg_mongo_use {
   msg_mongo_store *store;
   mongoc_client_pool_t *pool;
   mongoc_client_t *client;
   msg_mongo_timeout timeout;
+  msg_mongo_attempt attempt;
   size_t upload_bytes; /* The next transaction is expected to upload about this much. */
   bool delivers;       /* The caller finds out by itself whether a timeout was an outage. */
   bool compensates;    /* The server may finish these writes long after the client's timeout. */
-  bool yields; /* A transaction that meets another fails with MSG_LOCKED, and is not repeated. */
-  bson_t *write_opts; /* This is the last result of msg_mongo_write_opts. */
+  bool yields;  /* A transaction that meets another fails with MSG_LOCKED, and is not repeated. */
+  bson_t *opts; /* This is the last result of msg_mongo_session_opts. */
   /* guarded by the store's mtx */
   struct msg_mongo_use *next, **link; /* link: NULL not in the list */
   int64_t since_ms, look_ms;          /* monotonic */
@@ -43,9 +54,14 @@ int msg_mongo_take_cursor(msg_mongo_store *store, const char *what, msg_mongo_us
  *  the caller must pass the previous client to msg_mongo_give_long. */
 int msg_mongo_take_long(msg_mongo_use *u, const char *what, msg_err *err);
 void msg_mongo_give_long(msg_mongo_use *u, mongoc_client_t *previous);
-/** Every write command takes its options from here. They are `opts`, which may be NULL, and a
- *  maxTimeMS that stops the write on the server when the client no longer waits for it. The result
- *  is valid until the next call or the give. */
+/** Lets the next commands run outside the current work and its transaction. The caller resumes the
+ *  work by storing the result in u->attempt. */
+msg_mongo_attempt msg_mongo_suspend(msg_mongo_use *u);
+/** Returns `opts`, which may be NULL, with the session of the current transaction. The result is
+ *  valid until the next call or the give. */
+bson_t *msg_mongo_session_opts(msg_mongo_use *u, const bson_t *opts);
+/** Every write command takes its options from here. This adds a maxTimeMS to those above, which
+ *  stops the write on the server when the client no longer waits for it. */
 const bson_t *msg_mongo_write_opts(msg_mongo_use *u, const bson_t *opts);
 /** Returns the maxTimeMS for the commit of a transaction that starts now. */
 int32_t msg_mongo_commit_limit_ms(const msg_mongo_use *u);

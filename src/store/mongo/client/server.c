@@ -122,7 +122,7 @@ static int ask_kind(msg_mongo_store *s, enum msg_mongo_server_kind *kind, msg_er
   } else if (ok || error.code == NO_COMMAND) {
     rc = too_old(s, err);
   } else {
-    rc = msg_mongo_fail(s, "open", &error, NULL, err);
+    rc = msg_mongo_fail(s, "open", &error, &reply, err);
   }
   bson_destroy(&reply);
   msg_mongo_give(&u);

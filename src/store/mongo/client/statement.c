@@ -1,7 +1,7 @@
 #include "store/mongo/client/statement.h"
 
 #include "store/mongo/client/fail.h"
-#include "store/mongo/format/document.h"
+#include "store/mongo/format/query.h"
 
 void msg_mongo_statement_append(bson_t *array, uint32_t index, msg_mongo_statement statement) {
   char buffer[16];
@@ -12,7 +12,7 @@ void msg_mongo_statement_append(bson_t *array, uint32_t index, msg_mongo_stateme
   BSON_APPEND_DOCUMENT_BEGIN(array, key, &doc);
   BSON_APPEND_DOCUMENT(&doc, "q", statement.filter);
   if (statement.change) {
-    if (bson_has_field(statement.change, "0")) /* The change is a pipeline. */
+    if (msg_mongo_is_pipeline(statement.change))
       BSON_APPEND_ARRAY(&doc, "u", statement.change);
     else
       BSON_APPEND_DOCUMENT(&doc, "u", statement.change);
@@ -57,7 +57,7 @@ static bool find_write_error(const bson_t *reply, bson_error_t *error) {
     return false;
   while (msg_mongo_next_write_error(&errors, &index, error)) {
     found = true;
-    if (!msg_mongo_is_duplicate(error, NULL))
+    if (!msg_mongo_is_duplicate(error))
       break;
   }
   return found;

@@ -1,4 +1,4 @@
-/* statement.h - builds and sends update and delete commands.
+/* statement.h - builds and sends update and delete commands for write.c and plain_swap.c.
  *
  * libmongoc's functions for those, and its bulk operations, cannot carry a maxTimeMS. The driver
  * does not retry the commands that replace them here, so that is left to the caller. */

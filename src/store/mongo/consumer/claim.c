@@ -209,7 +209,7 @@ static int forget_unknown_tasks(msg_mongo_claiming *c, size_t from, msg_err *err
     bson_t *filter = BCON_NEW("sq.token", BCON_UTF8(c->token));
     bson_t *change = BCON_NEW("0", "{", "$unset", "[", BCON_UTF8("sq.reason"), "]", "}");
     msg_mongo_append_ids(filter, "_id", "$in", ids.at, ids.n);
-    rc = msg_mongo_update_batch(c->s, c->u, "claim", ids.n, filter, change, err);
+    rc = msg_mongo_update_batch(c->s, c->u, "claim", ids.n, filter, change, NULL, err);
     bson_destroy(change);
     bson_destroy(filter);
   }

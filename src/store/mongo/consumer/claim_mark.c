@@ -25,7 +25,7 @@ static int mark_part(const msg_mongo_claiming *c, const msg_oid *ids, size_t n, 
   if (c->claim->offered_count) /* which was not looked at before */
     BCON_APPEND(&filter, "$nor", "[", "{", "sq.max_attempts", BCON_NULL, "sq.attempts", "{", "$gte",
                 BCON_INT64(c->actor->settings->max_attempts), "}", "}", "]");
-  int rc = msg_mongo_update_batch(c->s, c->u, "claim", n, &filter, change, err);
+  int rc = msg_mongo_update_batch(c->s, c->u, "claim", n, &filter, change, NULL, err);
   bson_destroy(change);
   bson_destroy(&filter);
   if (rc == MSG_OK || !msg_mongo_is_document_error(err))

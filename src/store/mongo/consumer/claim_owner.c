@@ -5,6 +5,7 @@
 #include "base/mem.h"
 #include "store/mongo/catalog/place_where.h"
 #include "store/mongo/client/read.h"
+#include "store/mongo/client/write.h"
 #include "store/mongo/consumer/claiming.h"
 #include "store/mongo/format/query.h"
 
@@ -103,7 +104,7 @@ static int read_both(msg_mongo_claiming *c, const bson_t *job_stages, msg_err *e
                               "$project", "{", "lock", "{", "$literal", BCON_BOOL(true), "}", "}",
                               "}", "{", "$unionWith", "{", "coll", BCON_UTF8(c->s->names.messages),
                               "pipeline", BCON_ARRAY(job_stages), "}", "}", "]");
-  int rc = msg_mongo_aggregate_each(c->u, c->s->names.locks, "claim", pipeline, note_row, c, err);
+  int rc = msg_mongo_each(c->u, c->s->names.locks, "claim", pipeline, NULL, note_row, c, err);
   bson_destroy(pipeline);
   bson_destroy(&locks);
   return rc;
@@ -114,7 +115,7 @@ static int read_one_by_one(msg_mongo_claiming *c, const bson_t *job_stages, msg_
   bson_t *pipeline = BCON_NEW("pipeline", BCON_ARRAY(job_stages));
   int rc = msg_mongo_read_locks(c, &c->ids, &c->locked, err);
   if (rc == MSG_OK)
-    rc = msg_mongo_aggregate_each(c->u, c->s->names.messages, "claim", pipeline, note_row, c, err);
+    rc = msg_mongo_each(c->u, c->s->names.messages, "claim", pipeline, NULL, note_row, c, err);
   bson_destroy(pipeline);
   return rc;
 }

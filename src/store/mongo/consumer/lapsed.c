@@ -6,7 +6,7 @@
 #include "model/options.h"
 #include "store/mongo/client/clock.h"
 #include "store/mongo/client/read.h"
-#include "store/mongo/client/updates.h"
+#include "store/mongo/client/write.h"
 #include "store/mongo/format/change.h"
 #include "store/mongo/format/query.h"
 #include "store/mongo/lifecycle/transaction.h"
@@ -47,11 +47,10 @@ static bool same_token(const char *a, const char *b) {
 }
 
 /* Consecutive items with the same token share a statement. */
-static int write_update(msg_mongo_txn *t, void *arg, msg_err *err) {
+static int write_update(msg_mongo_session *s, msg_mongo_use *u, void *arg, msg_err *err) {
   update *x = arg;
   const batch *b = x->batch;
-  msg_mongo_updates updates;
-  msg_mongo_updates_begin(&updates, t, b->s->names.messages, "extend");
+  msg_mongo_bulk bulk = msg_mongo_bulk_begin(u, s->names.messages, "extend");
   for (size_t start = 0, end = 0; start < b->n; start = end) {
     const char *token = b->items[start]->token;
     while (end < b->n && same_token(b->items[end]->token, token))
@@ -59,11 +58,11 @@ static int write_update(msg_mongo_txn *t, void *arg, msg_err *err) {
     bson_t *filter = bson_copy(x->condition);
     msg_mongo_append_ids(filter, "_id", "$in", b->ids + start, end - start);
     BSON_APPEND_UTF8(filter, token ? x->token_field : x->owner_field, token ? token : b->node);
-    msg_mongo_updates_add(&updates, filter, x->change, MSG_MONGO_WRITE_MANY);
+    msg_mongo_bulk_add(&bulk, filter, x->change, MSG_MONGO_WRITE_MANY);
     bson_destroy(filter);
   }
-  int rc = msg_mongo_updates_finish(&updates, err);
-  x->matched = updates.matched;
+  int rc = msg_mongo_bulk_finish(&bulk, err);
+  x->matched = bulk.matched;
   return rc;
 }
 

@@ -8,7 +8,7 @@
 #include "store/mongo/client/events.h"
 #include "store/mongo/client/pool.h"
 #include "store/mongo/client/read.h"
-#include "store/mongo/client/updates.h"
+#include "store/mongo/client/write.h"
 #include "store/mongo/consumer/consumer.h"
 #include "store/mongo/consumer/lapsed.h"
 #include "store/mongo/format/query.h"
@@ -39,18 +39,17 @@ struct settling {
 /* ---- the update ---- */
 
 /* All parts by one command. */
-static int run(msg_mongo_txn *t, void *arg, msg_err *err) {
+static int run(msg_mongo_session *s, msg_mongo_use *u, void *arg, msg_err *err) {
   struct settling *w = arg;
-  msg_mongo_updates updates;
-  msg_mongo_updates_begin(&updates, t, w->s->names.messages, WHAT[w->how->verb]);
+  msg_mongo_bulk bulk = msg_mongo_bulk_begin(u, s->names.messages, WHAT[w->how->verb]);
   for (size_t i = 0; i < w->parts.n; i++) {
     bson_t filter = BSON_INITIALIZER;
     msg_mongo_append_theirs(&filter, &w->parts, &w->parts.at[i], w->actor->node, w->how->verb);
-    msg_mongo_updates_add(&updates, &filter, w->change, MSG_MONGO_WRITE_MANY);
+    msg_mongo_bulk_add(&bulk, &filter, w->change, MSG_MONGO_WRITE_MANY);
     bson_destroy(&filter);
   }
-  int rc = msg_mongo_updates_finish(&updates, err);
-  w->matched = updates.matched;
+  int rc = msg_mongo_bulk_finish(&bulk, err);
+  w->matched = bulk.matched;
   return rc;
 }
 
@@ -94,10 +93,10 @@ struct breaking {
   bool plain;
 };
 
-static int break_leases(msg_mongo_txn *t, void *arg, msg_err *err) {
+static int break_leases(msg_mongo_session *s, msg_mongo_use *u, void *arg, msg_err *err) {
   struct breaking *b = arg;
   const msg_mongo_parts *p = &b->w->parts;
-  return msg_mongo_leases_break_ids(t, WHAT[b->w->how->verb], p->ids, p->item_count, &b->plain,
+  return msg_mongo_leases_break_ids(s, u, WHAT[b->w->how->verb], p->ids, p->item_count, &b->plain,
                                     err);
 }
 
@@ -151,9 +150,9 @@ struct freeing {
   msg_mongo_ids ids, freed;
 };
 
-static int free_work(msg_mongo_txn *t, void *arg, msg_err *err) {
+static int free_work(msg_mongo_session *s, msg_mongo_use *u, void *arg, msg_err *err) {
   struct freeing *f = arg;
-  return msg_mongo_locks_free(t, WHAT[MSG_SETTLE_FREE], &f->ids, &f->freed, err);
+  return msg_mongo_locks_free(s, u, WHAT[MSG_SETTLE_FREE], &f->ids, &f->freed, err);
 }
 
 static int free_locks(struct settling *w, msg_err *err) {

@@ -2,7 +2,7 @@
 
 #include "base/clock.h"
 #include "base/mem.h"
-#include "store/mongo/client/updates.h"
+#include "store/mongo/client/write.h"
 #include "store/mongo/consumer/settle.h"
 #include "store/mongo/format/query.h"
 #include "store/mongo/lifecycle/lease.h"
@@ -19,7 +19,8 @@ typedef struct claim {
 } claim;
 
 typedef struct settling {
-  msg_mongo_txn *t;
+  msg_mongo_session *s;
+  msg_mongo_use *u;
   const msg_unit *unit;
   size_t *found;              /* This counts, for each settlement, the jobs that were located. */
   char mark[MSG_OID_HEX + 1]; /* Released and freed jobs get this mark. */
@@ -56,7 +57,7 @@ static int claims_ended(const claim *claims, size_t n, size_t ended, size_t jobs
 /* Takes the jobs back under their old token, whoever has them now, unless they are done. A message
  * that was sent later than they were merely reuses an id, and is left alone. The time of the ack
  * cannot tell that, because a sender's clock may be ahead. */
-static void add_reclaim(msg_mongo_updates *updates, const claim *c) {
+static void add_reclaim(msg_mongo_bulk *bulk, const claim *c) {
   int64_t later_ms = msg_clock_add(c->settle->last_sent_ms, 1); /* A stored time may be a double. */
   bson_t *filter =
       BCON_NEW("exclusive", BCON_BOOL(true), "sq.state", "{", "$ne", "done", "}", "$or", "[", "{",
@@ -65,7 +66,7 @@ static void add_reclaim(msg_mongo_updates *updates, const claim *c) {
   bson_t *change = msg_mongo_change_claim(c->settle->node, c->part->token, RECLAIM_MS,
                                           c->settle->max_attempts, true);
   msg_mongo_append_ids(filter, "_id", "$in", ids_of(c), c->part->n);
-  msg_mongo_updates_add(updates, filter, change, MSG_MONGO_WRITE_MANY);
+  msg_mongo_bulk_add(bulk, filter, change, MSG_MONGO_WRITE_MANY);
   bson_destroy(change);
   bson_destroy(filter);
 }
@@ -74,21 +75,21 @@ static void add_reclaim(msg_mongo_updates *updates, const claim *c) {
  * On a slow link, the new lease too can end while the jobs are read for their runs. */
 static int acknowledge_late(settling *w, size_t first, size_t n, msg_err *err) {
   msg_mongo_ending acks[MSG_MONGO_BULK_ENDINGS];
-  msg_mongo_updates updates;
   size_t count = 0;
-  msg_mongo_updates_begin(&updates, w->t, w->t->s->names.messages, "relay");
+  msg_mongo_bulk bulk = msg_mongo_bulk_begin(w->u, w->s->names.messages, "relay");
   for (size_t i = first; i < first + n; i++) {
     if (w->endings[i].how->verb != MSG_SETTLE_ACK)
       continue;
-    add_reclaim(&updates, &w->claims[i]);
+    add_reclaim(&bulk, &w->claims[i]);
     bson_t *filter = (bson_t *)w->endings[i].filter;
     bson_reinit(filter);
     append_same_token(filter, &w->claims[i]);
     acks[count++] = w->endings[i];
   }
   int64_t matched = 0;
-  int rc = msg_mongo_updates_finish(&updates, err);
-  return rc == MSG_OK && count > 0 ? msg_mongo_end_bulk(w->t, acks, count, &matched, err) : rc;
+  int rc = msg_mongo_bulk_finish(&bulk, err);
+  return rc == MSG_OK && count > 0 ? msg_mongo_end_bulk(w->s, w->u, acks, count, &matched, err)
+                                   : rc;
 }
 
 /* --- bulk writes ----------------------------------------------------------------------------- */
@@ -102,12 +103,12 @@ static int write_bulk(settling *w, size_t first, size_t n, msg_err *err) {
   for (const claim *c = &w->claims[first]; c < &w->claims[first + n]; c++)
     for (size_t i = 0; rc == MSG_OK && i < c->part->n; i++)
       rc = msg_mongo_ids_add(&ids, &ids_of(c)[i]);
-  rc = rc == MSG_OK ? msg_mongo_end_bulk(w->t, &w->endings[first], n, &matched, err)
+  rc = rc == MSG_OK ? msg_mongo_end_bulk(w->s, w->u, &w->endings[first], n, &matched, err)
                     : msg_err_nomem(err);
   if (rc == MSG_OK && matched < (int64_t)ids.n)
-    rc = msg_mongo_leases_break_ids(w->t, WHAT, ids.at, ids.n, &repeats, err);
+    rc = msg_mongo_leases_break_ids(w->s, w->u, WHAT, ids.at, ids.n, &repeats, err);
   if (rc == MSG_OK && repeats)
-    rc = msg_mongo_end_bulk(w->t, &w->endings[first], n, &matched, err);
+    rc = msg_mongo_end_bulk(w->s, w->u, &w->endings[first], n, &matched, err);
   if (rc == MSG_OK && matched < (int64_t)ids.n)
     rc = w->unit->receipt ? acknowledge_late(w, first, n, err)
                           : claims_ended(&w->claims[first], n, ids.n - (size_t)matched, ids.n, err);
@@ -156,7 +157,7 @@ static int free_locks(settling *w, claim c, msg_err *err) {
   msg_mongo_ids freed = {0};
   int rc = flush_claims(w, err);
   if (rc == MSG_OK)
-    rc = msg_mongo_locks_free(w->t, WHAT, &ids, &freed, err);
+    rc = msg_mongo_locks_free(w->s, w->u, WHAT, &ids, &freed, err);
   msg_mongo_ids_clear(&freed);
   return rc;
 }
@@ -192,21 +193,21 @@ static int settle_piece(settling *w, const msg_mongo_piece *piece, msg_err *err)
   return rc;
 }
 
-int msg_mongo_settle_unit(msg_mongo_txn *t, const msg_unit *unit, const msg_mongo_split *split,
-                          msg_err *err) {
+int msg_mongo_settle_unit(msg_mongo_session *s, msg_mongo_use *u, const msg_unit *unit,
+                          const msg_mongo_split *split, msg_err *err) {
   if (unit->settle_count == 0)
     return MSG_OK;
-  settling w = {.t = t, .unit = unit, .found = msg_zalloc(unit->settle_count * sizeof *w.found)};
+  settling w = {
+      .s = s, .u = u, .unit = unit, .found = msg_zalloc(unit->settle_count * sizeof *w.found)};
   if (!w.found)
     return msg_err_nomem(err);
   msg_oid mark = msg_oid_new();
   msg_oid_hex(&mark, w.mark);
   int rc = MSG_OK;
   for (size_t i = 0; rc == MSG_OK && i < split->n; i++) {
-    msg_mongo_session at = msg_mongo_session_at(t->s, split->at[i].place), *s = t->s;
-    t->s = &at;
+    msg_mongo_session at = msg_mongo_session_at(s, split->at[i].place);
+    w.s = &at;
     rc = settle_piece(&w, &split->at[i], err);
-    t->s = s;
   }
   for (size_t i = 0; rc == MSG_OK && !unit->receipt && i < unit->settle_count; i++) {
     const struct msg_unit_settle *settle = &unit->settles[i];

@@ -7,7 +7,7 @@
 
 /** `split` comes from msg_mongo_split_unit. If a claim has ended, a unit from the outbox still
  *  acknowledges its job, and skips any other settlement. Other units then fail with MSG_LOCKED. */
-int msg_mongo_settle_unit(msg_mongo_txn *t, const msg_unit *unit, const msg_mongo_split *split,
-                          msg_err *err);
+int msg_mongo_settle_unit(msg_mongo_session *s, msg_mongo_use *u, const msg_unit *unit,
+                          const msg_mongo_split *split, msg_err *err);
 
 #endif

@@ -7,6 +7,12 @@
 
 /* ---- pieces ---- */
 
+bool msg_mongo_is_pipeline(const bson_t *doc) {
+  bson_iter_t it;
+  return doc && bson_iter_init(&it, doc) && bson_iter_next(&it) &&
+         (strcmp(bson_iter_key(&it), "0") == 0 || strcmp(bson_iter_key(&it), "pipeline") == 0);
+}
+
 void msg_mongo_append_item(bson_t *array, uint32_t *n, bson_t *item) {
   char buffer[16];
   const char *key;

@@ -10,6 +10,9 @@
 #include "store/records.h"
 #include "store/types.h"
 
+/** Tells a pipeline from a filter or an update by operators. NULL is no pipeline. */
+bool msg_mongo_is_pipeline(const bson_t *doc);
+
 /** Appends a document to an array that has *n items, and destroys the document. */
 void msg_mongo_append_item(bson_t *array, uint32_t *n, bson_t *item);
 /** Returns {op: [a, b]} for "$and" or "$or", and destroys both. If one is NULL, it returns the

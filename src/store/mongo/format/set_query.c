@@ -1,4 +1,5 @@
 #include "store/mongo/format/set_query.h"
+#include "store/mongo/format/template.h"
 
 static bson_t *in_sets(const char *field, const msg_texts *sets) {
   return sets            ? MSG_BSON({Name(field): {"$in": Texts(sets->at, sets->n)}})

@@ -23,29 +23,23 @@ static bson_t *filter_of(const char *field, const msg_mongo_ids *ids) {
   return filter;
 }
 
-/* Outside a transaction, these two use the calls that tolerate a lane that is being dropped. */
-static int find_ids(msg_mongo_txn *t, const struct running *r, const bson_t *filter,
+static int find_ids(msg_mongo_use *u, const struct running *r, const bson_t *filter,
                     msg_mongo_ids *out, msg_err *err) {
   bson_t *opts = BCON_NEW("projection", "{", "_id", BCON_INT32(1), "}");
   int rc = MSG_OK;
-  for (size_t i = 0; rc == MSG_OK && i < r->places.n; i++) {
-    const char *name = r->places.at[i]->at.messages;
-    rc = t->session ? msg_mongo_txn_each(t, name, WHAT, filter, opts, msg_mongo_note_id, out, err)
-                    : msg_mongo_each(t->u, name, WHAT, filter, opts, msg_mongo_note_id, out, err);
-  }
+  for (size_t i = 0; rc == MSG_OK && i < r->places.n; i++)
+    rc = msg_mongo_each(u, r->places.at[i]->at.messages, WHAT, filter, opts, msg_mongo_note_id, out,
+                        err);
   bson_destroy(opts);
   return rc;
 }
 
 /* A NULL `change` deletes the messages. */
-static int update(msg_mongo_txn *t, const struct running *r, const bson_t *filter,
+static int update(msg_mongo_use *u, const struct running *r, const bson_t *filter,
                   const bson_t *change, msg_err *err) {
   int rc = MSG_OK;
-  for (size_t i = 0; rc == MSG_OK && i < r->places.n; i++) {
-    const char *name = r->places.at[i]->at.messages;
-    rc = t->session ? msg_mongo_txn_update(t, name, WHAT, filter, change, NULL, err)
-                    : msg_mongo_update(t->u, name, WHAT, filter, change, NULL, err);
-  }
+  for (size_t i = 0; rc == MSG_OK && i < r->places.n; i++)
+    rc = msg_mongo_update(u, r->places.at[i]->at.messages, WHAT, filter, change, NULL, err);
   return rc;
 }
 
@@ -60,7 +54,7 @@ static bson_t *own_sends(const msg_mongo_action *a) {
 }
 
 /* The keys go first, because a key without its message would swallow the next send. */
-static int remove_sends(msg_mongo_txn *t, void *arg, msg_err *err) {
+static int remove_sends(msg_mongo_session *s, msg_mongo_use *u, void *arg, msg_err *err) {
   const struct running *r = arg;
   msg_mongo_ids found = {0};
   bson_t *untaken = own_sends(r->action);
@@ -68,12 +62,12 @@ static int remove_sends(msg_mongo_txn *t, void *arg, msg_err *err) {
               BCON_UTF8(MSG_MONGO_DELAYED), "]", "[", BCON_UTF8(MSG_MONGO_BLOCKED), "]", "]", "}");
   /* A broadcast that has made jobs stays, because workers may have handled them. */
   BCON_APPEND(untaken, "sq.fanout", "{", "$ne", BCON_BOOL(true), "}", "sq.subscribers", BCON_NULL);
-  int rc = find_ids(t, r, untaken, &found, err);
+  int rc = find_ids(u, r, untaken, &found, err);
   bson_t *keys = filter_of("msg", &found);
   if (rc != MSG_OK || found.n == 0 ||
-      (rc = msg_mongo_txn_delete(t, t->s->names.keys, WHAT, keys, NULL, err)) != MSG_OK)
+      (rc = msg_mongo_update(u, s->names.keys, WHAT, keys, NULL, NULL, err)) != MSG_OK)
     goto done;
-  rc = update(t, r, untaken, NULL, err);
+  rc = update(u, r, untaken, NULL, err);
 done:
   bson_destroy(keys);
   bson_destroy(untaken);
@@ -88,11 +82,12 @@ static int repair_groups(msg_mongo_session *s, msg_mongo_use *u, void *arg, msg_
   return MSG_OK;
 }
 
-static int find_sends(msg_mongo_txn *t, void *arg, msg_err *err) {
+static int find_sends(msg_mongo_session *s, msg_mongo_use *u, void *arg, msg_err *err) {
+  (void)s;
   struct running *r = arg;
   bson_t *filter = own_sends(r->action);
   r->stored.n = 0;
-  int rc = find_ids(t, r, filter, &r->stored, err);
+  int rc = find_ids(u, r, filter, &r->stored, err);
   bson_destroy(filter);
   return rc;
 }
@@ -109,11 +104,11 @@ static int confirm_sends(msg_mongo_session *s, msg_mongo_use *u, struct running 
 
 /* Only the jobs that are about to be revived lose their run, because a sweep may have recorded the
  * end of another's claim. The runs go first, so that an interrupted undo finds its jobs again. */
-static int remove_runs(msg_mongo_txn *t, const struct running *r, const bson_t *ended,
-                       msg_err *err) {
+static int remove_runs(msg_mongo_session *s, msg_mongo_use *u, const struct running *r,
+                       const bson_t *ended, msg_err *err) {
   msg_mongo_ids ids = {0};
   bson_t keys = BSON_INITIALIZER;
-  int rc = find_ids(t, r, ended, &ids, err);
+  int rc = find_ids(u, r, ended, &ids, err);
   for (size_t i = 0; i < ids.n; i++) {
     char index[24];
     bson_snprintf(index, sizeof index, "%zu", i);
@@ -122,7 +117,7 @@ static int remove_runs(msg_mongo_txn *t, const struct running *r, const bson_t *
   bson_t *runs = BCON_NEW("_id", "{", "$in", BCON_ARRAY(&keys), "}");
   /* A user who may not remove runs must still get the jobs back. */
   if (rc == MSG_OK && ids.n > 0 &&
-      msg_mongo_delete(t->u, t->s->queue->runs, WHAT, runs, NULL, err) == MSG_UNAVAILABLE)
+      msg_mongo_update(u, s->queue->runs, WHAT, runs, NULL, NULL, err) == MSG_UNAVAILABLE)
     rc = MSG_UNAVAILABLE;
   bson_destroy(runs);
   bson_destroy(&keys);
@@ -130,14 +125,14 @@ static int remove_runs(msg_mongo_txn *t, const struct running *r, const bson_t *
   return rc;
 }
 
-static int revive_jobs(msg_mongo_txn *t, void *arg, msg_err *err) {
+static int revive_jobs(msg_mongo_session *s, msg_mongo_use *u, void *arg, msg_err *err) {
   const struct running *r = arg;
   bson_t *ended = filter_of("_id", &r->action->ids), *change = msg_mongo_change_revive();
   BCON_APPEND(ended, "sq.mark", BCON_UTF8(r->action->claim.token), "sq.state", "{", "$in", "[",
               "done", "dead", "]", "}");
-  int rc = r->action->claim.has_runs ? remove_runs(t, r, ended, err) : MSG_OK;
+  int rc = r->action->claim.has_runs ? remove_runs(s, u, r, ended, err) : MSG_OK;
   if (rc == MSG_OK)
-    rc = update(t, r, ended, change, err);
+    rc = update(u, r, ended, change, err);
   bson_destroy(change);
   bson_destroy(ended);
   return rc;
@@ -157,11 +152,12 @@ static int reorder_groups(msg_mongo_session *s, msg_mongo_use *u, void *arg, msg
   return rc;
 }
 
-static int release_claims(msg_mongo_txn *t, void *arg, msg_err *err) {
+static int release_claims(msg_mongo_session *s, msg_mongo_use *u, void *arg, msg_err *err) {
+  (void)s;
   const struct running *r = arg;
   bson_t *claimed = filter_of("_id", &r->action->ids), *change = msg_mongo_change_unclaim("claim");
   BCON_APPEND(claimed, "sq.state", "claimed", "sq.token", BCON_UTF8(r->action->claim.token));
-  int rc = update(t, r, claimed, change, err);
+  int rc = update(u, r, claimed, change, err);
   bson_destroy(change);
   bson_destroy(claimed);
   return rc;

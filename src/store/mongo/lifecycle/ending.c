@@ -9,8 +9,8 @@
 #include "store/in_transit.h"
 #include "store/mongo/catalog/indexes.h"
 #include "store/mongo/client/clock.h"
-#include "store/mongo/client/updates.h"
 #include "store/mongo/client/warnings.h"
+#include "store/mongo/client/write.h"
 #include "store/mongo/format/query.h"
 #include "store/mongo/format/run_document.h"
 #include "store/mongo/lifecycle/transaction.h"
@@ -25,7 +25,7 @@ enum {
   INDEX_CHECK_MS = 60000
 };
 
-/* How runs are written. Each refusal by the server moves msg_mongo_txn.run_refusals one step on. An
+/* How runs are written. Each refusal by the server moves msg_mongo_attempt.run_refusals one step on. An
  * insert is refused if the claim already has a run, as when its lease ended before a late ack. */
 enum { INSERT, REPLACE, REPLACE_SHORT, OMIT };
 
@@ -38,7 +38,8 @@ typedef struct job {
 } job;
 
 typedef struct jobs {
-  msg_mongo_txn *t;
+  msg_mongo_session *s;
+  msg_mongo_use *u;
   const msg_mongo_ending *endings;
   size_t ending_count;
   bool partial; /* The caller accepts that only some of the jobs end, */
@@ -75,15 +76,15 @@ static size_t length_of(const char *text) {
 }
 
 static int fit_into_transaction(jobs *l, job *j, msg_err *err) {
-  msg_mongo_txn *t = l->t;
+  msg_mongo_use *u = l->u;
   const msg_settle *how = j->ending->how;
-  bool cuts = t->session && !l->partial;
-  size_t max =
-      cuts && t->run_bytes > (size_t)2 * BATCH_BYTES ? SHORT_FIELD_BYTES : MSG_RUN_FIELD_MAX;
+  bool cuts = u->attempt.session && !l->partial;
+  size_t max = cuts && u->attempt.run_bytes > (size_t)2 * BATCH_BYTES ? SHORT_FIELD_BYTES
+                                                                      : MSG_RUN_FIELD_MAX;
   int rc = msg_run_truncate(&j->m.value, max, err);
-  j->is_short = cuts && t->run_bytes > (size_t)3 * BATCH_BYTES;
-  t->run_bytes += j->m.value.n + (j->item && j->item->result ? j->item->result->n : 0) +
-                  (how ? length_of(how->reason) + length_of(how->detail) : 0);
+  j->is_short = cuts && u->attempt.run_bytes > (size_t)3 * BATCH_BYTES;
+  u->attempt.run_bytes += j->m.value.n + (j->item && j->item->result ? j->item->result->n : 0) +
+                          (how ? length_of(how->reason) + length_of(how->detail) : 0);
   return rc;
 }
 
@@ -91,13 +92,13 @@ static int add_job(void *arg, const bson_t *doc, msg_err *err) {
   jobs *l = arg;
   const msg_mongo_ending *e = l->endings;
   l->more = l->partial && l->n > 0 &&
-            (l->t->run_bytes >= BATCH_BYTES || (!e->items && l->n == BATCH_JOBS));
+            (l->u->attempt.run_bytes >= BATCH_BYTES || (!e->items && l->n == BATCH_JOBS));
   if (l->more)
     return MSG_NOTFOUND;
   if (msg_grow(&l->at, &l->cap, l->n + 1, sizeof *l->at) != MSG_OK)
     return msg_err_nomem(err);
   job *j = &l->at[l->n];
-  *j = (job){.now_ms = msg_mongo_get_int(doc, "sq_now", msg_mongo_now_ms(l->t->s->store))};
+  *j = (job){.now_ms = msg_mongo_get_int(doc, "sq_now", msg_mongo_now_ms(l->s->store))};
   int rc = msg_mongo_message(doc, 0, true, &j->m, err); /* At time 0 no claim has ended. */
   if (rc != MSG_OK)
     return rc == MSG_CORRUPT ? MSG_OK : rc;
@@ -159,8 +160,7 @@ static int read_outcomes(jobs *l, int64_t matched, msg_err *err) {
   bson_t *opts = BCON_NEW("projection", "{", "sq", BCON_INT32(1), "}");
   qsort(l->at, l->n, sizeof *l->at, compare_jobs);
   append_job_ids(l, NULL, &filter);
-  int rc = msg_mongo_txn_each(l->t, l->t->s->names.messages, e->what, &filter, opts, note_changed,
-                              l, err);
+  int rc = msg_mongo_each(l->u, l->s->names.messages, e->what, &filter, opts, note_changed, l, err);
   bson_destroy(opts);
   bson_destroy(&filter);
   return rc;
@@ -168,9 +168,10 @@ static int read_outcomes(jobs *l, int64_t matched, msg_err *err) {
 
 /* Reads and changes one job with a single command. */
 static int change_one(jobs *l, int64_t *matched, msg_err *err) {
-  msg_mongo_txn *t = l->t;
+  msg_mongo_session *s = l->s;
+  msg_mongo_use *u = l->u;
   const msg_mongo_ending *e = l->endings;
-  bson_t *command = BCON_NEW("findAndModify", BCON_UTF8(t->s->names.messages), "query",
+  bson_t *command = BCON_NEW("findAndModify", BCON_UTF8(s->names.messages), "query",
                              BCON_DOCUMENT(e->filter), "hint", "_id_");
   if (e->change)
     BSON_APPEND_ARRAY(command, "update", e->change);
@@ -178,14 +179,9 @@ static int change_one(jobs *l, int64_t *matched, msg_err *err) {
     BSON_APPEND_BOOL(command, "remove", true);
   bson_t reply, doc;
   bson_iter_t it;
-  bson_error_t error;
-  int rc = MSG_OK;
   append_projection(command, "fields");
-  if (!mongoc_client_write_command_with_opts(t->u->client, t->u->store->db, command,
-                                             msg_mongo_write_opts(t->u, &t->opts), &reply,
-                                             &error)) {
-    rc = msg_mongo_txn_fail(t, e->what, &error, &reply, err);
-  } else if (bson_iter_init_find(&it, &reply, "value") && BSON_ITER_HOLDS_DOCUMENT(&it)) {
+  int rc = msg_mongo_write_command(u, s->store->db, e->what, command, &reply, err);
+  if (rc == MSG_OK && bson_iter_init_find(&it, &reply, "value") && BSON_ITER_HOLDS_DOCUMENT(&it)) {
     uint32_t length;
     const uint8_t *data;
     bson_iter_document(&it, &length, &data);
@@ -221,20 +217,21 @@ static int append_any_ending(const jobs *l, bson_t *filter, msg_err *err) {
 }
 
 static int read_jobs(jobs *l, msg_err *err) {
-  msg_mongo_txn *t = l->t;
+  msg_mongo_session *s = l->s;
+  msg_mongo_use *u = l->u;
   const msg_mongo_ending *e = l->endings;
   bson_t opts = BSON_INITIALIZER, filter = BSON_INITIALIZER;
   if (l->partial && !e->items)
     msg_mongo_append_limit(&opts, BATCH_JOBS + 1);
   else
     BSON_APPEND_INT32(&opts, "batchSize", INT32_MAX);
-  if (!t->s->store->plain)
+  if (!s->store->plain)
     append_projection(&opts, "projection");
-  if (!t->s->store->plain && bson_has_field(e->filter, "_id"))
+  if (!s->store->plain && bson_has_field(e->filter, "_id"))
     BSON_APPEND_UTF8(&opts, "hint", "_id_");
   int rc = append_any_ending(l, &filter, err);
   if (rc == MSG_OK)
-    rc = msg_mongo_txn_each(t, t->s->names.messages, e->what, &filter, &opts, add_job, l, err);
+    rc = msg_mongo_each(u, s->names.messages, e->what, &filter, &opts, add_job, l, err);
   bson_destroy(&filter);
   bson_destroy(&opts);
   return l->more ? MSG_OK : rc;
@@ -244,16 +241,15 @@ static int change_many(jobs *l, int64_t *matched, msg_err *err) {
   int rc = read_jobs(l, err);
   if (rc != MSG_OK)
     return rc;
-  msg_mongo_updates updates;
-  msg_mongo_updates_begin(&updates, l->t, l->t->s->names.messages, l->endings->what);
+  msg_mongo_bulk bulk = msg_mongo_bulk_begin(l->u, l->s->names.messages, l->endings->what);
   for (const msg_mongo_ending *e = l->endings; e < l->endings + l->ending_count; e++) {
     bson_t *filter = BCON_NEW("$and", "[", BCON_DOCUMENT(e->filter), "]");
     if (append_job_ids(l, e, filter))
-      msg_mongo_updates_add(&updates, filter, e->change, MSG_MONGO_WRITE_MANY);
+      msg_mongo_bulk_add(&bulk, filter, e->change, MSG_MONGO_WRITE_MANY);
     bson_destroy(filter);
   }
-  rc = msg_mongo_updates_finish(&updates, err);
-  *matched = updates.matched;
+  rc = msg_mongo_bulk_finish(&bulk, err);
+  *matched = bulk.matched;
   return rc;
 }
 
@@ -326,34 +322,25 @@ static void append_run_id(bson_t *doc, const job *j) {
   msg_mongo_append_run_id(doc, "_id", &j->m.id, j->m.token[0] ? j->m.token : key);
 }
 
-static int insert_runs(msg_mongo_txn *t, const char *what, const bson_t **docs, size_t n,
-                       msg_err *err) {
-  mongoc_collection_t *c = msg_mongo_collection(t->u, t->s->queue->runs);
-  bson_error_t error;
-  bson_t reply;
-  int rc = MSG_OK;
-  if (!mongoc_collection_insert_many(c, docs, n, msg_mongo_write_opts(t->u, &t->opts), &reply,
-                                     &error))
-    rc = msg_mongo_txn_fail(t, what, &error, &reply, err);
-  bson_destroy(&reply);
-  mongoc_collection_destroy(c);
-  return rc;
+static int insert_runs(msg_mongo_session *s, msg_mongo_use *u, const char *what,
+                       const bson_t **docs, size_t n, msg_err *err) {
+  return msg_mongo_insert(u, s->queue->runs, what, docs, n, NULL, err);
 }
 
-static int replace_runs(msg_mongo_txn *t, const char *what, const bson_t **docs, size_t n,
-                        msg_err *err) {
-  msg_mongo_updates updates;
-  msg_mongo_updates_begin(&updates, t, t->s->queue->runs, what);
+static int replace_runs(msg_mongo_session *s, msg_mongo_use *u, const char *what,
+                        const bson_t **docs, size_t n, msg_err *err) {
+  msg_mongo_bulk bulk = msg_mongo_bulk_begin(u, s->queue->runs, what);
   for (size_t i = 0; i < n; i++) {
     bson_t *filter = BCON_NEW("_id", BCON_UTF8(msg_mongo_get_text(docs[i], "_id")));
-    msg_mongo_updates_add(&updates, filter, docs[i], MSG_MONGO_UPSERT);
+    msg_mongo_bulk_add(&bulk, filter, docs[i], MSG_MONGO_UPSERT);
     bson_destroy(filter);
   }
-  return msg_mongo_updates_finish(&updates, err);
+  return msg_mongo_bulk_finish(&bulk, err);
 }
 
 static int write_runs(jobs *l, msg_err *err) {
-  msg_mongo_txn *t = l->t;
+  msg_mongo_session *s = l->s;
+  msg_mongo_use *u = l->u;
   bson_t *docs[BATCH_JOBS];
   int rc = MSG_OK;
   for (size_t i = 0; rc == MSG_OK && i < l->n;) {
@@ -365,64 +352,67 @@ static int write_runs(jobs *l, msg_err *err) {
         continue;
       docs[n] = bson_new();
       append_run_id(docs[n], &l->at[i]);
-      bool is_short = l->at[i].is_short || t->run_refusals == REPLACE_SHORT;
+      bool is_short = l->at[i].is_short || u->attempt.run_refusals == REPLACE_SHORT;
       rc = msg_mongo_run_document(&run, keep_ms, is_short ? SHORT_FIELD_BYTES : MSG_RUN_FIELD_MAX,
                                   docs[n], err);
       bytes += docs[n++]->len;
     }
     if (rc == MSG_OK && n > 0)
-      rc = (t->run_refusals == INSERT ? insert_runs : replace_runs)(t, l->endings->what,
-                                                                    (const bson_t **)docs, n, err);
+      rc = (u->attempt.run_refusals == INSERT ? insert_runs : replace_runs)(
+          s, u, l->endings->what, (const bson_t **)docs, n, err);
     while (n > 0)
       bson_destroy(docs[--n]);
   }
   return rc;
 }
 
-static void warn(const msg_mongo_txn *t, const char *problem, const msg_err *cause) {
+static void warn(const msg_mongo_session *s, const char *problem, const msg_err *cause) {
   msg_err warning;
   msg_err_set(&warning, cause->rc, "%s: %s", problem, cause->text);
-  msg_mongo_warn(t->s->store, MSG_MONGO_WARN_HISTORY, warning.text);
+  msg_mongo_warn(s->store, MSG_MONGO_WARN_HISTORY, warning.text);
 }
 
 /* The check is repeated, because a collection that was dropped would grow without its TTL index. */
-static int check_indexes(msg_mongo_txn *t, msg_err *err) {
-  if (msg_clock_mono_ms() < t->s->queue->run_indexes_due_ms)
+static int check_indexes(msg_mongo_session *s, msg_mongo_use *u, msg_err *err) {
+  if (msg_clock_mono_ms() < s->queue->run_indexes_due_ms)
     return MSG_OK;
   msg_err cause = MSG_ERR_INIT;
-  int rc = msg_mongo_run_indexes(t->s, t->u, &cause);
+  int rc = msg_mongo_run_indexes(s, u, &cause);
   if (rc == MSG_UNAVAILABLE) {
-    t->again = true;
+    u->attempt.again = true;
     if (err)
       *err = cause;
     return rc;
   }
   if (rc != MSG_OK)
-    warn(t, "old runs may never be removed", &cause);
-  t->s->queue->run_indexes_due_ms = msg_clock_mono_ms() + INDEX_CHECK_MS;
-  t->restarts = true; /* The server aborts a transaction that is older than the collection. */
+    warn(s, "old runs may never be removed", &cause);
+  s->queue->run_indexes_due_ms = msg_clock_mono_ms() + INDEX_CHECK_MS;
+  u->attempt.restarts =
+      true; /* The server aborts a transaction that is older than the collection. */
   return MSG_OK;
 }
 
 /* Handles an error in writing runs, and returns the result of the work so far. An error aborts a
  * transaction, which then starts again. Without one, the ending has happened and cannot fail. */
-static int handle_refusal(msg_mongo_txn *t, const msg_err *cause, msg_err *err) {
-  if (t->session && err)
+static int handle_refusal(msg_mongo_session *s, msg_mongo_use *u, const msg_err *cause,
+                          msg_err *err) {
+  if (u->attempt.session && err)
     *err = *cause;
-  if (t->session && (t->again || cause->rc == MSG_UNAVAILABLE || cause->rc == MSG_NOMEM))
+  if (u->attempt.session &&
+      (u->attempt.again || cause->rc == MSG_UNAVAILABLE || cause->rc == MSG_NOMEM))
     return cause->rc;
-  t->run_refusals = cause->rc == MSG_AUTH ? OMIT : t->run_refusals + 1;
-  if (t->run_refusals == OMIT)
-    warn(t, "a run was not recorded", cause);
-  t->again = t->restarts = t->session != NULL;
-  return t->session ? cause->rc : MSG_OK;
+  u->attempt.run_refusals = cause->rc == MSG_AUTH ? OMIT : u->attempt.run_refusals + 1;
+  if (u->attempt.run_refusals == OMIT)
+    warn(s, "a run was not recorded", cause);
+  u->attempt.again = u->attempt.restarts = u->attempt.session != NULL;
+  return u->attempt.session ? cause->rc : MSG_OK;
 }
 
 static int record(jobs *l, msg_err *err) {
   msg_err cause = MSG_ERR_INIT;
   int rc = MSG_OK;
-  while (rc == MSG_OK && l->t->run_refusals < OMIT && write_runs(l, &cause) != MSG_OK)
-    rc = handle_refusal(l->t, &cause, err);
+  while (rc == MSG_OK && l->u->attempt.run_refusals < OMIT && write_runs(l, &cause) != MSG_OK)
+    rc = handle_refusal(l->s, l->u, &cause, err);
   return rc;
 }
 
@@ -447,15 +437,15 @@ static bool may_have_runs(const msg_mongo_ending *e) {
 }
 
 /* Unless `more` is NULL, this may leave some jobs for another transaction, and then sets *more. */
-static int end_with_runs(msg_mongo_txn *t, const msg_mongo_ending *e, size_t count, bool *more,
-                         int64_t *matched, msg_err *err) {
-  jobs l = {.t = t, .endings = e, .ending_count = count, .partial = more != NULL};
+static int end_with_runs(msg_mongo_session *s, msg_mongo_use *u, const msg_mongo_ending *e,
+                         size_t count, bool *more, int64_t *matched, msg_err *err) {
+  jobs l = {.s = s, .u = u, .endings = e, .ending_count = count, .partial = more != NULL};
   *matched = 0;
-  int rc = e->on_deleted && !may_have_runs(e) ? MSG_OK : check_indexes(t, err);
+  int rc = e->on_deleted && !may_have_runs(e) ? MSG_OK : check_indexes(s, u, err);
   if (rc != MSG_OK)
     return rc;
   /* On a sharded cluster, findAndModify would need the shard key. */
-  bool one = count == 1 && e->item_count == 1 && t->session && !t->s->store->sharded;
+  bool one = count == 1 && e->item_count == 1 && u->attempt.session && !s->store->sharded;
   rc = one || e->on_deleted ? change_one(&l, matched, err) : change_many(&l, matched, err);
   if (rc == MSG_OK)
     rc = read_outcomes(&l, *matched, err);
@@ -469,12 +459,12 @@ static int end_with_runs(msg_mongo_txn *t, const msg_mongo_ending *e, size_t cou
   return rc;
 }
 
-int msg_mongo_end(msg_mongo_txn *t, const msg_mongo_ending *e, int64_t *matched, msg_err *err) {
+int msg_mongo_end(msg_mongo_session *s, msg_mongo_use *u, const msg_mongo_ending *e,
+                  int64_t *matched, msg_err *err) {
   if (!may_have_runs(e) && !e->on_deleted)
-    return msg_mongo_txn_update(t, t->s->names.messages, e->what, e->filter, e->change, matched,
-                                err);
+    return msg_mongo_update(u, s->names.messages, e->what, e->filter, e->change, matched, err);
   int64_t ignored;
-  return end_with_runs(t, e, 1, NULL, matched ? matched : &ignored, err);
+  return end_with_runs(s, u, e, 1, NULL, matched ? matched : &ignored, err);
 }
 
 size_t msg_mongo_bulk_length(const msg_mongo_ending *endings, size_t count) {
@@ -487,23 +477,22 @@ size_t msg_mongo_bulk_length(const msg_mongo_ending *endings, size_t count) {
   return n;
 }
 
-int msg_mongo_end_bulk(msg_mongo_txn *t, const msg_mongo_ending *endings, size_t count,
-                       int64_t *matched, msg_err *err) {
+int msg_mongo_end_bulk(msg_mongo_session *s, msg_mongo_use *u, const msg_mongo_ending *endings,
+                       size_t count, int64_t *matched, msg_err *err) {
   msg_mongo_ending with_runs[MSG_MONGO_BULK_ENDINGS];
-  msg_mongo_updates updates;
   size_t n = 0;
-  msg_mongo_updates_begin(&updates, t, t->s->names.messages, endings->what);
+  msg_mongo_bulk bulk = msg_mongo_bulk_begin(u, s->names.messages, endings->what);
   for (const msg_mongo_ending *e = endings; e < endings + count; e++) {
     if (may_have_runs(e))
       with_runs[n++] = *e;
     else
-      msg_mongo_updates_add(&updates, e->filter, e->change, MSG_MONGO_WRITE_MANY);
+      msg_mongo_bulk_add(&bulk, e->filter, e->change, MSG_MONGO_WRITE_MANY);
   }
   int64_t recorded = 0;
-  int rc = msg_mongo_updates_finish(&updates, err);
+  int rc = msg_mongo_bulk_finish(&bulk, err);
   if (rc == MSG_OK && n > 0)
-    rc = end_with_runs(t, with_runs, n, NULL, &recorded, err);
-  *matched += updates.matched + recorded;
+    rc = end_with_runs(s, u, with_runs, n, NULL, &recorded, err);
+  *matched += bulk.matched + recorded;
   return rc;
 }
 
@@ -513,16 +502,16 @@ typedef struct batch {
   int64_t matched;
 } batch;
 
-static int end_batch(msg_mongo_txn *t, void *arg, msg_err *err) {
+static int end_batch(msg_mongo_session *s, msg_mongo_use *u, void *arg, msg_err *err) {
   batch *b = arg;
   bool more = false;
   b->matched = 0;
-  t->run_bytes = 0;
-  for (b->finished = 0; b->finished < b->count && t->run_bytes < BATCH_BYTES;) {
+  u->attempt.run_bytes = 0;
+  for (b->finished = 0; b->finished < b->count && u->attempt.run_bytes < BATCH_BYTES;) {
     const msg_mongo_ending *next = &b->endings[b->finished];
     size_t n = msg_mongo_bulk_length(next, b->count - b->finished);
     int64_t matched = 0;
-    int rc = end_with_runs(t, next, n, &more, &matched, err);
+    int rc = end_with_runs(s, u, next, n, &more, &matched, err);
     b->matched += matched;
     if (rc != MSG_OK || more)
       return rc;
@@ -546,30 +535,15 @@ int msg_mongo_end_each(msg_mongo_session *s, msg_mongo_use *u, const msg_mongo_e
   return MSG_OK;
 }
 
-static int end_without_runs(msg_mongo_txn *t, void *arg, msg_err *err) {
-  batch *b = arg;
-  const msg_mongo_ending *e = b->endings;
-  if (t->session)
-    return msg_mongo_end(t, e, &b->matched, err);
-  /* This call also retries when a lane is dropped under it. */
-  msg_mongo_result result = {0};
-  int rc =
-      msg_mongo_update(t->u, t->s->names.messages, e->what, e->filter, e->change, &result, err);
-  b->matched = result.matched + result.deleted;
-  return rc;
-}
-
 int msg_mongo_end_all(msg_mongo_session *s, msg_mongo_use *u, const msg_mongo_ending *e, size_t n,
                       int64_t *matched, msg_err *err) {
   int64_t ignored;
   matched = matched ? matched : &ignored;
   if (may_have_runs(e))
     return msg_mongo_end_each(s, u, e, 1, matched, err);
-  batch b = {.endings = e};
-  int rc = n > 0 ? msg_mongo_write_batch(s, u, e->what, n, end_without_runs, &b, err)
-                 : msg_mongo_alone(s, u, end_without_runs, &b, err);
-  *matched = rc == MSG_OK ? b.matched : 0;
-  return rc;
+  return n > 0
+             ? msg_mongo_update_batch(s, u, e->what, n, e->filter, e->change, matched, err)
+             : msg_mongo_update(u, s->names.messages, e->what, e->filter, e->change, matched, err);
 }
 
 /* --- policies -------------------------------------------------------------------------------- */
@@ -586,8 +560,10 @@ static int add_policy(void *set, const bson_t *doc, msg_err *err) {
 int msg_mongo_policies_load(msg_mongo_session *s, msg_mongo_use *u, msg_policies **out,
                             msg_err *err) {
   bson_t *filter = msg_mongo_record_range(&(msg_record_range){.kind = MSG_POLICY_KIND});
+  const msg_mongo_attempt work = msg_mongo_suspend(u); /* A refusal would abort a transaction. */
   *out = NULL;
   int rc = msg_mongo_each(u, s->queue->records, "policy", filter, NULL, add_policy, out, err);
+  u->attempt = work;
   bson_destroy(filter);
   msg_policies_sort(*out);
   return rc == MSG_AUTH ? MSG_OK : rc;

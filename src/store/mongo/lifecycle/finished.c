@@ -77,7 +77,7 @@ int msg_mongo_remove_done(msg_mongo_session *s, msg_mongo_use *u, const msg_mong
                BCON_DATE_TIME(msg_mongo_now_ms(s->store) + MSG_MONGO_OWNER_FIRST_MS), "}");
   msg_mongo_append_ids(filter, "_id", "$in", ids->at, ids->n);
   msg_mongo_append_done(filter);
-  int rc = msg_mongo_update_batch(s, u, "sweep", ids->n, filter, NULL, err);
+  int rc = msg_mongo_update_batch(s, u, "sweep", ids->n, filter, NULL, NULL, err);
   bson_destroy(filter);
   bson_destroy(&kept_since);
   return rc;

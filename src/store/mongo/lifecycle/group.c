@@ -1,6 +1,6 @@
 #include "store/mongo/lifecycle/group.h"
 #include "store/mongo/catalog/place.h"
-#include "store/mongo/client/updates.h"
+#include "store/mongo/client/write.h"
 #include "store/mongo/format/change.h"
 #include "store/mongo/format/query.h"
 #include "store/mongo/lifecycle/ending.h"
@@ -136,13 +136,13 @@ static int note_head(void *arg, const bson_t *doc, msg_err *err) {
 }
 
 /* Sets `head` of a list that is not empty. */
-static int find_heads(msg_mongo_txn *t, void *groups, msg_err *err) {
+static int find_heads(msg_mongo_session *s, msg_mongo_use *u, void *groups, msg_err *err) {
   bson_t filter = BSON_INITIALIZER;
   bson_t *opts =
       BCON_NEW("projection", "{", "topic", BCON_INT32(1), "sq.group", BCON_INT32(1), "}");
   append_heads(&filter, groups);
-  int rc = msg_mongo_txn_each(t, t->s->names.messages, "look at groups", &filter, opts, note_head,
-                              groups, err);
+  int rc =
+      msg_mongo_each(u, s->names.messages, "look at groups", &filter, opts, note_head, groups, err);
   bson_destroy(opts);
   bson_destroy(&filter);
   return rc;
@@ -162,18 +162,18 @@ static bson_t *new_follower_filter(const msg_mongo_session *s) {
 }
 
 /* Sets `head` of some of the groups that have only followers. */
-static int find_followed(msg_mongo_txn *t, msg_mongo_groups *g, msg_err *err) {
+static int find_followed(msg_mongo_session *s, msg_mongo_use *u, msg_mongo_groups *g,
+                         msg_err *err) {
   bson_t filter = BSON_INITIALIZER;
   bson_t *opts = BCON_NEW("projection", "{", "topic", BCON_INT32(1), "sq.group", BCON_INT32(1), "}",
                           "limit", BCON_INT64(SAMPLE));
   msg_mongo_groups headless = {0};
   int rc = copy_headless(g, &headless, err);
   if (rc == MSG_OK) {
-    bson_t *waits = new_follower_filter(t->s);
+    bson_t *waits = new_follower_filter(s);
     append_groups(&filter, &headless, waits);
     bson_destroy(waits);
-    rc = msg_mongo_txn_each(t, t->s->names.messages, "look at groups", &filter, opts, note_head, g,
-                            err);
+    rc = msg_mongo_each(u, s->names.messages, "look at groups", &filter, opts, note_head, g, err);
   }
   msg_mongo_groups_clear(&headless);
   bson_destroy(opts);
@@ -190,12 +190,13 @@ static size_t count_headless(const msg_mongo_groups *g) {
 
 /* Very many messages may wait in a group, so a sample may show only one. Mostly few groups are
  * between two heads. Where many are, all begin with a follower, which is never wrong. */
-int msg_mongo_groups_occupied(msg_mongo_txn *t, msg_mongo_groups *g, msg_err *err) {
-  int rc = find_heads(t, g, err);
+int msg_mongo_groups_occupied(msg_mongo_session *s, msg_mongo_use *u, msg_mongo_groups *g,
+                              msg_err *err) {
+  int rc = find_heads(s, u, g, err);
   for (int i = 0; rc == MSG_OK && i < SAMPLES; i++) {
     size_t before = count_headless(g);
     if (before > 0)
-      rc = find_followed(t, g, err);
+      rc = find_followed(s, u, g, err);
     if (count_headless(g) == before)
       return rc;
   }
@@ -245,8 +246,8 @@ static int query_some_ends(msg_mongo_session *s, msg_mongo_use *u, const msg_mon
     bson_destroy(its);
   }
   bson_t *pipeline = BCON_NEW("pipeline", BCON_ARRAY(stages));
-  int rc = msg_mongo_aggregate_each(u, s->names.messages, "look at groups", pipeline, q->row,
-                                    q->arg, err);
+  int rc =
+      msg_mongo_each(u, s->names.messages, "look at groups", pipeline, NULL, q->row, q->arg, err);
   bson_destroy(pipeline);
   bson_destroy(stages);
   return rc;
@@ -281,9 +282,11 @@ int msg_mongo_groups_find_ends(msg_mongo_session *s, msg_mongo_use *u, msg_mongo
     g->at[i].not_before_ms = from_ms;
   /* While the clocks agree there is seldom a later message, and one query settles all groups. */
   append_groups(&filter, g, later.filter);
+  const msg_mongo_attempt work = msg_mongo_suspend(u);
   int rc = msg_mongo_any(u, s->names.messages, "look at groups", &filter, NULL, 0, &any, err);
   if (any)
     rc = query_ends(s, u, g, &later, err);
+  u->attempt = work;
   bson_destroy(&filter);
   bson_destroy(later.filter);
   return rc;
@@ -303,7 +306,7 @@ static int note_next(void *arg, const bson_t *doc, msg_err *err) {
   return msg_mongo_note_id(fair ? &p->fair : &p->plain, doc, err);
 }
 
-static void add_promotions(msg_mongo_updates *updates, const msg_mongo_ids *ids, bool fair) {
+static void add_promotions(msg_mongo_bulk *bulk, const msg_mongo_ids *ids, bool fair) {
   if (ids->n == 0)
     return;
   bson_t *change = msg_mongo_change_promote(fair);
@@ -311,24 +314,23 @@ static void add_promotions(msg_mongo_updates *updates, const msg_mongo_ids *ids,
     bson_t filter = BSON_INITIALIZER;
     msg_mongo_append_oid(&filter, "_id", &ids->at[i]);
     BSON_APPEND_UTF8(&filter, "sq.state", "blocked");
-    msg_mongo_updates_add(updates, &filter, change, MSG_MONGO_WRITE_ONE);
+    msg_mongo_bulk_add(bulk, &filter, change, MSG_MONGO_WRITE_ONE);
     bson_destroy(&filter);
   }
   bson_destroy(change);
 }
 
 /* A group that has a head refuses a second one (11000). */
-static int crown(msg_mongo_txn *t, void *arg, msg_err *err) {
+static int crown(msg_mongo_session *s, msg_mongo_use *u, void *arg, msg_err *err) {
   const struct promotion *p = arg;
-  msg_mongo_updates updates;
-  msg_mongo_updates_begin(&updates, t, t->s->names.messages, "promote in groups");
-  add_promotions(&updates, &p->plain, false);
-  add_promotions(&updates, &p->fair, true);
-  int rc = msg_mongo_updates_finish(&updates, NULL);
+  msg_mongo_bulk bulk = msg_mongo_bulk_begin(u, s->names.messages, "promote in groups");
+  add_promotions(&bulk, &p->plain, false);
+  add_promotions(&bulk, &p->fair, true);
+  int rc = msg_mongo_bulk_finish(&bulk, NULL);
   if (rc == MSG_OK || rc == MSG_EXISTS)
     return MSG_OK;
   if (err)
-    *err = updates.failure;
+    *err = bulk.failure;
   return rc;
 }
 
@@ -488,7 +490,7 @@ int msg_mongo_groups_repair(msg_mongo_session *s, msg_mongo_use *u, msg_err *err
       "}", "}", "}", "}", "{", "$match", "{", "heads", BCON_INT32(0), "waiting", "{", "$gt",
       BCON_INT32(0), "}", "}", "}", "{", "$limit", BCON_INT32(REPAIR_MAX), "}", "]");
   bson_t *opts = BCON_NEW("maxTimeMS", BCON_INT32(REPAIR_MS), "hint", BCON_UTF8("sq_group"));
-  mongoc_cursor_t *cursor = msg_mongo_pipeline(u, s->names.messages, pipeline, opts);
+  mongoc_cursor_t *cursor = msg_mongo_cursor(u, s->names.messages, pipeline, opts);
   msg_mongo_groups g = {0};
   const bson_t *doc;
   int rc = MSG_OK;

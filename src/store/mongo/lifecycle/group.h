@@ -29,7 +29,8 @@ int msg_mongo_groups_find(msg_mongo_session *s, msg_mongo_use *u, const bson_t *
 /** Set `head` of the groups (at least one) in which a new message must begin as a follower: those
  *  that have a head, or followers of which one is to be it; maybe others too. Promote them
  *  after the insert. */
-int msg_mongo_groups_occupied(msg_mongo_txn *t, msg_mongo_groups *g, msg_err *err);
+int msg_mongo_groups_occupied(msg_mongo_session *s, msg_mongo_use *u, msg_mongo_groups *g,
+                              msg_err *err);
 /** Set `not_before_ms` of the groups (at least one) to `from_ms` or later. This reads outside of
  *  any transaction, whose snapshot could lack what was committed through another mongos. */
 int msg_mongo_groups_find_ends(msg_mongo_session *s, msg_mongo_use *u, msg_mongo_groups *g,

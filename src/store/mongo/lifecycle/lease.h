@@ -17,11 +17,12 @@
 /** Those that hold messages of this filter are broken. *plain: some of the messages are of none
  *  now, by this call or another's. done, recent (may be NULL): tokens of those that are done, of
  *  which the latter not MSG_MONGO_KEPT_MS ago. */
-int msg_mongo_leases_break(msg_mongo_txn *t, const char *what, const bson_t *which, bool *plain,
-                           msg_texts *done, msg_texts *recent, msg_err *err);
+int msg_mongo_leases_break(msg_mongo_session *s, msg_mongo_use *u, const char *what,
+                           const bson_t *which, bool *plain, msg_texts *done, msg_texts *recent,
+                           msg_err *err);
 /** Break the leases of those of the messages that are claimed. *plain is set as above. */
-int msg_mongo_leases_break_ids(msg_mongo_txn *t, const char *what, const msg_oid *ids, size_t n,
-                               bool *plain, msg_err *err);
+int msg_mongo_leases_break_ids(msg_mongo_session *s, msg_mongo_use *u, const char *what,
+                               const msg_oid *ids, size_t n, bool *plain, msg_err *err);
 /** For the sweep: documents go of which no message bears the token any more. */
 int msg_mongo_leases_tidy(msg_mongo_session *s, msg_mongo_use *u, msg_err *err);
 /** Add the ids in a lease's document. */

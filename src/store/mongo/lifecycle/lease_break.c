@@ -4,6 +4,7 @@
 #include "store/mongo/catalog/place.h"
 #include "store/mongo/client/clock.h"
 #include "store/mongo/client/read.h"
+#include "store/mongo/client/write.h"
 #include "store/mongo/format/change.h"
 #include "store/mongo/format/query.h"
 #include "store/mongo/lifecycle/lease.h"
@@ -60,77 +61,80 @@ static int note_done(void *arg, const bson_t *doc, msg_err *err) {
   return rc == MSG_OK ? MSG_OK : msg_err_nomem(err);
 }
 
-static int read_tokens(msg_mongo_txn *t, const char *what, const bson_t *which, struct breaking *w,
-                       msg_err *err) {
+static int read_tokens(msg_mongo_session *s, msg_mongo_use *u, const char *what,
+                       const bson_t *which, struct breaking *w, msg_err *err) {
   bson_t *opts =
       BCON_NEW("projection", "{", "sq.token", BCON_INT32(1), "sq.lease", BCON_INT32(1), "}");
-  int rc = msg_mongo_txn_each(t, t->s->names.messages, what, which, opts, note_token, w, err);
+  int rc = msg_mongo_each(u, s->names.messages, what, which, opts, note_token, w, err);
   bson_destroy(opts);
   return rc;
 }
 
-static int read_leases(msg_mongo_txn *t, const char *what, bool done, msg_mongo_row_fn row,
-                       struct breaking *w, msg_err *err) {
+static int read_leases(msg_mongo_session *s, msg_mongo_use *u, const char *what, bool done,
+                       msg_mongo_row_fn row, struct breaking *w, msg_err *err) {
   bson_t filter = BSON_INITIALIZER;
   msg_mongo_append_texts(&filter, "_id", "$in", w->tokens.at, w->tokens.n, false);
   if (done)
     BSON_APPEND_BOOL(&filter, "done", true);
-  int rc = msg_mongo_txn_each(t, t->s->names.leases, what, &filter, NULL, row, w, err);
+  int rc = msg_mongo_each(u, s->names.leases, what, &filter, NULL, row, w, err);
   bson_destroy(&filter);
   return rc;
 }
 
-static int remove_open(msg_mongo_txn *t, const char *what, struct breaking *w, msg_err *err) {
+static int remove_open(msg_mongo_session *s, msg_mongo_use *u, const char *what, struct breaking *w,
+                       msg_err *err) {
   bson_t filter = BSON_INITIALIZER;
   msg_mongo_append_texts(&filter, "_id", "$in", w->tokens.at, w->tokens.n, false);
   BCON_APPEND(&filter, "done", "{", "$ne", BCON_BOOL(true), "}");
-  int rc = msg_mongo_txn_delete(t, t->s->names.leases, what, &filter, NULL, err);
+  int rc = msg_mongo_update(u, s->names.leases, what, &filter, NULL, NULL, err);
   bson_destroy(&filter);
   return rc;
 }
 
-static int unflag(msg_mongo_txn *t, const char *what, const struct breaking *w,
-                  const msg_texts *open, msg_err *err) {
+static int unflag(msg_mongo_session *s, msg_mongo_use *u, const char *what,
+                  const struct breaking *w, const msg_texts *open, msg_err *err) {
   bson_t filter = BSON_INITIALIZER;
   bson_t *change = BCON_NEW("$unset", "{", "sq.lease", BCON_INT32(1), "}");
   msg_mongo_append_ids(&filter, "_id", "$in", w->ids.at, w->ids.n);
   msg_mongo_append_texts(&filter, "sq.token", "$in", open->at, open->n, false);
-  int rc = msg_mongo_txn_update(t, t->s->names.messages, what, &filter, change, NULL, err);
+  int rc = msg_mongo_update(u, s->names.messages, what, &filter, change, NULL, err);
   bson_destroy(change);
   bson_destroy(&filter);
   return rc;
 }
 
 /* Once its document is gone nobody can ack it whole any more. */
-static int break_them(msg_mongo_txn *t, const char *what, struct breaking *w, msg_err *err) {
+static int break_them(msg_mongo_session *s, msg_mongo_use *u, const char *what, struct breaking *w,
+                      msg_err *err) {
   msg_texts open = {0};
-  int rc = read_leases(t, what, false, note_lease, w, err);
+  int rc = read_leases(s, u, what, false, note_lease, w, err);
   if (rc == MSG_OK)
-    rc = remove_open(t, what, w, err);
+    rc = remove_open(s, u, what, w, err);
   if (rc == MSG_OK)
-    rc = read_leases(t, what, true, note_done, w, err);
+    rc = read_leases(s, u, what, true, note_done, w, err);
   for (size_t i = 0; rc == MSG_OK && i < w->tokens.n; i++)
     if (!msg_texts_have(w->done, w->tokens.at[i]) &&
         msg_texts_add(&open, w->tokens.at[i]) != MSG_OK)
       rc = msg_err_nomem(err);
   w->plain = w->plain || open.n > 0;
   if (rc == MSG_OK && open.n)
-    rc = unflag(t, what, w, &open, err);
+    rc = unflag(s, u, what, w, &open, err);
   msg_texts_clear(&open);
   return rc;
 }
 
-int msg_mongo_leases_break(msg_mongo_txn *t, const char *what, const bson_t *which, bool *plain,
-                           msg_texts *done, msg_texts *recent, msg_err *err) {
+int msg_mongo_leases_break(msg_mongo_session *s, msg_mongo_use *u, const char *what,
+                           const bson_t *which, bool *plain, msg_texts *done, msg_texts *recent,
+                           msg_err *err) {
   msg_texts own = {0};
   struct breaking w = {
-      .done = done ? done : &own, .recent = recent, .now_ms = msg_mongo_now_ms(t->s->store)};
-  int rc = read_tokens(t, what, which, &w, err);
+      .done = done ? done : &own, .recent = recent, .now_ms = msg_mongo_now_ms(s->store)};
+  int rc = read_tokens(s, u, what, which, &w, err);
   if (rc == MSG_OK && w.tokens.n) {
-    msg_mutex_lock(t->s->store->mtx);
-    t->s->place->leased = true;
-    msg_mutex_unlock(t->s->store->mtx);
-    rc = break_them(t, what, &w, err);
+    msg_mutex_lock(s->store->mtx);
+    s->place->leased = true;
+    msg_mutex_unlock(s->store->mtx);
+    rc = break_them(s, u, what, &w, err);
   }
   *plain = w.plain;
   msg_texts_clear(&own);
@@ -139,11 +143,11 @@ int msg_mongo_leases_break(msg_mongo_txn *t, const char *what, const bson_t *whi
   return rc;
 }
 
-int msg_mongo_leases_break_ids(msg_mongo_txn *t, const char *what, const msg_oid *ids, size_t n,
-                               bool *plain, msg_err *err) {
+int msg_mongo_leases_break_ids(msg_mongo_session *s, msg_mongo_use *u, const char *what,
+                               const msg_oid *ids, size_t n, bool *plain, msg_err *err) {
   bson_t *filter = BCON_NEW("sq.state", "claimed");
   msg_mongo_append_ids(filter, "_id", "$in", ids, n);
-  int rc = msg_mongo_leases_break(t, what, filter, plain, NULL, NULL, err);
+  int rc = msg_mongo_leases_break(s, u, what, filter, plain, NULL, NULL, err);
   bson_destroy(filter);
   return rc;
 }

@@ -1,6 +1,7 @@
 /* lease_tidy.c - documents of leases that are over. */
 #include "store/mongo/client/clock.h"
 #include "store/mongo/client/read.h"
+#include "store/mongo/client/write.h"
 #include "store/mongo/format/change.h"
 #include "store/mongo/format/query.h"
 #include "store/mongo/lifecycle/lease.h"
@@ -66,7 +67,7 @@ static int remove_unborne(msg_mongo_session *s, msg_mongo_use *u, struct tidying
       rc = msg_err_nomem(err);
   msg_mongo_append_texts(&filter, "_id", "$in", gone.at, gone.n, false);
   if (rc == MSG_OK && gone.n)
-    rc = msg_mongo_delete(u, s->names.leases, "sweep", &filter, NULL, err);
+    rc = msg_mongo_update(u, s->names.leases, "sweep", &filter, NULL, NULL, err);
   *n = gone.n;
   bson_destroy(&filter);
   msg_texts_clear(&gone);

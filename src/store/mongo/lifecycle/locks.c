@@ -5,6 +5,8 @@
 #include "base/mem.h"
 #include "store/mongo/catalog/place_pipe.h"
 #include "store/mongo/client/clock.h"
+#include "store/mongo/client/read.h"
+#include "store/mongo/client/write.h"
 #include "store/mongo/format/query.h"
 
 #define LOCKS_MAX 10000
@@ -93,14 +95,14 @@ int msg_mongo_locks_apply(const msg_mongo_locks *l, msg_message *m, msg_err *err
 
 /* One by one: whose owner is done and has unlocked it meanwhile stays done, also where there are no
  * transactions. */
-static int unlock(msg_mongo_txn *t, const char *what, const msg_mongo_ids *locked,
-                  msg_mongo_ids *freed, msg_err *err) {
+static int unlock(msg_mongo_session *s, msg_mongo_use *u, const char *what,
+                  const msg_mongo_ids *locked, msg_mongo_ids *freed, msg_err *err) {
   int rc = MSG_OK;
   for (size_t i = 0; rc == MSG_OK && i < locked->n; i++) {
     bson_t filter = BSON_INITIALIZER;
     int64_t deleted = 0;
     msg_mongo_append_oid(&filter, "_id", &locked->at[i]);
-    rc = msg_mongo_txn_delete(t, t->s->names.locks, what, &filter, &deleted, err);
+    rc = msg_mongo_update(u, s->names.locks, what, &filter, NULL, &deleted, err);
     if (deleted && msg_mongo_ids_add(freed, &locked->at[i]) != MSG_OK)
       rc = msg_err_nomem(err);
     bson_destroy(&filter);
@@ -108,21 +110,20 @@ static int unlock(msg_mongo_txn *t, const char *what, const msg_mongo_ids *locke
   return rc;
 }
 
-int msg_mongo_locks_free(msg_mongo_txn *t, const char *what, const msg_mongo_ids *ids,
-                         msg_mongo_ids *freed, msg_err *err) {
+int msg_mongo_locks_free(msg_mongo_session *s, msg_mongo_use *u, const char *what,
+                         const msg_mongo_ids *ids, msg_mongo_ids *freed, msg_err *err) {
   msg_mongo_ids locked = {0};
   bson_t asked = BSON_INITIALIZER, those = BSON_INITIALIZER;
   bson_t *requeue = BCON_NEW("$set", "{", "processed_by", "[", "]", "}");
   freed->n = 0; /* of a run before */
   msg_mongo_append_ids(&asked, "_id", "$in", ids->at, ids->n);
-  msg_mongo_append_alive(&asked, msg_mongo_now_ms(t->s->store));
-  int rc =
-      msg_mongo_txn_each(t, t->s->names.locks, what, &asked, NULL, msg_mongo_note_id, &locked, err);
+  msg_mongo_append_alive(&asked, msg_mongo_now_ms(s->store));
+  int rc = msg_mongo_each(u, s->names.locks, what, &asked, NULL, msg_mongo_note_id, &locked, err);
   if (rc == MSG_OK)
-    rc = unlock(t, what, &locked, freed, err);
+    rc = unlock(s, u, what, &locked, freed, err);
   msg_mongo_append_ids(&those, "_id", "$in", freed->at, freed->n);
   if (rc == MSG_OK && freed->n)
-    rc = msg_mongo_txn_update(t, t->s->names.messages, what, &those, requeue, NULL, err);
+    rc = msg_mongo_update(u, s->names.messages, what, &those, requeue, NULL, err);
   msg_mongo_ids_clear(&locked);
   bson_destroy(requeue);
   bson_destroy(&those);

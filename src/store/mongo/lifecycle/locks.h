@@ -29,7 +29,7 @@ void msg_mongo_append_unlocked(bson_t *filter, const msg_mongo_locks *locks);
 int msg_mongo_locks_apply(const msg_mongo_locks *l, msg_message *m, msg_err *err);
 /** An operator frees what Java nodes hold: those of `ids` that are locked are ready again, even if
  *  the lock's owner has marked them. They are added to `freed`. */
-int msg_mongo_locks_free(msg_mongo_txn *t, const char *what, const msg_mongo_ids *ids,
-                         msg_mongo_ids *freed, msg_err *err);
+int msg_mongo_locks_free(msg_mongo_session *s, msg_mongo_use *u, const char *what,
+                         const msg_mongo_ids *ids, msg_mongo_ids *freed, msg_err *err);
 
 #endif

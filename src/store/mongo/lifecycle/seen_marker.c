@@ -4,7 +4,7 @@
 #include "store/mongo/client/pool.h"
 #include "store/mongo/client/read.h"
 #include "store/mongo/client/transaction_leftovers.h"
-#include "store/mongo/client/updates.h"
+#include "store/mongo/client/write.h"
 #include "store/mongo/format/query.h"
 #include "store/mongo/lifecycle/quarantine.h"
 #include "store/mongo/lifecycle/seen_marks.h"
@@ -52,7 +52,7 @@ static void append_deletion(bson_t *pipeline, bool in_lane) {
   bson_destroy(&now);
 }
 
-static void add_part(msg_mongo_updates *updates, const msg_mongo_seen_by *by, bool in_lane) {
+static void add_part(msg_mongo_bulk *bulk, const msg_mongo_seen_by *by, bool in_lane) {
   bson_t filter = BSON_INITIALIZER, set = BSON_INITIALIZER, names;
   msg_mongo_append_ids(&filter, "_id", "$in", by->ids.at, by->ids.n);
   BSON_APPEND_DOCUMENT_BEGIN(&filter, "processed_by", &names);
@@ -62,19 +62,18 @@ static void add_part(msg_mongo_updates *updates, const msg_mongo_seen_by *by, bo
   bson_t *change = BCON_NEW("0", "{", "$set", BCON_DOCUMENT(&set), "}");
   if (by->deletes)
     append_deletion(change, in_lane);
-  msg_mongo_updates_add(updates, &filter, change, MSG_MONGO_WRITE_MANY);
+  msg_mongo_bulk_add(bulk, &filter, change, MSG_MONGO_WRITE_MANY);
   bson_destroy(change);
   bson_destroy(&set);
   bson_destroy(&filter);
 }
 
-static int write_parts(msg_mongo_txn *t, void *arg, msg_err *err) {
+static int write_parts(msg_mongo_session *s, msg_mongo_use *u, void *arg, msg_err *err) {
   const msg_mongo_seen_list *l = arg;
-  msg_mongo_updates updates;
-  msg_mongo_updates_begin(&updates, t, l->place->at.messages, "await");
+  msg_mongo_bulk bulk = msg_mongo_bulk_begin(u, s->names.messages, "await");
   for (size_t i = 0; i < l->n; i++)
-    add_part(&updates, &l->at[i], l->place->kind == MSG_MONGO_LANES);
-  return msg_mongo_updates_finish(&updates, err);
+    add_part(&bulk, &l->at[i], l->place->kind == MSG_MONGO_LANES);
+  return msg_mongo_bulk_finish(&bulk, err);
 }
 
 static msg_mongo_session session_at(msg_mongo_store *store, msg_mongo_place *place) {
@@ -109,7 +108,7 @@ static void remove_done(msg_mongo_use *u, const msg_mongo_seen_list *l) {
               "]", "}", "]", "}");
   msg_mongo_session s = session_at(u->store, l->place);
   if (ids.n)
-    msg_mongo_update_batch(&s, u, "await", ids.n, &filter, NULL, NULL);
+    msg_mongo_update_batch(&s, u, "await", ids.n, &filter, NULL, NULL, NULL);
   msg_mongo_ids_clear(&ids);
   bson_destroy(&now);
   bson_destroy(&filter);

@@ -11,8 +11,8 @@
 #include "store/mongo/catalog/set_catalog.h"
 #include "store/mongo/client/clock.h"
 #include "store/mongo/client/events.h"
-#include "store/mongo/client/updates.h"
 #include "store/mongo/client/warnings.h"
+#include "store/mongo/client/write.h"
 #include "store/mongo/format/change.h"
 #include "store/mongo/format/set_query.h"
 #include "store/mongo/lifecycle/ending.h"
@@ -66,9 +66,10 @@ static struct set *find_set(struct decision *d, const char *name) {
 }
 
 /* Takes over the filter. A lane may have been dropped, or may lack our indexes. */
-static int query(msg_mongo_txn *t, msg_mongo_place *place, bson_t *filter, const char *index,
-                 const char *order, int64_t limit, msg_mongo_row_fn row, void *arg, msg_err *err) {
-  msg_mongo_session at = msg_mongo_session_at(t->s, place);
+static int query(msg_mongo_session *s, msg_mongo_use *u, msg_mongo_place *place, bson_t *filter,
+                 const char *index, const char *order, int64_t limit, msg_mongo_row_fn row,
+                 void *arg, msg_err *err) {
+  msg_mongo_session at = msg_mongo_session_at(s, place);
   bson_t *opts = BCON_NEW("projection", "{", "topic", BCON_INT32(1), "sq.part_of", BCON_INT32(1),
                           "sq.wait_for", BCON_INT32(1), "}");
   msg_mongo_append_limit(opts, limit);
@@ -76,10 +77,10 @@ static int query(msg_mongo_txn *t, msg_mongo_place *place, bson_t *filter, const
     BSON_APPEND_UTF8(opts, "hint", index);
   if (order)
     BCON_APPEND(opts, "sort", "{", order, BCON_INT32(1), "}");
-  int rc = msg_mongo_txn_each(t, place->at.messages, WHAT, filter, opts, row, arg, err);
+  int rc = msg_mongo_each(u, place->at.messages, WHAT, filter, opts, row, arg, err);
   if (rc != MSG_OK && msg_mongo_lost_indexes(&at, err)) {
     msg_mongo_need_sets(&at);
-    t->again = msg_mongo_indexes(&at, t->u, NULL) == MSG_OK;
+    u->attempt.again = msg_mongo_indexes(&at, u, NULL) == MSG_OK;
   }
   bson_destroy(opts);
   bson_destroy(filter);
@@ -88,18 +89,19 @@ static int query(msg_mongo_txn *t, msg_mongo_place *place, bson_t *filter, const
 
 /* --- looking at the members ------------------------------------------------------------------ */
 
-int msg_mongo_holds_each(msg_mongo_txn *t, msg_mongo_row_fn row, void *arg, msg_err *err) {
+int msg_mongo_holds_each(msg_mongo_session *s, msg_mongo_use *u, msg_mongo_row_fn row, void *arg,
+                         msg_err *err) {
   bson_t *filter = msg_mongo_record_range(&(msg_record_range){.kind = MSG_HOLD_KIND});
-  int rc = msg_mongo_txn_each(t, t->s->queue->records, WHAT, filter, NULL, row, arg, err);
+  int rc = msg_mongo_each(u, s->queue->records, WHAT, filter, NULL, row, arg, err);
   bson_destroy(filter);
   return rc;
 }
 
-int msg_mongo_locked_ids(msg_mongo_txn *t, const msg_mongo_place *place, msg_mongo_ids *out,
-                         msg_err *err) {
+int msg_mongo_locked_ids(msg_mongo_session *s, msg_mongo_use *u, const msg_mongo_place *place,
+                         msg_mongo_ids *out, msg_err *err) {
   bson_t alive = BSON_INITIALIZER;
-  msg_mongo_append_alive(&alive, msg_mongo_now_ms(t->s->store));
-  int rc = msg_mongo_txn_each(t, place->at.locks, WHAT, &alive, NULL, msg_mongo_note_id, out, err);
+  msg_mongo_append_alive(&alive, msg_mongo_now_ms(s->store));
+  int rc = msg_mongo_each(u, place->at.locks, WHAT, &alive, NULL, msg_mongo_note_id, out, err);
   bson_destroy(&alive);
   return rc;
 }
@@ -151,8 +153,8 @@ static msg_texts sets_without(const struct decision *d, enum member kind, char *
 }
 
 /* One member of a set is enough. If large sets fill a sample, the next one leaves them out. */
-static int sample_members(msg_mongo_txn *t, struct decision *d, msg_mongo_place *place,
-                          enum member kind, msg_err *err) {
+static int sample_members(msg_mongo_session *s, msg_mongo_use *u, struct decision *d,
+                          msg_mongo_place *place, enum member kind, msg_err *err) {
   char *names[SETS_MAX];
   for (size_t before = 0;;) {
     msg_texts sets = sets_without(d, kind, names);
@@ -163,7 +165,7 @@ static int sample_members(msg_mongo_txn *t, struct decision *d, msg_mongo_place 
     bson_t *filter =
         kind == DEAD ? msg_mongo_dead_members(&sets) : msg_mongo_unfinished_members(&sets);
     d->members = 0;
-    int rc = query(t, place, filter, "sq_member", NULL, (int64_t)limit,
+    int rc = query(s, u, place, filter, "sq_member", NULL, (int64_t)limit,
                    kind == DEAD ? note_dead : note_unfinished, d, err);
     if (rc != MSG_OK || d->members < limit)
       return rc;
@@ -171,30 +173,31 @@ static int sample_members(msg_mongo_txn *t, struct decision *d, msg_mongo_place 
 }
 
 /* Morphium marks a job before its handler runs, and removes the lock afterwards. */
-static int find_locked(msg_mongo_txn *t, struct decision *d, msg_mongo_place *place, msg_err *err) {
+static int find_locked(msg_mongo_session *s, msg_mongo_use *u, struct decision *d,
+                       msg_mongo_place *place, msg_err *err) {
   char *names[SETS_MAX];
   msg_texts sets = sets_without(d, UNFINISHED, names);
   msg_mongo_ids locks = {0};
-  int rc = sets.n > 0 ? msg_mongo_locked_ids(t, place, &locks, err) : MSG_OK;
+  int rc = sets.n > 0 ? msg_mongo_locked_ids(s, u, place, &locks, err) : MSG_OK;
   if (rc == MSG_OK && locks.n > 0)
-    rc = query(t, place, msg_mongo_locked_members(&sets, &locks), "_id_", NULL, (int64_t)locks.n,
+    rc = query(s, u, place, msg_mongo_locked_members(&sets, &locks), "_id_", NULL, (int64_t)locks.n,
                note_unfinished, d, err);
   msg_mongo_ids_clear(&locks);
   return rc;
 }
 
-static int find_members(msg_mongo_txn *t, struct decision *d, msg_err *err) {
+static int find_members(msg_mongo_session *s, msg_mongo_use *u, struct decision *d, msg_err *err) {
   char *names[SETS_MAX];
-  int rc = msg_mongo_set_places(t, &d->places, err);
+  int rc = msg_mongo_set_places(s, u, &d->places, err);
   for (size_t i = 0; rc == MSG_OK && i < d->places.n; i++)
-    rc = sample_members(t, d, d->places.at[i], DEAD, err);
+    rc = sample_members(s, u, d, d->places.at[i], DEAD, err);
   for (size_t i = 0; rc == MSG_OK && i < d->places.n; i++)
-    rc = sample_members(t, d, d->places.at[i], UNFINISHED, err);
+    rc = sample_members(s, u, d, d->places.at[i], UNFINISHED, err);
   for (size_t i = 0; rc == MSG_OK && i < d->places.n; i++)
-    rc = find_locked(t, d, d->places.at[i], err);
+    rc = find_locked(s, u, d, d->places.at[i], err);
   if (rc != MSG_OK || sets_without(d, UNFINISHED, names).n == 0)
     return rc;
-  return msg_mongo_holds_each(t, note_hold, d, err);
+  return msg_mongo_holds_each(s, u, note_hold, d, err);
 }
 
 /* --- moving the waiting jobs ----------------------------------------------------------------- */
@@ -214,18 +217,19 @@ static int note_killed(void *arg, const bson_t *doc, msg_err *err) {
   return msg_mongo_note_id(&d->moved, doc, err);
 }
 
-static int release(msg_mongo_txn *t, const bson_t *filter, msg_err *err) {
-  bson_t *change = msg_mongo_change_end_wait(t->s->place->kind == MSG_MONGO_APART);
-  int rc = msg_mongo_txn_update(t, t->s->names.messages, WHAT, filter, change, NULL, err);
+static int release(msg_mongo_session *s, msg_mongo_use *u, const bson_t *filter, msg_err *err) {
+  bson_t *change = msg_mongo_change_end_wait(s->place->kind == MSG_MONGO_APART);
+  int rc = msg_mongo_update(u, s->names.messages, WHAT, filter, change, NULL, err);
   bson_destroy(change);
   return rc;
 }
 
 /* The server gives each job the reason of the set that it waits for. */
-static int bury(msg_mongo_txn *t, struct decision *d, const bson_t *filter, msg_err *err) {
+static int bury(msg_mongo_session *s, msg_mongo_use *u, struct decision *d, const bson_t *filter,
+                msg_err *err) {
   bson_t reasons = BSON_INITIALIZER;
   uint32_t n = 0;
-  int rc = d->policies ? MSG_OK : msg_mongo_policies_load(t->s, t->u, &d->policies, err);
+  int rc = d->policies ? MSG_OK : msg_mongo_policies_load(s, u, &d->policies, err);
   for (const struct set *set = d->sets; rc == MSG_OK && set < d->sets + d->n; set++) {
     char *reason = set->dead ? msg_dependency_reason(set->name, &set->dead_member) : NULL;
     if (reason)
@@ -244,23 +248,24 @@ static int bury(msg_mongo_txn *t, struct decision *d, const bson_t *filter, msg_
                                  BCON_ARRAY(&reasons), "default", "", "}", "}", "}"));
   msg_mongo_ending ending = {WHAT, filter, change, "set", .policies = d->policies};
   if (rc == MSG_OK)
-    rc = msg_mongo_end(t, &ending, NULL, err);
+    rc = msg_mongo_end(s, u, &ending, NULL, err);
   bson_destroy(change);
   bson_destroy(&reasons);
   return rc;
 }
 
-static int move_waiting(msg_mongo_txn *t, struct decision *d, msg_mongo_place *place,
-                        bool runs_on_failure, enum msg_decision decision, msg_err *err) {
+static int move_waiting(msg_mongo_session *s, msg_mongo_use *u, struct decision *d,
+                        msg_mongo_place *place, bool runs_on_failure, enum msg_decision decision,
+                        msg_err *err) {
   char *names[SETS_MAX];
   msg_texts sets = {.at = names};
   for (const struct set *set = d->sets; set < d->sets + d->n; set++)
     if (msg_dependency_decide(set->unfinished, set->dead, runs_on_failure) == decision)
       names[sets.n++] = set->name;
-  if (sets.n == 0 || d->moved.n >= (t->session ? BATCH : 1))
+  if (sets.n == 0 || d->moved.n >= (u->attempt.session ? BATCH : 1))
     return MSG_OK;
   bool fails = decision == MSG_DECISION_FAIL;
-  int64_t now_ms = msg_mongo_now_ms(t->s->store);
+  int64_t now_ms = msg_mongo_now_ms(s->store);
   size_t first = d->moved.n;
   bson_t *waiting = msg_mongo_waiting_jobs(&sets, now_ms);
   if (runs_on_failure)
@@ -271,17 +276,15 @@ static int move_waiting(msg_mongo_txn *t, struct decision *d, msg_mongo_place *p
   if (fails && d->sweeps)
     BCON_APPEND(waiting, "sq.revived", "{", "$not", "{", "$gt", BCON_DATE_TIME(now_ms - REVIVAL_MS),
                 "}", "}");
-  int rc = query(t, place, waiting, "sq_waiting", NULL, t->session ? BATCH : 1,
+  int rc = query(s, u, place, waiting, "sq_waiting", NULL, u->attempt.session ? BATCH : 1,
                  fails ? note_killed : note_released, d, err);
-  if (rc != MSG_OK || !t->session || d->moved.n == first)
+  if (rc != MSG_OK || !u->attempt.session || d->moved.n == first)
     return rc;
 
-  msg_mongo_session at = msg_mongo_session_at(t->s, place), *s = t->s;
+  msg_mongo_session at = msg_mongo_session_at(s, place);
   bson_t filter = BSON_INITIALIZER;
   msg_mongo_append_ids(&filter, "_id", "$in", d->moved.at + first, d->moved.n - first);
-  t->s = &at;
-  rc = fails ? bury(t, d, &filter, err) : release(t, &filter, err);
-  t->s = s;
+  rc = fails ? bury(&at, u, d, &filter, err) : release(&at, u, &filter, err);
   bson_destroy(&filter);
   return rc;
 }
@@ -289,37 +292,37 @@ static int move_waiting(msg_mongo_txn *t, struct decision *d, msg_mongo_place *p
 /* A snapshot does not see a member that is added meanwhile. So a decision writes the set's guard,
  * and a sender does so after its commit: either the decision conflicts and starts again, or it has
  * committed before the send returns. Inside their transactions, senders would abort each other. */
-static int write_guards(msg_mongo_txn *t, void *arg, msg_err *err) {
+static int write_guards(msg_mongo_session *s, msg_mongo_use *u, void *arg, msg_err *err) {
   const msg_texts *sets = arg;
-  msg_mongo_updates updates;
   bson_t *change =
-      BCON_NEW("$set", "{", "until", BCON_DATE_TIME(msg_mongo_now_ms(t->s->store) + GUARD_MS), "}",
+      BCON_NEW("$set", "{", "until", BCON_DATE_TIME(msg_mongo_now_ms(s->store) + GUARD_MS), "}",
                "$inc", "{", "writes", BCON_INT32(1), "}");
-  msg_mongo_updates_begin(&updates, t, t->s->names.keys, WHAT);
+  msg_mongo_bulk bulk = msg_mongo_bulk_begin(u, s->names.keys, WHAT);
   for (size_t i = 0; i < sets->n; i++) {
     bson_t *filter = BCON_NEW("_id", "{", "set", BCON_UTF8(sets->at[i]), "}");
-    msg_mongo_updates_add(&updates, filter, change, MSG_MONGO_UPSERT);
+    msg_mongo_bulk_add(&bulk, filter, change, MSG_MONGO_UPSERT);
     bson_destroy(filter);
   }
   bson_destroy(change);
-  int rc = msg_mongo_updates_finish(&updates, err);
-  t->again = t->again || rc == MSG_EXISTS;
+  int rc = msg_mongo_bulk_finish(&bulk, err);
+  u->attempt.again = u->attempt.again || rc == MSG_EXISTS;
   return rc;
 }
 
-static int run_decision(msg_mongo_txn *t, void *arg, msg_err *err) {
+static int run_decision(msg_mongo_session *s, msg_mongo_use *u, void *arg, msg_err *err) {
   struct decision *d = arg;
   reset(d);
   char *names[SETS_MAX];
   for (size_t i = 0; i < d->n; i++)
     names[i] = d->sets[i].name;
-  int rc = t->session ? write_guards(t, &(msg_texts){.at = names, .n = d->n}, err) : MSG_OK;
+  int rc =
+      u->attempt.session ? write_guards(s, u, &(msg_texts){.at = names, .n = d->n}, err) : MSG_OK;
   if (rc == MSG_OK)
-    rc = find_members(t, d, err);
+    rc = find_members(s, u, d, err);
   for (size_t i = 0; rc == MSG_OK && i < 2 * d->places.n; i++) {
-    rc = move_waiting(t, d, d->places.at[i / 2], i % 2, MSG_DECISION_FAIL, err);
+    rc = move_waiting(s, u, d, d->places.at[i / 2], i % 2, MSG_DECISION_FAIL, err);
     if (rc == MSG_OK)
-      rc = move_waiting(t, d, d->places.at[i / 2], i % 2, MSG_DECISION_RELEASE, err);
+      rc = move_waiting(s, u, d, d->places.at[i / 2], i % 2, MSG_DECISION_RELEASE, err);
   }
   return rc;
 }
@@ -410,7 +413,7 @@ void msg_mongo_sets_find(msg_mongo_session *at, msg_mongo_use *u, const bson_t *
       BCON_NEW("pipeline", "[", "{", "$match", BCON_DOCUMENT(filter), "}", "{", "$project", "{",
                "set", "[", "$sq.part_of", BCON_DOCUMENT(awaited), "]", "}", "}", "{", "$unwind",
                "$set", "}", "{", "$group", "{", "_id", "$set", "}", "}", "]");
-  msg_mongo_aggregate_each(u, at->names.messages, WHAT, pipeline, note_set, sets, NULL);
+  msg_mongo_each(u, at->names.messages, WHAT, pipeline, NULL, note_set, sets, NULL);
   bson_destroy(pipeline);
   bson_destroy(awaited);
 }
@@ -458,16 +461,17 @@ static int compare_names(const void *a, const void *b) {
   return strcmp(*(char *const *)a, *(char *const *)b);
 }
 
-static int find_next(msg_mongo_txn *t, void *arg, msg_err *err) {
+static int find_next(msg_mongo_session *s, msg_mongo_use *u, void *arg, msg_err *err) {
   struct position *p = arg;
   msg_mongo_places places = {0};
   msg_texts_clear(&p->next);
-  int rc = msg_mongo_set_places(t, &places, err);
+  int rc = msg_mongo_set_places(s, u, &places, err);
   for (size_t i = 0; rc == MSG_OK && i < places.n; i++) {
-    bson_t *filter = msg_mongo_waiting_jobs(NULL, msg_mongo_now_ms(t->s->store));
+    bson_t *filter = msg_mongo_waiting_jobs(NULL, msg_mongo_now_ms(s->store));
     BCON_APPEND(filter, "$and", "[", "{", "sq.wait_for", "{", "$gt", BCON_UTF8(p->last), "}", "}",
                 "]");
-    rc = query(t, places.at[i], filter, "sq_waiting", "sq.wait_for", SETS_MAX, note_next, p, err);
+    rc =
+        query(s, u, places.at[i], filter, "sq_waiting", "sq.wait_for", SETS_MAX, note_next, p, err);
   }
   /* Beyond this many jobs, the limit of one collection's query could have left a gap. */
   msg_sort(p->next.at, p->next.n, sizeof *p->next.at, compare_names);

@@ -24,9 +24,10 @@ void msg_mongo_sets_after_put(msg_mongo_session *s, msg_mongo_use *u, const msg_
 bool msg_mongo_sets_sweep(msg_mongo_session *s, msg_mongo_use *u);
 
 /** Calls `row` with each hold of the queue (store/hold.h). */
-int msg_mongo_holds_each(msg_mongo_txn *t, msg_mongo_row_fn row, void *arg, msg_err *err);
-/** Adds the ids that Java nodes have locked in a collection. */
-int msg_mongo_locked_ids(msg_mongo_txn *t, const struct msg_mongo_place *place, msg_mongo_ids *out,
+int msg_mongo_holds_each(msg_mongo_session *s, msg_mongo_use *u, msg_mongo_row_fn row, void *arg,
                          msg_err *err);
+/** Adds the ids that Java nodes have locked in a collection. */
+int msg_mongo_locked_ids(msg_mongo_session *s, msg_mongo_use *u,
+                         const struct msg_mongo_place *place, msg_mongo_ids *out, msg_err *err);
 
 #endif

@@ -4,6 +4,7 @@
 #include <string.h>
 
 #include "store/matches.h"
+#include "store/mongo/client/read.h"
 #include "store/mongo/format/document.h"
 #include "store/mongo/format/query.h"
 

@@ -7,7 +7,8 @@
 #include "base/clock.h"
 #include "base/mem.h"
 #include "store/mongo/catalog/place_catalog.h"
-#include "store/mongo/client/updates.h"
+#include "store/mongo/client/read.h"
+#include "store/mongo/client/write.h"
 #include "store/mongo/format/document.h"
 #include "store/mongo/format/query.h"
 
@@ -123,9 +124,10 @@ int msg_mongo_steps_list(msg_session *base, const msg_step_filter *filter, msg_s
 
 /* --- writing ------------------------------------------------------------------------------- */
 
-static int add_step(msg_mongo_updates *updates, const msg_step *step, msg_err *err) {
+static int add_step(const msg_mongo_session *s, msg_mongo_bulk *bulk, const msg_step *step,
+                    msg_err *err) {
   const char *type = msg_mongo_value_type(&step->result);
-  bson_t *doc = BCON_NEW("layout", BCON_UTF8(updates->t->s->queue->layout->name), "token",
+  bson_t *doc = BCON_NEW("layout", BCON_UTF8(s->queue->layout->name), "token",
                          BCON_UTF8(step->token), "recorded_at", BCON_DATE_TIME(step->recorded_ms));
   int rc = msg_mongo_append_value(doc, "result", &step->result, err);
   if (type)
@@ -133,41 +135,41 @@ static int add_step(msg_mongo_updates *updates, const msg_step *step, msg_err *e
   bson_t *filter = filter_of(&step->id, step->sent_ms, step->name, step->is_signal);
   bson_t *change = BCON_NEW("$setOnInsert", BCON_DOCUMENT(doc));
   if (rc == MSG_OK)
-    msg_mongo_updates_add(updates, filter, change, MSG_MONGO_UPSERT);
+    msg_mongo_bulk_add(bulk, filter, change, MSG_MONGO_UPSERT);
   bson_destroy(change);
   bson_destroy(filter);
   bson_destroy(doc);
   return rc;
 }
 
-int msg_mongo_steps_add(msg_mongo_txn *t, void *unit, msg_err *err) {
-  const msg_unit *u = unit;
-  msg_mongo_updates updates;
+int msg_mongo_steps_add(msg_mongo_session *s, msg_mongo_use *u, void *arg, msg_err *err) {
+  const msg_unit *unit = arg;
   int rc = MSG_OK;
-  t->s->queue->uses_steps = true;
-  msg_mongo_updates_begin(&updates, t, t->s->queue->steps, WHAT);
-  for (size_t i = 0; rc == MSG_OK && i < u->step_count; i++)
-    rc = add_step(&updates, &u->steps[i], err);
-  int finished = msg_mongo_updates_finish(&updates, rc == MSG_OK ? err : NULL);
+  s->queue->uses_steps = true;
+  msg_mongo_bulk bulk = msg_mongo_bulk_begin(u, s->queue->steps, WHAT);
+  for (size_t i = 0; rc == MSG_OK && i < unit->step_count; i++)
+    rc = add_step(s, &bulk, &unit->steps[i], err);
+  int finished = msg_mongo_bulk_finish(&bulk, rc == MSG_OK ? err : NULL);
   return rc == MSG_OK ? finished : rc;
 }
 
-int msg_mongo_steps_undo(msg_mongo_txn *t, void *unit, msg_err *err) {
-  const msg_unit *u = unit;
+int msg_mongo_steps_undo(msg_mongo_session *s, msg_mongo_use *u, void *arg, msg_err *err) {
+  const msg_unit *unit = arg;
   int rc = MSG_OK;
-  for (size_t i = 0; rc == MSG_OK && i < u->step_count; i++) {
-    bson_t *filter = filter_of(&u->steps[i].id, u->steps[i].sent_ms, u->steps[i].name, false);
-    BSON_APPEND_UTF8(filter, "token", u->steps[i].token);
-    rc = msg_mongo_txn_delete(t, t->s->queue->steps, WHAT, filter, NULL, err);
+  for (size_t i = 0; rc == MSG_OK && i < unit->step_count; i++) {
+    bson_t *filter =
+        filter_of(&unit->steps[i].id, unit->steps[i].sent_ms, unit->steps[i].name, false);
+    BSON_APPEND_UTF8(filter, "token", unit->steps[i].token);
+    rc = msg_mongo_update(u, s->queue->steps, WHAT, filter, NULL, NULL, err);
     bson_destroy(filter);
   }
   return rc;
 }
 
 /* The placeholder has no token, so no listing shows it, and no job, so the sweep removes it. */
-int msg_mongo_steps_create(msg_mongo_txn *t, void *unused, msg_err *err) {
+int msg_mongo_steps_create(msg_mongo_session *s, msg_mongo_use *u, void *unused, msg_err *err) {
   (void)unused;
-  return msg_mongo_steps_add(t, &(msg_unit){.steps = &(msg_step){.name = ""}, .step_count = 1},
+  return msg_mongo_steps_add(s, u, &(msg_unit){.steps = &(msg_step){.name = ""}, .step_count = 1},
                              err);
 }
 
@@ -242,7 +244,7 @@ static size_t sweep_page(msg_mongo_session *s, msg_mongo_use *u, page *p) {
       p->keys[n++] = p->keys[i];
   msg_mongo_append_texts(&gone, "_id", "$in", p->keys, n, false);
   if (rc == MSG_OK && n > 0)
-    rc = msg_mongo_delete(u, s->queue->steps, WHAT, &gone, NULL, NULL);
+    rc = msg_mongo_update(u, s->queue->steps, WHAT, &gone, NULL, NULL, NULL);
   for (size_t i = 0; i < n; i++)
     msg_free(p->keys[i]);
   bson_destroy(&gone);

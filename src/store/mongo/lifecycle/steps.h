@@ -8,12 +8,12 @@
 
 int msg_mongo_steps_list(msg_session *base, const msg_step_filter *filter, msg_step_fn fn,
                          void *arg, msg_err *err);
-/** Store those of the unit's steps that do not exist yet. `unit` is a msg_unit. */
-int msg_mongo_steps_add(msg_mongo_txn *t, void *unit, msg_err *err);
+/** Store those of the unit's steps that do not exist yet. The work's argument is a msg_unit. */
+int msg_mongo_steps_add(msg_mongo_session *s, msg_mongo_use *u, void *unit, msg_err *err);
 /** Remove those of the unit's steps that its own claims have recorded. */
-int msg_mongo_steps_undo(msg_mongo_txn *t, void *unit, msg_err *err);
+int msg_mongo_steps_undo(msg_mongo_session *s, msg_mongo_use *u, void *unit, msg_err *err);
 /** Make sure that the collection exists. A transaction that spans shards cannot create it. */
-int msg_mongo_steps_create(msg_mongo_txn *t, void *unused, msg_err *err);
+int msg_mongo_steps_create(msg_mongo_session *s, msg_mongo_use *u, void *unused, msg_err *err);
 
 /* The position of the sweep. A zeroed one is due, and starts at the first step. */
 typedef struct msg_mongo_step_sweep {

@@ -186,7 +186,7 @@ static int demote_heads(msg_mongo_session *s, msg_mongo_use *u, const msg_mongo_
                         msg_err *err) {
   bson_t filter = BSON_INITIALIZER, *change = msg_mongo_change_demote();
   append_expired(&filter, ids);
-  int rc = msg_mongo_update_batch(s, u, "sweep", ids->n, &filter, change, err);
+  int rc = msg_mongo_update_batch(s, u, "sweep", ids->n, &filter, change, NULL, err);
   bson_destroy(change);
   bson_destroy(&filter);
   return rc;
@@ -214,7 +214,7 @@ static int put_off(msg_mongo_session *s, msg_mongo_use *u, const msg_mongo_ids *
                             BCON_UTF8("$sq.at"), BCON_INT64(MSG_MONGO_KEPT_MS), "]", "}", "}", "}");
   msg_mongo_append_ids(&filter, "_id", "$in", ids->at, ids->n);
   BSON_APPEND_UTF8(&filter, "sq.state", "done");
-  int rc = msg_mongo_update_batch(s, u, "sweep", ids->n, &filter, change, err);
+  int rc = msg_mongo_update_batch(s, u, "sweep", ids->n, &filter, change, NULL, err);
   bson_destroy(change);
   bson_destroy(&filter);
   return rc;
@@ -223,7 +223,7 @@ static int put_off(msg_mongo_session *s, msg_mongo_use *u, const msg_mongo_ids *
 /* ---- leases ---- */
 
 /* Afterwards only those that are done are leases. */
-static int break_leases(msg_mongo_txn *t, void *arg, msg_err *err) {
+static int break_leases(msg_mongo_session *s, msg_mongo_use *u, void *arg, msg_err *err) {
   struct due *d = arg;
   bson_t filter = BSON_INITIALIZER;
   bool plain;
@@ -232,7 +232,7 @@ static int break_leases(msg_mongo_txn *t, void *arg, msg_err *err) {
   msg_mongo_append_ids(&filter, "_id", "$in", d->leased.at, d->leased.n);
   BSON_APPEND_UTF8(&filter, "sq.state", "claimed");
   append_past(&filter, "$sq.until", 0);
-  int rc = msg_mongo_leases_break(t, "sweep", &filter, &plain, &d->acked, &d->just_acked, err);
+  int rc = msg_mongo_leases_break(s, u, "sweep", &filter, &plain, &d->acked, &d->just_acked, err);
   bson_destroy(&filter);
   return rc;
 }
@@ -251,7 +251,7 @@ static int put_off_leased(msg_mongo_session *s, msg_mongo_use *u, const struct d
   bson_t *change = BCON_NEW("0", "{", "$set", "{", "sq.until", BCON_DOCUMENT(&until), "}", "}");
   append_leased(&filter, d);
   msg_mongo_append_texts(&filter, "sq.token", "$in", d->just_acked.at, d->just_acked.n, false);
-  int rc = msg_mongo_update_batch(s, u, "sweep", d->leased.n, &filter, change, err);
+  int rc = msg_mongo_update_batch(s, u, "sweep", d->leased.n, &filter, change, NULL, err);
   bson_destroy(change);
   bson_destroy(&until);
   bson_destroy(&filter);
@@ -264,7 +264,7 @@ static int remove_leased(msg_mongo_session *s, msg_mongo_use *u, const struct du
   append_leased(&filter, d);
   append_past(&filter, "$sq.until", 0);
   msg_mongo_append_texts(&filter, "sq.token", "$in", d->acked.at, d->acked.n, false);
-  int rc = msg_mongo_update_batch(s, u, "sweep", d->leased.n, &filter, NULL, err);
+  int rc = msg_mongo_update_batch(s, u, "sweep", d->leased.n, &filter, NULL, NULL, err);
   bson_destroy(&filter);
   return rc;
 }
@@ -289,7 +289,7 @@ static int note_settled(msg_mongo_session *s, msg_mongo_use *u, const msg_mongo_
   msg_mongo_append_ids(&filter, "_id", "$in", ids->at, ids->n);
   BCON_APPEND(&filter, "sq.state", "{", "$in", "[", BCON_UTF8("dead"), BCON_UTF8("blocked"), "]",
               "}");
-  int rc = msg_mongo_update_batch(s, u, "sweep", ids->n, &filter, change, err);
+  int rc = msg_mongo_update_batch(s, u, "sweep", ids->n, &filter, change, NULL, err);
   bson_destroy(change);
   bson_destroy(&filter);
   return rc;

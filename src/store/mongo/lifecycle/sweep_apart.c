@@ -8,7 +8,6 @@
 #include "store/mongo/catalog/place_topics.h"
 #include "store/mongo/client/pool.h"
 #include "store/mongo/client/read.h"
-#include "store/mongo/client/statement.h"
 #include "store/mongo/format/query.h"
 #include "store/mongo/lifecycle/quarantine.h"
 #include "store/mongo/lifecycle/transaction.h"
@@ -82,59 +81,43 @@ static bson_t *shown(const bson_t *doc) {
   return out;
 }
 
-static int delete_it(msg_mongo_txn *t, const bson_t *filter, msg_err *err) {
-  bson_error_t error;
-  bson_t reply;
-  msg_mongo_statement one = {.filter = filter, .kind = MSG_MONGO_WRITE_ONE};
-  int rc = MSG_OK;
-  if (!msg_mongo_statement_run(t->u, t->s->names.messages, one, &t->opts, &reply, &error))
-    rc = msg_mongo_txn_fail(t, "sweep", &error, &reply, err);
-  bson_destroy(&reply);
-  return rc;
-}
-
-static int insert_at(msg_mongo_txn *t, const msg_mongo_place *p, const bson_t *doc, msg_err *err) {
-  bson_error_t error;
-  bson_t reply;
-  mongoc_collection_t *c = msg_mongo_collection(t->u, p->at.messages);
-  int rc = MSG_OK;
-  if (!mongoc_collection_insert_one(c, doc, msg_mongo_write_opts(t->u, &t->opts), &reply, &error))
-    rc = msg_mongo_txn_fail(t, "sweep", &error, &reply, err);
-  bson_destroy(&reply);
-  mongoc_collection_destroy(c);
-  return rc;
+static int delete_it(msg_mongo_session *s, msg_mongo_use *u, const bson_t *filter, msg_err *err) {
+  msg_mongo_bulk bulk = msg_mongo_bulk_begin(u, s->names.messages, "sweep");
+  msg_mongo_bulk_add(&bulk, filter, NULL, MSG_MONGO_WRITE_ONE);
+  return msg_mongo_bulk_finish(&bulk, err);
 }
 
 /* Without a transaction, an interrupted or concurrent move may have inserted the message already.
  * Returns MSG_EXISTS, and leaves *err as it is, if the id belongs to a different message. */
-static int accept_earlier_copy(msg_mongo_txn *t, const msg_mongo_place *p, const struct leaving *l,
+static int accept_earlier_copy(msg_mongo_use *u, const msg_mongo_place *p, const struct leaving *l,
                                msg_err *err) {
   bool differs = false;
   bson_t *filter = BCON_NEW("$or", "[", "{", "sender", "{", "$ne", BCON_UTF8(l->m.sender), "}", "}",
                             "{", "timestamp", "{", "$ne",
                             BCON_INT64(msg_mongo_get_int(l->doc, "timestamp", 0)), "}", "}", "]");
   msg_mongo_append_oid(filter, "_id", &l->id);
-  int rc = msg_mongo_any(t->u, p->at.messages, "sweep", filter, NULL, 0, &differs, err);
+  int rc = msg_mongo_any(u, p->at.messages, "sweep", filter, NULL, 0, &differs, err);
   bson_destroy(filter);
   return rc == MSG_OK && differs ? MSG_EXISTS : rc;
 }
 
 /* As it is now: who was faster has moved it, or put it off. */
-static int move(msg_mongo_txn *t, void *arg, msg_err *err) {
+static int move(msg_mongo_session *s, msg_mongo_use *u, void *arg, msg_err *err) {
   struct leaving *l = arg;
   bson_t filter = BSON_INITIALIZER;
   append_due(&filter, &l->id);
   leaving_drop(l);
-  int rc = msg_mongo_txn_each(t, t->s->names.messages, "sweep", &filter, NULL, read_row, l, err);
+  int rc = msg_mongo_each(u, s->names.messages, "sweep", &filter, NULL, read_row, l, err);
   if (rc == MSG_OK && l->doc) {
     bson_t *doc = shown(l->doc);
     for (size_t i = 0; rc == MSG_OK && i < l->to.n; i++) {
-      rc = insert_at(t, l->to.at[i], doc, err);
-      if (rc == MSG_EXISTS && !t->session)
-        rc = accept_earlier_copy(t, l->to.at[i], l, err);
+      rc = msg_mongo_insert(u, l->to.at[i]->at.messages, "sweep", &(const bson_t *){doc}, 1, NULL,
+                            err);
+      if (rc == MSG_EXISTS && !u->attempt.session)
+        rc = accept_earlier_copy(u, l->to.at[i], l, err);
     }
     if (rc == MSG_OK) /* Deleting last loses nothing on a server without transactions. */
-      rc = delete_it(t, &filter, err);
+      rc = delete_it(s, u, &filter, err);
     bson_destroy(doc);
   }
   bson_destroy(&filter);

@@ -9,7 +9,8 @@
 
 /** Runs the work, and again while it meets others, until the retry deadline. A commit whose result
  *  is unknown is repeated. A large work, and a repeat after a kill or a timeout, is a long
- *  transaction (transaction_leftovers.h). The work must therefore use the client in t->u. */
+ *  transaction (transaction_leftovers.h). That replaces u->client for its duration.
+ *  Without a replica set the work runs once, and nothing is atomic. */
 int msg_mongo_transact(msg_mongo_session *s, msg_mongo_use *u, const char *what,
                        msg_mongo_work work, void *arg, msg_err *err);
 
@@ -21,9 +22,10 @@ int msg_mongo_write_batch(msg_mongo_session *s, msg_mongo_use *u, const char *wh
 /** Runs idempotent work in a transaction, unless the server has none or its cache is too small. */
 int msg_mongo_write_atomically(msg_mongo_session *s, msg_mongo_use *u, const char *what,
                                msg_mongo_work work, void *arg, msg_err *err);
-/** Updates about `n` of the session's messages by msg_mongo_write_batch. A NULL `change` deletes
- *  them. */
+/** Runs msg_mongo_update on about `n` of the session's messages, and uses a transaction as
+ *  msg_mongo_write_batch does. */
 int msg_mongo_update_batch(msg_mongo_session *s, msg_mongo_use *u, const char *what, size_t n,
-                           const bson_t *filter, const bson_t *change, msg_err *err);
+                           const bson_t *filter, const bson_t *change, int64_t *matched,
+                           msg_err *err);
 
 #endif

@@ -8,7 +8,6 @@
 #include "store/mongo/client/fail.h"
 #include "store/mongo/client/pool.h"
 #include "store/mongo/client/read.h"
-#include "store/mongo/client/statement.h"
 #include "store/mongo/client/work.h"
 #include "store/mongo/format/query.h"
 #include "store/mongo/membership/presence_people.h"
@@ -26,27 +25,18 @@ static const msg_oid KEEPER_ID; /* no message has the id of zeroes */
 
 /* It looks like a message that is settled, so no verb and no Java node takes or shows it. Its end
  * moves in steps, so that mostly nothing is written. */
-static int put_keeper(msg_mongo_txn *t, void *arg, msg_err *err) {
-  const msg_mongo_session *at = t->s;
+static int put_keeper(msg_mongo_session *s, msg_mongo_use *u, void *arg, msg_err *err) {
+  const int64_t step = msg_mongo_now_ms(s->store) / MSG_MONGO_RENEW_MS;
+  msg_auto_bson *filter = MSG_BSON({"_id": ObjectId(&KEEPER_ID)});
+  msg_auto_bson *change = MSG_BSON({"$set": {
+    "recipients": [Name(KEEPER)], "processed_by": [Name(KEEPER)], "sq": {"state": "done"},
+    "delete_at": Date((step + KEEPER_STEPS) * MSG_MONGO_RENEW_MS)}});
+  msg_mongo_bulk bulk = msg_mongo_bulk_begin(u, s->names.messages, "make lane");
   (void)arg;
-  bson_t filter = BSON_INITIALIZER, reply;
-  bson_t *opts = BCON_NEW("writeConcern", "{", "w", BCON_INT32(1), "}");
-  int64_t step = msg_mongo_now_ms(at->store) / MSG_MONGO_RENEW_MS;
-  bson_t *change = BCON_NEW("$set", "{", "recipients", "[", KEEPER, "]", "processed_by", "[",
-                            KEEPER, "]", "sq", "{", "state", "done", "}", "delete_at",
-                            BCON_DATE_TIME((step + KEEPER_STEPS) * MSG_MONGO_RENEW_MS), "}");
-  bson_error_t error;
-  int rc = MSG_OK;
-  msg_mongo_append_oid(&filter, "_id", &KEEPER_ID);
-  msg_mongo_statement upsert = {&filter, change, MSG_MONGO_UPSERT, NULL};
-  if (!msg_mongo_statement_run(t->u, at->names.messages, upsert, opts, &reply, &error) &&
-      !msg_mongo_is_duplicate(&error, &reply))
-    rc = msg_mongo_txn_fail(t, "make lane", &error, &reply, err);
-  bson_destroy(&reply);
-  bson_destroy(change);
-  bson_destroy(opts);
-  bson_destroy(&filter);
-  return rc;
+  bulk.primary_only = true;
+  msg_mongo_bulk_add(&bulk, filter, change, MSG_MONGO_UPSERT);
+  const int rc = msg_mongo_bulk_finish(&bulk, err);
+  return rc == MSG_EXISTS ? MSG_OK : rc;
 }
 
 void msg_mongo_append_no_keeper(bson_t *filter) {
@@ -95,13 +85,13 @@ enum { NOT_FOUND = 26, EXISTS = 48, INDEX_BUILD = 12587 };
 enum { NO_CODE = MONGOC_ERROR_QUERY_FAILURE }; /* PoppyDB's, of what is not found */
 
 static int drop(msg_mongo_session *s, msg_mongo_use *u, const char *collection, msg_err *err) {
-  mongoc_collection_t *c = msg_mongo_collection(u, collection);
-  bson_error_t error;
-  int rc = MSG_OK;
-  if (!mongoc_collection_drop_with_opts(c, msg_mongo_write_opts(u, NULL), &error) &&
-      error.code != NOT_FOUND)
-    rc = msg_mongo_fail(s->store, "drop lane", &error, NULL, err);
-  mongoc_collection_destroy(c);
+  msg_auto_bson *command = MSG_BSON({"drop": Name(collection)});
+  msg_err own = MSG_ERR_INIT;
+  const int rc = msg_mongo_write_command(u, s->store->db, "drop lane", command, NULL, &own);
+  if (rc == MSG_OK || own.native == NOT_FOUND)
+    return MSG_OK;
+  if (err)
+    *err = own;
   return rc;
 }
 
@@ -109,16 +99,19 @@ static int drop(msg_mongo_session *s, msg_mongo_use *u, const char *collection, 
  * another one stands aside, which is to be finished first. */
 static int rename_lane(msg_mongo_session *s, msg_mongo_use *u, const char *from, const char *to,
                        msg_err *err) {
-  mongoc_collection_t *c = msg_mongo_collection(u, from);
-  bson_error_t error;
-  int rc = MSG_OK;
-  if (!mongoc_collection_rename_with_opts(c, s->store->db, to, false, msg_mongo_write_opts(u, NULL),
-                                          &error))
-    rc = error.code == NOT_FOUND || error.code == NO_CODE ? MSG_NOTFOUND
-         : error.code == EXISTS || error.code == INDEX_BUILD
-             ? MSG_BUSY
-             : msg_mongo_fail(s->store, "drop lane", &error, NULL, err);
-  mongoc_collection_destroy(c);
+  char *old_name = bson_strdup_printf("%s.%s", s->store->db, from);
+  char *new_name = bson_strdup_printf("%s.%s", s->store->db, to);
+  msg_auto_bson *command = MSG_BSON({"renameCollection": Name(old_name), "to": Name(new_name)});
+  bson_free(old_name);
+  bson_free(new_name);
+  msg_err own = MSG_ERR_INIT;
+  const int rc = msg_mongo_write_command(u, "admin", "drop lane", command, NULL, &own);
+  if (own.native == NOT_FOUND || own.native == NO_CODE)
+    return MSG_NOTFOUND;
+  if (own.native == EXISTS || own.native == INDEX_BUILD)
+    return MSG_BUSY;
+  if (rc != MSG_OK && err)
+    *err = own;
   return rc;
 }
 
@@ -141,17 +134,10 @@ struct restoring {
 /* One that came in the last moment goes back; twice is once. */
 static int restore(void *arg, const bson_t *doc, msg_err *err) {
   struct restoring *w = arg;
-  mongoc_collection_t *c = msg_mongo_collection(w->u, w->lane);
-  bson_error_t error;
-  bson_t reply;
-  int rc = MSG_OK;
-  if (!mongoc_collection_insert_one(c, doc, msg_mongo_write_opts(w->u, NULL), &reply, &error) &&
-      !msg_mongo_is_duplicate(&error, &reply))
-    rc = msg_mongo_fail(w->s->store, "drop lane", &error, &reply, err);
-  bson_destroy(&reply);
-  mongoc_collection_destroy(c);
+  bson_error_t cause;
+  const int rc = msg_mongo_insert(w->u, w->lane, "drop lane", &doc, 1, &cause, err);
   w->n++;
-  return rc;
+  return msg_mongo_is_duplicate(&cause) ? MSG_OK : rc;
 }
 
 static int restore_all(msg_mongo_session *s, msg_mongo_use *u, const char *aside, const char *lane,

@@ -15,7 +15,8 @@
 #include "store/mongo/client/clock.h"
 #include "store/mongo/client/pool.h"
 #include "store/mongo/client/read.h"
-#include "store/mongo/client/updates.h"
+#include "store/mongo/client/work.h"
+#include "store/mongo/client/write.h"
 #include "store/mongo/format/document.h"
 #include "store/mongo/format/query.h"
 #include "store/mongo/lifecycle/seen_marks.h"
@@ -331,19 +332,18 @@ int msg_mongo_lanes_sweep(msg_mongo_session *s, msg_mongo_use *u, msg_err *err) 
 enum { HOUR_MS = 3600000, DROP_MS = 200 };
 
 /* The expiry moves once an hour, so most renewals change nothing. */
-static int write_tombstones(msg_mongo_txn *t, void *arg, msg_err *err) {
+static int write_tombstones(msg_mongo_session *s, msg_mongo_use *u, void *arg, msg_err *err) {
   const msg_texts *ids = arg;
-  int64_t until_ms = (msg_mongo_now_ms(t->s->store) / HOUR_MS + 2) * HOUR_MS;
+  int64_t until_ms = (msg_mongo_now_ms(s->store) / HOUR_MS + 2) * HOUR_MS;
   bson_t *change = BCON_NEW("$set", "{", "until", BCON_DATE_TIME(until_ms), "}");
-  msg_mongo_updates updates;
-  msg_mongo_updates_begin(&updates, t, t->s->names.keys, "drop lane");
+  msg_mongo_bulk bulk = msg_mongo_bulk_begin(u, s->names.keys, "drop lane");
   for (size_t i = 0; i < ids->n; i++) {
     bson_t *filter = BCON_NEW("_id", BCON_UTF8(ids->at[i]));
-    msg_mongo_updates_add(&updates, filter, change, MSG_MONGO_UPSERT);
+    msg_mongo_bulk_add(&bulk, filter, change, MSG_MONGO_UPSERT);
     bson_destroy(filter);
   }
   bson_destroy(change);
-  return msg_mongo_updates_finish(&updates, err);
+  return msg_mongo_bulk_finish(&bulk, err);
 }
 
 static int read_tombstone(void *ids, const bson_t *doc, msg_err *err) {

@@ -70,22 +70,20 @@ static int note_message(void *arg, const bson_t *doc, msg_err *err) {
 static int find_messages(const msg_mongo_session *s, msg_mongo_use *u, const msg_mongo_layout *own,
                          evidence *found, msg_err *err) {
   struct search search = {.queue = s->queue, .found = found};
-  char **names;
-  int rc = msg_mongo_collection_names(s, u, &names, err);
-  if (rc != MSG_OK)
-    return rc;
-  for (size_t i = 0; rc == MSG_OK && names[i]; i++) {
-    const int layout = layout_of_collection(s->queue, names[i]);
+  msg_texts names = {0};
+  int rc = msg_mongo_collection_names(u, "look for collections", &names, err);
+  for (size_t i = 0; rc == MSG_OK && i < names.n; i++) {
+    const int layout = layout_of_collection(s->queue, names.at[i]);
     if (layout == LAYOUT_COUNT || (own && is_own(own, layout)))
       continue;
     msg_mongo_place *p = msg_zalloc(sizeof *p);
     rc = p ? msg_mongo_places_add(&search.places, p, err) : msg_err_nomem(err);
     if (rc == MSG_OK)
-      snprintf(p->at.messages, sizeof p->at.messages, "%s", names[i]);
+      snprintf(p->at.messages, sizeof p->at.messages, "%s", names.at[i]);
     else
       msg_free(p);
   }
-  bson_strfreev(names);
+  msg_texts_clear(&names);
   if (rc == MSG_OK && search.places.n > 0) {
     bson_t *unfinished = BCON_NEW("sq.state", "{", "$ne", "done", "}");
     msg_mongo_append_alive(unfinished, msg_mongo_now_ms(s->store));

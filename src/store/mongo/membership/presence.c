@@ -14,8 +14,9 @@
 #include "store/mongo/client/fail.h"
 #include "store/mongo/client/pool.h"
 #include "store/mongo/client/read.h"
-#include "store/mongo/client/updates.h"
 #include "store/mongo/client/warnings.h"
+#include "store/mongo/client/work.h"
+#include "store/mongo/client/write.h"
 #include "store/mongo/lifecycle/seen_marks.h"
 #include "store/mongo/membership/lane.h"
 #include "store/mongo/membership/layout_foreign.h"
@@ -98,29 +99,26 @@ typedef struct heartbeats {
   int64_t last_seen_ms;
 } heartbeats;
 
-static int write_heartbeats(msg_mongo_txn *t, void *arg, msg_err *err) {
+static int write_heartbeats(msg_mongo_session *s, msg_mongo_use *u, void *arg, msg_err *err) {
   const heartbeats *all = arg;
-  msg_mongo_updates updates;
-  msg_mongo_updates_begin(&updates, t, t->s->names.participants, "announce");
+  msg_mongo_bulk bulk = msg_mongo_bulk_begin(u, s->names.participants, "announce");
   for (size_t i = 0; i < all->n; i++) {
     bson_t *filter = BCON_NEW("_id", BCON_UTF8(all->nodes[i].row.node));
-    bson_t *change = document_of(t->s, &all->nodes[i].row, all->last_seen_ms);
-    msg_mongo_updates_add(&updates, filter, change, MSG_MONGO_UPSERT);
+    bson_t *change = document_of(s, &all->nodes[i].row, all->last_seen_ms);
+    msg_mongo_bulk_add(&bulk, filter, change, MSG_MONGO_UPSERT);
     bson_destroy(change);
     bson_destroy(filter);
   }
-  return msg_mongo_updates_finish(&updates, err);
+  return msg_mongo_bulk_finish(&bulk, err);
 }
 
 /* --- the verbs ----------------------------------------------------------------------------- */
 
 static int delete_one(msg_mongo_session *s, msg_mongo_use *u, const char *node, int64_t *count,
                       msg_err *err) {
-  msg_mongo_result result = {0};
   bson_t *filter = BCON_NEW("_id", BCON_UTF8(node));
-  int rc = msg_mongo_delete(u, s->names.participants, "withdraw", filter, &result, err);
+  int rc = msg_mongo_update(u, s->names.participants, "withdraw", filter, NULL, count, err);
   bson_destroy(filter);
-  *count = result.deleted;
   return rc;
 }
 
@@ -220,7 +218,7 @@ static int beat(msg_mongo_session *s, msg_mongo_use *u, const msg_mongo_own *own
     return rc;
   int64_t before_ms = all.last_seen_ms - PRUNE_TIMEOUTS * s->participant_timeout_ms;
   bson_t *stale = BCON_NEW("last_seen", "{", "$lt", BCON_INT64(before_ms), "}");
-  rc = msg_mongo_delete(u, s->names.participants, "announce", stale, NULL, err);
+  rc = msg_mongo_update(u, s->names.participants, "announce", stale, NULL, NULL, err);
   bson_destroy(stale);
   return rc;
 }
@@ -261,7 +259,6 @@ void msg_mongo_presence_tell(msg_mongo_session *s, const char *node, const char 
   if (!msg_mongo_own_has(s->store, s->queue, node) ||
       msg_mongo_take_bounded(s, "listen", &u, NULL) != MSG_OK)
     return;
-  bson_t *opts = BCON_NEW("writeConcern", "{", "w", BCON_INT32(1), "}");
   bson_t *filter = BCON_NEW("_id", BCON_UTF8(node));
   bson_t *change =
       BCON_NEW(listens ? "$addToSet" : "$pull", "{", "sq.listens", BCON_UTF8(pattern), "}");
@@ -271,14 +268,12 @@ void msg_mongo_presence_tell(msg_mongo_session *s, const char *node, const char 
     BCON_APPEND(change, "$set", "{", start.s, BCON_INT64(start_ms), "}");
   else
     BCON_APPEND(change, "$unset", "{", missed.s, BCON_INT32(1), "}");
-  msg_mongo_statement one = {filter, change, MSG_MONGO_WRITE_ONE, NULL};
-  bson_t reply;
-  bson_error_t error;
-  msg_mongo_statement_run(&u, s->names.participants, one, opts, &reply, &error);
-  bson_destroy(&reply);
+  msg_mongo_bulk bulk = msg_mongo_bulk_begin(&u, s->names.participants, "listen");
+  bulk.once = bulk.primary_only = true;
+  msg_mongo_bulk_add(&bulk, filter, change, MSG_MONGO_WRITE_ONE);
+  (void)msg_mongo_bulk_finish(&bulk, NULL);
   bson_destroy(change);
   bson_destroy(filter);
-  bson_destroy(opts);
   msg_mongo_give(&u);
 }
 

@@ -6,8 +6,10 @@
 #include "base/mem.h"
 #include "store/mongo/client/clock.h"
 #include "store/mongo/client/fail.h"
+#include "store/mongo/client/read.h"
 #include "store/mongo/client/transaction_leftovers.h"
 #include "store/mongo/client/warnings.h"
+#include "store/mongo/client/write.h"
 #include "store/mongo/format/query.h"
 #include "store/mongo/producer/put.h"
 #include "store/mongo/producer/subscriptions.h"
@@ -84,7 +86,7 @@ static int select_jobs(void *arg, const bson_t *doc, msg_err *err) {
 }
 
 /* A rival that has changed one of the events since this transaction's snapshot makes it fail. */
-static int flag_events(msg_mongo_txn *t, batch *b, msg_err *err) {
+static int flag_events(msg_mongo_use *u, batch *b, msg_err *err) {
   const size_t n = b->route->n;
   const char *collection = b->route->place->at.messages;
   msg_oid *ids = msg_alloc(n * sizeof *ids);
@@ -100,11 +102,11 @@ static int flag_events(msg_mongo_txn *t, batch *b, msg_err *err) {
                            : BCON_NEW("$set", "{", "sq.fanout", BCON_BOOL(true), "}");
   msg_mongo_append_ids(filter, "_id", "$in", ids, n);
   const size_t before = b->flagged;
-  int rc = msg_mongo_txn_each(t, collection, WHAT, filter, opts, select_jobs, b, err);
+  int rc = msg_mongo_each(u, collection, WHAT, filter, opts, select_jobs, b, err);
   if (rc == MSG_OK && b->job_count > 1 && b->job_bytes > MSG_MONGO_FANOUT_BYTES)
     rc = msg_err_set(err, MSG_TOOBIG, WHAT ": the jobs are too large for one transaction");
   if (rc == MSG_OK && b->flagged > before)
-    rc = msg_mongo_txn_update(t, collection, WHAT, filter, change, NULL, err);
+    rc = msg_mongo_update(u, collection, WHAT, filter, change, NULL, err);
   bson_destroy(change);
   bson_destroy(opts);
   bson_destroy(filter);
@@ -112,7 +114,7 @@ static int flag_events(msg_mongo_txn *t, batch *b, msg_err *err) {
   return rc;
 }
 
-static int copy_work(msg_mongo_txn *t, void *arg, msg_err *err) {
+static int copy_work(msg_mongo_session *s, msg_mongo_use *u, void *arg, msg_err *err) {
   batch *b = arg;
   b->flagged = b->job_count = b->job_bytes = 0;
   for (size_t i = 0; i < b->jobs.n; i++)
@@ -120,12 +122,12 @@ static int copy_work(msg_mongo_txn *t, void *arg, msg_err *err) {
   int rc = MSG_OK;
   for (size_t i = 0; rc == MSG_OK && i < b->events.n; i++) {
     b->route = &b->events.at[i];
-    rc = flag_events(t, b, err);
+    rc = flag_events(u, b, err);
   }
   if (rc == MSG_OK)
-    rc = msg_mongo_put_work(t, &(msg_mongo_putting){.routes = &b->job_routes}, err);
+    rc = msg_mongo_put_work(s, u, &(msg_mongo_putting){.routes = &b->job_routes}, err);
   if (msg_mongo_is_conflict(rc, err))
-    t->again = false;
+    u->attempt.again = false;
   return rc;
 }
 

@@ -7,7 +7,7 @@
 #include "store/mongo/client/fail.h"
 #include "store/mongo/client/pool.h"
 #include "store/mongo/client/read.h"
-#include "store/mongo/client/updates.h"
+#include "store/mongo/client/write.h"
 #include "store/mongo/format/document.h"
 
 #define ID_MAX 64
@@ -32,24 +32,16 @@ static int replayed(msg_err *err) {
   return msg_err_set(err, MSG_LOCKED, "relay: the batch has been delivered already");
 }
 
-static int insert(msg_mongo_txn *t, const char *id, int64_t batch, const char *refusal,
-                  msg_err *err) {
+static int insert(msg_mongo_session *s, msg_mongo_use *u, const char *id, int64_t batch,
+                  const char *refusal, msg_err *err) {
   bson_t *doc = BCON_NEW("_id", BCON_UTF8(id), "batch", BCON_INT64(batch), "at",
-                         BCON_DATE_TIME(msg_mongo_now_ms(t->s->store)));
+                         BCON_DATE_TIME(msg_mongo_now_ms(s->store)));
   if (refusal)
     BSON_APPEND_UTF8(doc, "error",
                      bson_utf8_validate(refusal, strlen(refusal), false)
                          ? refusal
                          : "the server refused the batch");
-  mongoc_collection_t *collection = msg_mongo_collection(t->u, t->s->names.keys);
-  bson_error_t error;
-  bson_t reply;
-  int rc = MSG_OK;
-  if (!mongoc_collection_insert_one(collection, doc, msg_mongo_write_opts(t->u, &t->opts), &reply,
-                                    &error))
-    rc = msg_mongo_txn_fail(t, "relay", &error, &reply, err);
-  bson_destroy(&reply);
-  mongoc_collection_destroy(collection);
+  int rc = msg_mongo_insert(u, s->names.keys, "relay", &(const bson_t *){doc}, 1, NULL, err);
   bson_destroy(doc);
   return rc == MSG_EXISTS ? replayed(err) : rc;
 }
@@ -59,45 +51,47 @@ static bson_t *filter_of(const msg_receipt *receipt) {
   return BCON_NEW("_id", BCON_UTF8(id.s), "batch", "{", "$lt", BCON_INT64(receipt->first), "}");
 }
 
-static bson_t *change_of(const msg_mongo_txn *t, const msg_receipt *receipt) {
+static bson_t *change_of(const msg_mongo_session *s, const msg_receipt *receipt) {
   return BCON_NEW("$set", "{", "batch", BCON_INT64(receipt->last), "at",
-                  BCON_DATE_TIME(msg_mongo_now_ms(t->s->store)), "}");
+                  BCON_DATE_TIME(msg_mongo_now_ms(s->store)), "}");
 }
 
 /* One command advances all receipts. The upsert of one that has advanced already is a duplicate. */
-static int write_list(msg_mongo_txn *t, const msg_receipt *receipt, msg_err *err) {
-  msg_mongo_updates updates;
-  msg_mongo_updates_begin(&updates, t, t->s->names.keys, "relay");
+static int write_list(msg_mongo_session *s, msg_mongo_use *u, const msg_receipt *receipt,
+                      msg_err *err) {
+  msg_mongo_bulk bulk = msg_mongo_bulk_begin(u, s->names.keys, "relay");
   for (; receipt; receipt = receipt->next) {
-    bson_t *filter = filter_of(receipt), *change = change_of(t, receipt);
-    msg_mongo_updates_add(&updates, filter, change, MSG_MONGO_UPSERT);
+    bson_t *filter = filter_of(receipt), *change = change_of(s, receipt);
+    msg_mongo_bulk_add(&bulk, filter, change, MSG_MONGO_UPSERT);
     bson_destroy(change);
     bson_destroy(filter);
   }
-  int rc = msg_mongo_updates_finish(&updates, err);
+  int rc = msg_mongo_bulk_finish(&bulk, err);
   return rc == MSG_EXISTS ? replayed(err) : rc;
 }
 
-int msg_mongo_outbox_receipt_write(msg_mongo_txn *t, const msg_receipt *receipt, msg_err *err) {
+int msg_mongo_outbox_receipt_write(msg_mongo_session *s, msg_mongo_use *u,
+                                   const msg_receipt *receipt, msg_err *err) {
   if (receipt->next)
-    return write_list(t, receipt, err);
+    return write_list(s, u, receipt, err);
   receipt_id id = id_of(&receipt->writer, 0), refusal = id_of(&receipt->writer, receipt->first);
   int64_t changed = 0;
   if (receipt->retry) {
     bson_t *filter = BCON_NEW("_id", BCON_UTF8(refusal.s));
-    int rc = msg_mongo_txn_delete(t, t->s->names.keys, "relay", filter, &changed, err);
+    int rc = msg_mongo_update(u, s->names.keys, "relay", filter, NULL, &changed, err);
     bson_destroy(filter);
     return rc == MSG_OK && changed == 0 ? replayed(err) : rc;
   }
   /* Without a transaction, the refusal must exist before the receipt passes its batch. */
-  int rc = receipt->refusal ? insert(t, refusal.s, receipt->first, receipt->refusal, err) : MSG_OK;
+  int rc =
+      receipt->refusal ? insert(s, u, refusal.s, receipt->first, receipt->refusal, err) : MSG_OK;
   if (rc != MSG_OK)
     return rc;
-  bson_t *filter = filter_of(receipt), *change = change_of(t, receipt);
-  rc = msg_mongo_txn_update(t, t->s->names.keys, "relay", filter, change, &changed, err);
+  bson_t *filter = filter_of(receipt), *change = change_of(s, receipt);
+  rc = msg_mongo_update(u, s->names.keys, "relay", filter, change, &changed, err);
   bson_destroy(change);
   bson_destroy(filter);
-  return rc == MSG_OK && changed == 0 ? insert(t, id.s, receipt->last, NULL, err) : rc;
+  return rc == MSG_OK && changed == 0 ? insert(s, u, id.s, receipt->last, NULL, err) : rc;
 }
 
 struct reading {

@@ -10,7 +10,8 @@
 #include "store/mongo/client/work.h"
 
 /** Writes a list of receipts. Errors: MSG_LOCKED if a writer's first batch is covered already. */
-int msg_mongo_outbox_receipt_write(msg_mongo_txn *t, const msg_receipt *receipt, msg_err *err);
+int msg_mongo_outbox_receipt_write(msg_mongo_session *s, msg_mongo_use *u,
+                                   const msg_receipt *receipt, msg_err *err);
 /** The `receipt` operation of store/transaction.h. */
 int msg_mongo_outbox_receipt_read(msg_session *base, const msg_receipt *asked,
                                   msg_receipt_state *out, msg_err *err);

@@ -5,6 +5,7 @@
 #include "base/clock.h"
 #include "base/str.h"
 #include "store/mongo/client/events.h"
+#include "store/mongo/client/fail.h"
 #include "store/mongo/lifecycle/compensation.h"
 #include "store/mongo/lifecycle/timers.h"
 #include "store/mongo/producer/copy_events.h"

@@ -5,8 +5,6 @@
 #include "store/mongo/client/store.h"
 #include "store/subscriptions.h"
 
-enum { MSG_MONGO_CACHE_FULL = 388 }; /* This is the server's TransactionTooLargeForCache. */
-
 /* Writes the unit, and the jobs in the same transaction. */
 typedef int (*msg_mongo_unit_fn)(msg_mongo_session *s, const msg_actor *actor, msg_unit *unit,
                                  msg_fanout *jobs, msg_err *err);

@@ -12,6 +12,7 @@
 #include "store/mongo/client/events.h"
 #include "store/mongo/client/fail.h"
 #include "store/mongo/client/pool.h"
+#include "store/mongo/client/write.h"
 #include "store/mongo/lifecycle/group.h"
 #include "store/mongo/lifecycle/sets.h"
 #include "store/mongo/lifecycle/timers.h"
@@ -92,7 +93,8 @@ static int put_one(msg_mongo_session *s, const msg_mongo_routes *r, msg_err *err
 
 /* One run of the work, at one place. */
 struct putting {
-  msg_mongo_txn *t;
+  msg_mongo_session *s;
+  msg_mongo_use *u;
   msg_mongo_putting *p;
   const msg_mongo_route *route;
   msg_mongo_groups groups; /* head: it has one */
@@ -127,8 +129,8 @@ static void stamp_up_to(msg_mongo_putting *p, const msg_put *last) {
 
 /* Finds where the batch's groups end, and which have a head or are about to get one. */
 static int read_groups(struct putting *w, msg_err *err) {
-  int64_t from_ms = msg_mongo_now_ms(w->t->s->store);
-  int64_t offset_ms = msg_mongo_clock_offset_ms(w->t->s->store);
+  int64_t from_ms = msg_mongo_now_ms(w->s->store);
+  int64_t offset_ms = msg_mongo_clock_offset_ms(w->s->store);
   for (size_t i = 0; i < w->route->n; i++) {
     const msg_message *m = w->route->items[i]->message;
     if (!m->group || !m->exclusive || w->route->items[i]->existed)
@@ -142,9 +144,9 @@ static int read_groups(struct putting *w, msg_err *err) {
   }
   if (w->groups.n == 0)
     return MSG_OK;
-  msg_mongo_note_grouped(w->t->s);
-  int rc = msg_mongo_groups_find_ends(w->t->s, w->t->u, &w->groups, from_ms, err);
-  return rc == MSG_OK ? msg_mongo_groups_occupied(w->t, &w->groups, err) : rc;
+  msg_mongo_note_grouped(w->s);
+  int rc = msg_mongo_groups_find_ends(w->s, w->u, &w->groups, from_ms, err);
+  return rc == MSG_OK ? msg_mongo_groups_occupied(w->s, w->u, &w->groups, err) : rc;
 }
 
 /* Returns the entry that read_groups has made, or NULL if the message stands in no group. */
@@ -156,23 +158,24 @@ static struct msg_mongo_group *group_of(struct putting *w, const msg_message *m)
 static int id_is_taken(struct putting *w, size_t i, msg_err *err) {
   const msg_put *item = w->route->items[i];
   const msg_message *m = item->message;
-  if (w->t->session)
+  if (w->u->attempt.session)
     return msg_mongo_taken(&item->id, err);
   if (item->repeated || item->resumes || (m->key && !m->id_given)) {
     w->next = i + 1; /* The insert has stopped at this item. */
     return MSG_OK;
   }
-  int rc = m->key ? msg_mongo_key_abandon(w->t, m, err) : MSG_OK;
+  int rc = m->key ? msg_mongo_key_abandon(w->s, w->u, m, err) : MSG_OK;
   return rc != MSG_OK ? rc : msg_mongo_taken(&item->id, err);
 }
 
 /* Whose id was refused: the text of the first error holds it. */
-static int refused(struct putting *w, const bson_error_t *error, msg_err *err) {
+static int refused(struct putting *w, const bson_error_t *error, int rc, msg_err *err) {
   const char *message = error->message;
   if (!msg_mongo_is_duplicate_id(error)) {
     /* Another sender became a group's head first, unless the error names an index of the user's. */
-    w->t->again = w->groups.n > 0 && (strstr(message, "sq_head") || !strstr(message, "index: "));
-    return msg_mongo_fail(w->t->u->store, "send", error, NULL, err);
+    w->u->attempt.again =
+        w->groups.n > 0 && (strstr(message, "sq_head") || !strstr(message, "index: "));
+    return rc;
   }
   for (size_t i = w->next; i-- > 0;) {
     char hex[MSG_OID_HEX + 1];
@@ -180,24 +183,14 @@ static int refused(struct putting *w, const bson_error_t *error, msg_err *err) {
     if (!w->route->items[i]->existed && strstr(message, hex))
       return id_is_taken(w, i, err);
   }
-  return msg_mongo_fail(w->t->u->store, "send", error, NULL, err);
+  return rc;
 }
 
 static int insert_batch(struct putting *w, bson_t **docs, size_t n, msg_err *err) {
-  mongoc_collection_t *c = msg_mongo_collection(w->t->u, w->t->s->names.messages);
-  bson_error_t error;
-  bson_t reply;
-  int rc = MSG_OK;
-  const bson_t *opts = msg_mongo_write_opts(w->t->u, &w->t->opts);
-  if (!mongoc_collection_insert_many(c, (const bson_t **)docs, n, opts, &reply, &error)) {
-    if (msg_mongo_is_duplicate(&error, &reply))
-      rc = refused(w, &error, err);
-    else
-      rc = msg_mongo_txn_fail(w->t, "send", &error, &reply, err);
-  }
-  bson_destroy(&reply);
-  mongoc_collection_destroy(c);
-  return rc;
+  bson_error_t cause;
+  const int rc = msg_mongo_insert(w->u, w->s->names.messages, "send", (const bson_t *const *)docs,
+                                  n, &cause, err);
+  return msg_mongo_is_duplicate(&cause) ? refused(w, &cause, rc, err) : rc;
 }
 
 /* From item *i on as many as one batch takes. Without a transaction a head goes alone, so that
@@ -214,13 +207,13 @@ static int next_batch(struct putting *w, size_t *i, bson_t **docs, size_t *n, ms
     if (item->existed)
       continue;
     struct msg_mongo_group *g = group_of(w, item->message);
-    bool alone = g && !g->head && !w->t->session;
+    bool alone = g && !g->head && !w->u->attempt.session;
     if (alone && *n)
       break;
     w->lone_head = alone;
     docs[*n] = bson_new();
     stamp_up_to(w->p, item);
-    rc = build(w->t->s, item, w->p->routes->now_ms, g, docs[*n], err);
+    rc = build(w->s, item, w->p->routes->now_ms, g, docs[*n], err);
     bytes += docs[(*n)++]->len;
   }
   return rc;
@@ -235,8 +228,8 @@ static int insert_all(struct putting *w, msg_err *err) {
     rc = next_batch(w, &w->next, docs, &n, err);
     if (rc == MSG_OK && n)
       rc = insert_batch(w, docs, n, err);
-    if (rc == MSG_EXISTS && w->lone_head && w->t->again) { /* once more, as a follower */
-      w->t->again = false;
+    if (rc == MSG_EXISTS && w->lone_head && w->u->attempt.again) { /* once more, as a follower */
+      w->u->attempt.again = false;
       rc = MSG_OK;
       w->next--;
     }
@@ -247,22 +240,20 @@ static int insert_all(struct putting *w, msg_err *err) {
   return rc;
 }
 
-static int put_at(msg_mongo_txn *t, msg_mongo_putting *p, const msg_mongo_route *route,
-                  msg_err *err) {
-  msg_mongo_session at = msg_mongo_session_at(t->s, route->place), *s = t->s;
-  struct putting w = {.t = t, .p = p, .route = route};
-  t->s = &at;
-  int rc = msg_mongo_reserve_ids(t, route, err);
+static int put_at(msg_mongo_session *s, msg_mongo_use *u, msg_mongo_putting *p,
+                  const msg_mongo_route *route, msg_err *err) {
+  msg_mongo_session at = msg_mongo_session_at(s, route->place);
+  struct putting w = {.s = &at, .u = u, .p = p, .route = route};
+  int rc = msg_mongo_reserve_ids(&at, u, route, err);
   if (rc == MSG_OK)
     rc = read_groups(&w, err);
   if (rc == MSG_OK)
     rc = insert_all(&w, err);
-  t->s = s;
   msg_mongo_groups_clear(&w.groups);
   return rc;
 }
 
-int msg_mongo_put_work(msg_mongo_txn *t, void *arg, msg_err *err) {
+int msg_mongo_put_work(msg_mongo_session *s, msg_mongo_use *u, void *arg, msg_err *err) {
   msg_mongo_putting *p = arg;
   for (size_t i = 0; i < p->n; i++) {
     p->items[i].existed = p->items[i].resumes = false;
@@ -270,9 +261,9 @@ int msg_mongo_put_work(msg_mongo_txn *t, void *arg, msg_err *err) {
     p->items[i].stamp_ms = 0;
   }
   msg_mongo_replaced replaced = {0};
-  int rc = msg_mongo_set_places_add(t, p->items, p->n, err);
+  int rc = msg_mongo_set_places_add(s, u, p->items, p->n, err);
   if (rc == MSG_OK)
-    rc = msg_mongo_keys_enter(t, p->items, p->n, &replaced, err);
+    rc = msg_mongo_keys_enter(s, u, p->items, p->n, &replaced, err);
   for (size_t i = 0; p->jobs && i < p->jobs->n; i++) {
     struct msg_fanout_job *job = &p->jobs->jobs[i];
     stamp_up_to(p, job->event);
@@ -280,10 +271,10 @@ int msg_mongo_put_work(msg_mongo_txn *t, void *arg, msg_err *err) {
     job->put.existed = job->event->existed;
   }
   for (size_t i = 0; rc == MSG_OK && i < p->routes->n; i++)
-    rc = put_at(t, p, &p->routes->at[i], err);
-  if (rc != MSG_OK || (rc = msg_mongo_keys_confirm(t, p->items, p->n, err)) != MSG_OK)
+    rc = put_at(s, u, p, &p->routes->at[i], err);
+  if (rc != MSG_OK || (rc = msg_mongo_keys_confirm(s, u, p->items, p->n, err)) != MSG_OK)
     goto done;
-  rc = msg_mongo_replaced_delete(t, &replaced, err);
+  rc = msg_mongo_replaced_delete(s, u, &replaced, err);
   for (size_t i = 0; i < p->n; i++) {
     msg_put *item = &p->items[i];
     if (item->repeated || msg_oid_cmp(&item->id, &item->message->id) != 0)

@@ -21,7 +21,7 @@ typedef struct msg_mongo_putting {
 int msg_mongo_put_unit(msg_mongo_session *s, const msg_actor *actor, msg_unit *unit,
                        msg_fanout *jobs, msg_err *err);
 /** A work: adds all of them. */
-int msg_mongo_put_work(msg_mongo_txn *t, void *putting, msg_err *err);
+int msg_mongo_put_work(msg_mongo_session *s, msg_mongo_use *u, void *putting, msg_err *err);
 
 /** After the transaction: a group whose head went meanwhile gets another. */
 void msg_mongo_put_groups(msg_mongo_session *s, msg_mongo_use *u, const msg_mongo_routes *r);

@@ -19,7 +19,6 @@
 #define BATCH_ROWS 256
 #define BATCH_SIZE (8u << 20) /* bytes */
 #define LATE_PART  5          /* so much of its time a send must have left for its batch */
-#define PAUSE_MS   50
 #define LOOK_MS    100
 
 /* One message of one thread, on its stack. */
@@ -117,7 +116,7 @@ static bool share_errors(struct batch *b, const bson_t *reply, bson_error_t *err
     waiting *w = b->at[index];
     w->rc = msg_mongo_is_duplicate_id(&one)
                 ? msg_mongo_taken(&w->message->id, &w->err)
-                : msg_mongo_fail(b->s->store, "send", &one, NULL, &w->err);
+                : msg_mongo_fail(b->s->store, "send", &one, reply, &w->err);
   }
   return any && !bson_has_field(reply, "writeConcernErrors");
 }
@@ -143,20 +142,21 @@ static void insert(struct batch *b) {
   bool again = false;
   set_write_concern(c, b->at[0]->session);
   for (;;) {
-    bson_error_t error;
+    bson_error_t error = {0};
     bson_t reply;
     msg_err err = MSG_ERR_INIT;
     fail_all(b, MSG_OK, &err);
     bool ok = mongoc_collection_insert_many(c, b->docs, b->n, msg_mongo_write_opts(b->u, opts),
                                             &reply, &error);
     bool shared = ok || share_errors(b, &reply, &error);
-    bool passing = !shared && msg_mongo_is_passing(&error, &reply);
+    const enum msg_mongo_repeat repeat = msg_mongo_classify(&error, &reply, MSG_MONGO_WRITE).repeat;
     if (!shared)
       fail_all(b, msg_mongo_fail(b->s->store, "send", &error, &reply, &err), &err);
     bson_destroy(&reply);
     if (shared && again)
       forgive_ours(b);
-    if (!passing || !msg_mongo_retry_after(&retry, PAUSE_MS))
+    if (shared || repeat != MSG_MONGO_REPEAT_COMMAND ||
+        !msg_mongo_retry_after(&retry, MSG_MONGO_RETRY_MS))
       break;
     again = true;
   }

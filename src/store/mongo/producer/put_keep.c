@@ -4,6 +4,7 @@
 
 #include "store/mongo/catalog/place.h"
 #include "store/mongo/client/clock.h"
+#include "store/mongo/client/read.h"
 #include "store/mongo/format/query.h"
 #include "store/mongo/lifecycle/locks.h"
 
@@ -56,20 +57,22 @@ static int note_job(void *arg, const bson_t *doc, msg_err *err) {
   return rc;
 }
 
-static int find_at(msg_mongo_txn *t, struct search *w, const msg_mongo_place *place,
-                   const msg_texts *keys, msg_err *err) {
+static int find_at(msg_mongo_session *s, msg_mongo_use *u, struct search *w,
+                   const msg_mongo_place *place, const msg_texts *keys, msg_err *err) {
   bson_t *filter = BCON_NEW("exclusive", BCON_BOOL(true), "sq.state", "{", "$ne", "dead", "}");
   bson_t *opts = BCON_NEW("projection", "{", "value", BCON_INT32(0), "}");
   msg_mongo_append_texts(filter, "topic", "$in", w->topics->at, w->topics->n, false);
   msg_mongo_append_texts(filter, "sq.key", "$in", keys->at, keys->n, false);
   msg_mongo_append_there(filter);
   /* A snapshot may lack an ack that went through another mongos, so a second query confirms it. */
-  w->marks = !t->s->store->sharded;
-  int rc = msg_mongo_txn_each(t, place->at.messages, "send", filter, opts, note_job, w, err);
+  w->marks = !s->store->sharded;
+  int rc = msg_mongo_each(u, place->at.messages, "send", filter, opts, note_job, w, err);
   if (rc == MSG_OK && !w->marks && w->unfinished.n > 0) {
     w->marks = true;
     msg_mongo_append_ids(filter, "_id", "$in", w->unfinished.at, w->unfinished.n);
-    rc = msg_mongo_each(t->u, place->at.messages, "send", filter, opts, note_job, w, err);
+    const msg_mongo_attempt work = msg_mongo_suspend(u);
+    rc = msg_mongo_each(u, place->at.messages, "send", filter, opts, note_job, w, err);
+    u->attempt = work;
   }
   msg_mongo_ids_clear(&w->unfinished);
   bson_destroy(opts);
@@ -77,10 +80,11 @@ static int find_at(msg_mongo_txn *t, struct search *w, const msg_mongo_place *pl
   return rc;
 }
 
-static int find_in_topics(msg_mongo_txn *t, const msg_mongo_key_topics *topics,
-                          msg_put *const *items, size_t n, msg_err *err) {
+static int find_in_topics(msg_mongo_session *s, msg_mongo_use *u,
+                          const msg_mongo_key_topics *topics, msg_put *const *items, size_t n,
+                          msg_err *err) {
   struct search w = {
-      .topics = topics, .items = items, .n = n, .now_ms = msg_mongo_now_ms(t->s->store)};
+      .topics = topics, .items = items, .n = n, .now_ms = msg_mongo_now_ms(s->store)};
   msg_mongo_places places = {0};
   msg_texts keys = {0};
   int rc = MSG_OK;
@@ -89,24 +93,25 @@ static int find_in_topics(msg_mongo_txn *t, const msg_mongo_key_topics *topics,
     if (m->keeps && msg_texts_add(&keys, m->key) != MSG_OK)
       rc = msg_err_nomem(err);
     if (rc == MSG_OK && m->keeps)
-      rc = msg_mongo_places_ever(t->s, m, &places, err);
+      rc = msg_mongo_places_ever(s, m, &places, err);
   }
   if (rc == MSG_OK && keys.n > 0)
-    rc = msg_mongo_locks_read(t->u, &places, NULL, w.now_ms, &w.locks, err);
+    rc = msg_mongo_locks_read(u, &places, NULL, w.now_ms, &w.locks, err);
   for (size_t i = 0; rc == MSG_OK && i < places.n; i++)
-    rc = find_at(t, &w, places.at[i], &keys, err);
+    rc = find_at(s, u, &w, places.at[i], &keys, err);
   msg_mongo_locks_clear(&w.locks);
   msg_texts_clear(&keys);
   msg_mongo_places_clear(&places);
   return rc;
 }
 
-int msg_mongo_keep_find(msg_mongo_txn *t, msg_put *const *items, size_t n, msg_err *err) {
+int msg_mongo_keep_find(msg_mongo_session *s, msg_mongo_use *u, msg_put *const *items, size_t n,
+                        msg_err *err) {
   int rc = MSG_OK;
   for (size_t start = 0, end = 0; rc == MSG_OK && start < n; start = end) {
     msg_mongo_key_topics topics;
-    end += msg_mongo_key_topics_of(t->s, items + start, n - start, &topics);
-    rc = find_in_topics(t, &topics, items + start, end - start, err);
+    end += msg_mongo_key_topics_of(s, items + start, n - start, &topics);
+    rc = find_in_topics(s, u, &topics, items + start, end - start, err);
   }
   return rc;
 }

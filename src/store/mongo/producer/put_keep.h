@@ -19,6 +19,7 @@ size_t msg_mongo_key_topics_of(const msg_mongo_session *s, msg_put *const *items
 /** Sets `existed` and `id` of each item with `keeps` whose topic and key have an unfinished job.
  *  The items are sorted by topic and key. The caller must write the key of each other such item in
  *  the same transaction, so that racing senders conflict. */
-int msg_mongo_keep_find(msg_mongo_txn *t, msg_put *const *items, size_t n, msg_err *err);
+int msg_mongo_keep_find(msg_mongo_session *s, msg_mongo_use *u, msg_put *const *items, size_t n,
+                        msg_err *err);
 
 #endif

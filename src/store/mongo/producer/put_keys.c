@@ -9,7 +9,8 @@
 #include "store/mongo/client/clock.h"
 #include "store/mongo/client/fail.h"
 #include "store/mongo/client/pool.h"
-#include "store/mongo/client/updates.h"
+#include "store/mongo/client/work.h"
+#include "store/mongo/client/write.h"
 #include "store/mongo/format/query.h"
 #include "store/mongo/producer/producer.h"
 #include "store/mongo/producer/put_keep.h"
@@ -109,32 +110,34 @@ static void append_keys(bson_t *filter, const struct entering *e) {
   bson_append_document_end(filter, &in);
 }
 
-static int find_known(msg_mongo_txn *t, struct entering *e, msg_err *err) {
+static int find_known(msg_mongo_session *s, msg_mongo_use *u, struct entering *e, msg_err *err) {
   bson_t filter = BSON_INITIALIZER;
   append_keys(&filter, e);
-  int rc = msg_mongo_txn_each(t, t->s->names.keys, "send", &filter, NULL, note_known, e, err);
+  int rc = msg_mongo_each(u, s->names.keys, "send", &filter, NULL, note_known, e, err);
   bson_destroy(&filter);
   return rc;
 }
 
 /* A window that began under a clock that ran ahead starts again now, with the same length. */
-static int restart_windows(msg_mongo_txn *t, const struct entering *e, msg_err *err) {
-  int64_t now_ms = msg_mongo_now_ms(t->s->store);
+static int restart_windows(msg_mongo_session *s, msg_mongo_use *u, const struct entering *e,
+                           msg_err *err) {
+  int64_t now_ms = msg_mongo_now_ms(s->store);
   bson_t *filter = BCON_NEW("since", "{", "$gt", BCON_DATE_TIME(now_ms + MSG_CLOCK_SKEW_MS), "}");
   bson_t *change = BCON_NEW("0", "{", "$set", "{", "since", BCON_DATE_TIME(now_ms), "until", "{",
                             "$add", "[", BCON_DATE_TIME(now_ms), "{", "$subtract", "[",
                             BCON_UTF8("$until"), BCON_UTF8("$since"), "]", "}", "]", "}", "}", "}");
   append_keys(filter, e);
-  int rc = msg_mongo_txn_update(t, t->s->names.keys, "send", filter, change, NULL, err);
+  int rc = msg_mongo_update(u, s->names.keys, "send", filter, change, NULL, err);
   bson_destroy(change);
   bson_destroy(filter);
   return rc;
 }
 
-static void append_window(bson_t *doc, const msg_mongo_txn *t, const msg_put *item) {
-  BSON_APPEND_DATE_TIME(doc, "since", msg_mongo_now_ms(t->s->store));
-  BSON_APPEND_DATE_TIME(doc, "until", item->key_until_ms + msg_mongo_clock_offset_ms(t->s->store));
-  if (!t->session)
+static void append_window(bson_t *doc, const msg_mongo_session *s, const msg_mongo_use *u,
+                          const msg_put *item) {
+  BSON_APPEND_DATE_TIME(doc, "since", msg_mongo_now_ms(s->store));
+  BSON_APPEND_DATE_TIME(doc, "until", item->key_until_ms + msg_mongo_clock_offset_ms(s->store));
+  if (!u->attempt.session)
     BSON_APPEND_UTF8(doc, "pending", item->message->replaces ? "replace" : "send");
 }
 
@@ -161,44 +164,45 @@ static void find_repeated(struct entering *e) {
   }
 }
 
-static void add_takeover(msg_mongo_updates *updates, const struct entering *e,
+static void add_takeover(const msg_mongo_session *s, msg_mongo_bulk *bulk, const struct entering *e,
                          const msg_put *item) {
   bson_t filter = BSON_INITIALIZER, set = BSON_INITIALIZER;
   append_key(&filter, "_id", item->message);
   if (!item->message->keeps && !item->resumes)
     BCON_APPEND(&filter, "until", "{", "$lte", BCON_DATE_TIME(e->now_ms), "}");
   msg_mongo_append_oid(&set, "msg", &item->message->id);
-  append_window(&set, updates->t, item);
+  append_window(&set, s, bulk->u, item);
   bson_t *change =
       BCON_NEW("$set", BCON_DOCUMENT(&set), "$unset", "{", "copied", BCON_INT32(1), "}");
-  msg_mongo_updates_add(updates, &filter, change, MSG_MONGO_WRITE_MANY);
+  msg_mongo_bulk_add(bulk, &filter, change, MSG_MONGO_WRITE_MANY);
   bson_destroy(change);
   bson_destroy(&set);
   bson_destroy(&filter);
 }
 
 /* Takes over the keys whose windows have ended, unless another sender was faster. */
-static int take_over(msg_mongo_txn *t, const struct entering *e, msg_err *err) {
-  msg_mongo_updates updates;
+static int take_over(msg_mongo_session *s, msg_mongo_use *u, const struct entering *e,
+                     msg_err *err) {
   const char *key = NULL;
   int64_t expected = 0;
-  msg_mongo_updates_begin(&updates, t, t->s->names.keys, "send");
+  msg_mongo_bulk bulk = msg_mongo_bulk_begin(u, s->names.keys, "send");
   for (size_t i = 0; i < e->n; i++) {
     if (e->known[i] && !e->at[i]->existed && !e->left[i]) {
-      add_takeover(&updates, e, e->at[i]);
+      add_takeover(s, &bulk, e, e->at[i]);
       key = e->at[i]->message->key;
       expected++;
     }
   }
-  int rc = msg_mongo_updates_finish(&updates, err);
-  if (rc != MSG_OK || updates.matched >= expected)
+  int rc = msg_mongo_bulk_finish(&bulk, err);
+  if (rc != MSG_OK || bulk.matched >= expected)
     return rc;
-  t->again = true;
+  u->attempt.again = true;
   return msg_err_set(err, MSG_UNAVAILABLE, "send: key '%s'%s is being sent by others all the time",
                      msg_show(key).s, expected > 1 ? " or another of this batch" : "");
 }
 
-static int insert_new(msg_mongo_txn *t, const struct entering *e, msg_err *err) {
+static int insert_new(msg_mongo_session *s, msg_mongo_use *u, const struct entering *e,
+                      msg_err *err) {
   bson_t **docs = msg_alloc(e->n * sizeof(bson_t *));
   if (!docs)
     return msg_err_nomem(err);
@@ -210,21 +214,14 @@ static int insert_new(msg_mongo_txn *t, const struct entering *e, msg_err *err) 
     bson_t *doc = docs[n++] = bson_new();
     append_key(doc, "_id", item->message);
     msg_mongo_append_oid(doc, "msg", &item->message->id);
-    append_window(doc, t, item);
+    append_window(doc, s, u, item);
   }
-  int rc = MSG_OK;
-  if (n > 0) {
-    mongoc_collection_t *c = msg_mongo_collection(t->u, t->s->names.keys);
-    const bson_t *opts = msg_mongo_write_opts(t->u, &t->opts);
-    bson_error_t error;
-    bson_t reply;
-    if (!mongoc_collection_insert_many(c, (const bson_t **)docs, n, opts, &reply, &error)) {
-      rc = msg_mongo_txn_fail(t, "send", &error, &reply, err);
-      t->again = t->again || msg_mongo_is_duplicate(&error, &reply); /* another was faster */
-    }
-    bson_destroy(&reply);
-    mongoc_collection_destroy(c);
-  }
+  bson_error_t cause = {0};
+  const int rc = n > 0 ? msg_mongo_insert(u, s->names.keys, "send", (const bson_t *const *)docs, n,
+                                          &cause, err)
+                       : MSG_OK;
+  if (msg_mongo_is_duplicate(&cause)) /* Another sender was faster. */
+    u->attempt.again = true;
   while (n > 0)
     bson_destroy(docs[--n]);
   msg_free(docs);
@@ -233,7 +230,8 @@ static int insert_new(msg_mongo_txn *t, const struct entering *e, msg_err *err) 
 
 /* Layouts of one queue share its keys. A key that a copy finds under its own id is marked, so
  * that it stays when the original is deleted. */
-static int mark_copied(msg_mongo_txn *t, const struct entering *e, msg_err *err) {
+static int mark_copied(msg_mongo_session *s, msg_mongo_use *u, const struct entering *e,
+                       msg_err *err) {
   msg_mongo_ids copies = {0};
   int rc = MSG_OK;
   for (size_t i = 0; rc == MSG_OK && i < e->n; i++)
@@ -246,7 +244,7 @@ static int mark_copied(msg_mongo_txn *t, const struct entering *e, msg_err *err)
     int64_t matched = 0;
     append_keys(&filter, e);
     msg_mongo_append_ids(&filter, "msg", "$in", copies.at, copies.n);
-    rc = msg_mongo_txn_update(t, t->s->names.keys, "send", &filter, change, &matched, err);
+    rc = msg_mongo_update(u, s->names.keys, "send", &filter, change, &matched, err);
     bson_destroy(change);
     bson_destroy(&filter);
   }
@@ -254,28 +252,28 @@ static int mark_copied(msg_mongo_txn *t, const struct entering *e, msg_err *err)
   return rc;
 }
 
-static int enter(msg_mongo_txn *t, struct entering *e, msg_err *err) {
+static int enter(msg_mongo_session *s, msg_mongo_use *u, struct entering *e, msg_err *err) {
   for (size_t i = 0; i < e->n; i++)
     e->left[i] = e->at[i]->message->copied &&
-                 e->at[i]->key_until_ms + msg_mongo_clock_offset_ms(t->s->store) <= e->now_ms;
-  int rc = find_known(t, e, err);
+                 e->at[i]->key_until_ms + msg_mongo_clock_offset_ms(s->store) <= e->now_ms;
+  int rc = find_known(s, u, e, err);
   if (rc == MSG_OK)
-    rc = msg_mongo_keep_find(t, e->at, e->n, err);
+    rc = msg_mongo_keep_find(s, u, e->at, e->n, err);
   if (rc == MSG_OK && e->ahead)
-    rc = restart_windows(t, e, err);
+    rc = restart_windows(s, u, e, err);
   if (rc == MSG_OK)
-    rc = mark_copied(t, e, err);
+    rc = mark_copied(s, u, e, err);
   if (rc != MSG_OK)
     return rc;
   find_repeated(e);
-  rc = take_over(t, e, err);
-  return rc == MSG_OK ? insert_new(t, e, err) : rc;
+  rc = take_over(s, u, e, err);
+  return rc == MSG_OK ? insert_new(s, u, e, err) : rc;
 }
 
 /* The last replacing item of each key moves to `winners`. It replaces the earlier items that would
  * wait, and later ones are its duplicates. What still needs the usual check stays in `e`. */
-static int pick_winners(msg_mongo_txn *t, struct entering *e, struct entering *winners,
-                        msg_mongo_replaced *replaced, msg_err *err) {
+static int pick_winners(msg_mongo_session *s, msg_mongo_use *u, struct entering *e,
+                        struct entering *winners, msg_mongo_replaced *replaced, msg_err *err) {
   size_t kept = 0;
   for (size_t start = 0, end = 0; start < e->n; start = end) {
     msg_put *winner = NULL;
@@ -289,9 +287,9 @@ static int pick_winners(msg_mongo_txn *t, struct entering *e, struct entering *w
           m->state != MSG_STATE_DEAD && (m->exclusive || m->deliver_at_ms > m->timestamp_ms);
       if (item == winner) {
         winners->at[winners->n++] = item;
-      } else if (winner && item < winner && waits && winner->keep_ms > 0 && t->session) {
+      } else if (winner && item < winner && waits && winner->keep_ms > 0 && u->attempt.session) {
         /* The transaction inserts this job and deletes it again, so that it gets its run. */
-        int rc = msg_mongo_replaced_add(t, m, winner->keep_ms, replaced, err);
+        int rc = msg_mongo_replaced_add(s, m, winner->keep_ms, replaced, err);
         if (rc != MSG_OK)
           return rc;
       } else if (winner && (item < winner ? waits : !m->copied)) {
@@ -307,20 +305,24 @@ static int pick_winners(msg_mongo_txn *t, struct entering *e, struct entering *w
 }
 
 /* These writes also make concurrent transactions that replace the same key conflict. */
-static int overwrite(msg_mongo_txn *t, struct entering *winners, msg_err *err) {
+static int overwrite(msg_mongo_session *s, msg_mongo_use *u, struct entering *winners,
+                     msg_err *err) {
   bson_t filter = BSON_INITIALIZER;
   append_keys(&filter, winners);
-  int rc = msg_mongo_txn_delete(t, t->s->names.keys, "send", &filter, NULL, err);
+  int rc = msg_mongo_update(u, s->names.keys, "send", &filter, NULL, NULL, err);
   bson_destroy(&filter);
   if (rc == MSG_OK)
-    rc = insert_new(t, winners, err);
-  return rc == MSG_EXISTS && !t->session ? MSG_OK : rc; /* A rival has entered the key again. */
+    rc = insert_new(s, u, winners, err);
+  return rc == MSG_EXISTS && !u->attempt.session ? MSG_OK
+                                                 : rc; /* A rival has entered the key again. */
 }
 
-typedef int (*batch_fn)(msg_mongo_txn *t, struct entering *batch, msg_err *err);
+typedef int (*batch_fn)(msg_mongo_session *s, msg_mongo_use *u, struct entering *batch,
+                        msg_err *err);
 
 /* Equal keys stay in one batch. */
-static int in_batches(msg_mongo_txn *t, const struct entering *e, batch_fn fn, msg_err *err) {
+static int in_batches(msg_mongo_session *s, msg_mongo_use *u, const struct entering *e, batch_fn fn,
+                      msg_err *err) {
   int rc = MSG_OK;
   for (size_t start = 0, end = 0; rc == MSG_OK && start < e->n; start = end) {
     while (end < e->n && (end - start < MSG_MONGO_BATCH_KEYS || !is_first(e, end)))
@@ -330,17 +332,17 @@ static int in_batches(msg_mongo_txn *t, const struct entering *e, batch_fn fn, m
     batch.known += start;
     batch.left += start;
     batch.n = end - start;
-    rc = fn(t, &batch, err);
+    rc = fn(s, u, &batch, err);
   }
   return rc;
 }
 
-int msg_mongo_keys_enter(msg_mongo_txn *t, msg_put *items, size_t n, msg_mongo_replaced *replaced,
-                         msg_err *err) {
-  struct entering e = {.now_ms = msg_mongo_now_ms(t->s->store),
-                       .offset_ms = msg_mongo_clock_offset_ms(t->s->store),
-                       .standalone = !t->session,
-                       .resumes = !t->session};
+int msg_mongo_keys_enter(msg_mongo_session *s, msg_mongo_use *u, msg_put *items, size_t n,
+                         msg_mongo_replaced *replaced, msg_err *err) {
+  struct entering e = {.now_ms = msg_mongo_now_ms(s->store),
+                       .offset_ms = msg_mongo_clock_offset_ms(s->store),
+                       .standalone = !u->attempt.session,
+                       .resumes = !u->attempt.session};
   size_t keys = 0;
   for (size_t i = 0; i < n; i++)
     keys += items[i].message->key != NULL;
@@ -356,24 +358,25 @@ int msg_mongo_keys_enter(msg_mongo_txn *t, msg_put *items, size_t n, msg_mongo_r
     e.left = e.known + keys;
     qsort(e.at, e.n, sizeof *e.at, by_key);
     struct entering winners = {.at = e.at + keys};
-    rc = pick_winners(t, &e, &winners, replaced, err);
+    rc = pick_winners(s, u, &e, &winners, replaced, err);
     winners.known = e.known + e.n;
     winners.left = e.left + e.n;
     if (rc == MSG_OK)
-      rc = in_batches(t, &e, enter, err);
+      rc = in_batches(s, u, &e, enter, err);
     if (rc == MSG_OK)
-      rc = in_batches(t, &winners, overwrite, err);
+      rc = in_batches(s, u, &winners, overwrite, err);
     if (rc == MSG_OK)
-      rc = msg_mongo_replaced_find(t, winners.at, winners.n, replaced, err);
+      rc = msg_mongo_replaced_find(s, u, winners.at, winners.n, replaced, err);
   }
   msg_free(e.at);
   msg_free(e.known);
   return rc;
 }
 
-int msg_mongo_keys_confirm(msg_mongo_txn *t, msg_put *items, size_t n, msg_err *err) {
+int msg_mongo_keys_confirm(msg_mongo_session *s, msg_mongo_use *u, msg_put *items, size_t n,
+                           msg_err *err) {
   int rc = MSG_OK;
-  for (size_t i = 0; rc == MSG_OK && !t->session && i < n;) {
+  for (size_t i = 0; rc == MSG_OK && !u->attempt.session && i < n;) {
     msg_put *keyed[MSG_MONGO_BATCH_KEYS];
     msg_oid ids[MSG_MONGO_BATCH_KEYS];
     struct entering e = {.at = keyed};
@@ -388,42 +391,44 @@ int msg_mongo_keys_confirm(msg_mongo_txn *t, msg_put *items, size_t n, msg_err *
     bson_t *filter = bson_new(), *change = BCON_NEW("$unset", "{", "pending", BCON_INT32(1), "}");
     append_keys(filter, &e);
     msg_mongo_append_ids(filter, "msg", "$in", ids, e.n);
-    rc = msg_mongo_txn_update(t, t->s->names.keys, "send", filter, change, NULL, err);
+    rc = msg_mongo_update(u, s->names.keys, "send", filter, change, NULL, err);
     bson_destroy(change);
     bson_destroy(filter);
   }
   return rc;
 }
 
-int msg_mongo_key_abandon(msg_mongo_txn *t, const msg_message *m, msg_err *err) {
+int msg_mongo_key_abandon(msg_mongo_session *s, msg_mongo_use *u, const msg_message *m,
+                          msg_err *err) {
   bson_t *filter = BCON_NEW("pending", "{", "$exists", BCON_BOOL(true), "}");
   append_key(filter, "_id", m);
   msg_mongo_append_oid(filter, "msg", &m->id);
-  int rc = msg_mongo_txn_delete(t, t->s->names.keys, "send", filter, NULL, err);
+  int rc = msg_mongo_update(u, s->names.keys, "send", filter, NULL, NULL, err);
   bson_destroy(filter);
   return rc;
 }
 
-int msg_mongo_keys_find(msg_mongo_txn *t, msg_put **items, size_t n, msg_err *err) {
+int msg_mongo_keys_find(msg_mongo_session *s, msg_mongo_use *u, msg_put **items, size_t n,
+                        msg_err *err) {
   bool known[MSG_MONGO_BATCH_KEYS], left[MSG_MONGO_BATCH_KEYS], all_keep = true;
   struct entering e = {.at = items,
                        .known = known,
                        .left = left,
                        .n = n,
-                       .standalone = !t->s->store->replicated,
-                       .now_ms = msg_mongo_now_ms(t->s->store),
-                       .offset_ms = msg_mongo_clock_offset_ms(t->s->store)};
+                       .standalone = !s->store->replicated,
+                       .now_ms = msg_mongo_now_ms(s->store),
+                       .offset_ms = msg_mongo_clock_offset_ms(s->store)};
   for (size_t i = 0; i < n; i++) {
     items[i]->existed = false;
     all_keep = all_keep && items[i]->message->keeps;
   }
   qsort(items, n, sizeof *items, by_key);
-  int rc = all_keep ? MSG_OK : find_known(t, &e, err);
-  return rc == MSG_OK ? msg_mongo_keep_find(t, items, n, err) : rc;
+  int rc = all_keep ? MSG_OK : find_known(s, u, &e, err);
+  return rc == MSG_OK ? msg_mongo_keep_find(s, u, items, n, err) : rc;
 }
 
-static int duplicate_work(msg_mongo_txn *t, void *item, msg_err *err) {
-  return msg_mongo_keys_find(t, &(msg_put *){item}, 1, err);
+static int duplicate_work(msg_mongo_session *s, msg_mongo_use *u, void *item, msg_err *err) {
+  return msg_mongo_keys_find(s, u, &(msg_put *){item}, 1, err);
 }
 
 int msg_mongo_find_duplicate(msg_session *base, msg_put *item, msg_err *err) {

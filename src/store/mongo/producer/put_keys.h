@@ -11,15 +11,18 @@
 /** Enter the keys of the batch within the transaction. An item whose key is remembered, or came
  *  earlier in the batch, is marked existed with the first message's id. So is an item that a later
  *  one replaces. The stored messages that the batch replaces are added to *replaced. */
-int msg_mongo_keys_enter(msg_mongo_txn *t, msg_put *items, size_t n, msg_mongo_replaced *replaced,
-                         msg_err *err);
+int msg_mongo_keys_enter(msg_mongo_session *s, msg_mongo_use *u, msg_put *items, size_t n,
+                         msg_mongo_replaced *replaced, msg_err *err);
 /** Without a transaction a key is entered as `pending`, and the next send with that key stores the
  *  message if it is missing. Call this when the messages are stored. */
-int msg_mongo_keys_confirm(msg_mongo_txn *t, msg_put *items, size_t n, msg_err *err);
+int msg_mongo_keys_confirm(msg_mongo_session *s, msg_mongo_use *u, msg_put *items, size_t n,
+                           msg_err *err);
 /** Sets `existed` and `id` of each item that repeats a stored send, and writes nothing. This sorts
  *  the list, which has at most MSG_MONGO_BATCH_KEYS items. */
-int msg_mongo_keys_find(msg_mongo_txn *t, msg_put **items, size_t n, msg_err *err);
+int msg_mongo_keys_find(msg_mongo_session *s, msg_mongo_use *u, msg_put **items, size_t n,
+                        msg_err *err);
 /** Removes the pending key of a message whose id belongs to another message. */
-int msg_mongo_key_abandon(msg_mongo_txn *t, const msg_message *m, msg_err *err);
+int msg_mongo_key_abandon(msg_mongo_session *s, msg_mongo_use *u, const msg_message *m,
+                          msg_err *err);
 
 #endif

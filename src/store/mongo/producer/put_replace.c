@@ -4,6 +4,7 @@
 #include <string.h>
 
 #include "base/mem.h"
+#include "store/mongo/catalog/place_catalog.h"
 #include "store/mongo/format/query.h"
 #include "store/mongo/lifecycle/ending.h"
 #include "store/mongo/producer/put_keep.h"
@@ -22,9 +23,9 @@ static int add_job(msg_mongo_replaced *out, const msg_oid *id, int64_t keep_ms, 
   return MSG_OK;
 }
 
-int msg_mongo_replaced_add(msg_mongo_txn *t, const msg_message *m, int64_t keep_ms,
+int msg_mongo_replaced_add(msg_mongo_session *s, const msg_message *m, int64_t keep_ms,
                            msg_mongo_replaced *out, msg_err *err) {
-  int rc = msg_mongo_places_ever(t->s, m, &out->places, err);
+  int rc = msg_mongo_places_ever(s, m, &out->places, err);
   return rc == MSG_OK ? add_job(out, &m->id, keep_ms, err) : rc;
 }
 
@@ -49,8 +50,9 @@ static int note_job(void *arg, const bson_t *doc, msg_err *err) {
                                                     : MSG_OK;
 }
 
-static int find_in_topics(msg_mongo_txn *t, const msg_mongo_key_topics *topics,
-                          msg_put *const *items, size_t n, msg_mongo_replaced *out, msg_err *err) {
+static int find_in_topics(msg_mongo_session *s, msg_mongo_use *u,
+                          const msg_mongo_key_topics *topics, msg_put *const *items, size_t n,
+                          msg_mongo_replaced *out, msg_err *err) {
   msg_mongo_places places = {0};
   msg_mongo_ids own = {
       0}; /* An interrupted attempt without a transaction may have inserted these. */
@@ -58,7 +60,7 @@ static int find_in_topics(msg_mongo_txn *t, const msg_mongo_key_topics *topics,
   int rc = MSG_OK;
   for (size_t i = 0; rc == MSG_OK && i < n; i++) {
     const msg_message *m = items[i]->message;
-    rc = msg_mongo_places_ever(t->s, m, &places, err);
+    rc = msg_mongo_places_ever(s, m, &places, err);
     if (msg_texts_add(&keys, m->key) != MSG_OK || msg_mongo_ids_add(&own, &m->id) != MSG_OK)
       rc = msg_err_nomem(err);
   }
@@ -69,8 +71,8 @@ static int find_in_topics(msg_mongo_txn *t, const msg_mongo_key_topics *topics,
   msg_mongo_append_ids(filter, "_id", "$nin", own.at, own.n);
   for (size_t i = 0; rc == MSG_OK && i < places.n; i++) {
     size_t before = out->ids.n;
-    rc = msg_mongo_txn_each(t, places.at[i]->at.messages, "send", filter, opts, note_job,
-                            &(struct search){items, n, out}, err);
+    rc = msg_mongo_each(u, places.at[i]->at.messages, "send", filter, opts, note_job,
+                        &(struct search){items, n, out}, err);
     if (rc == MSG_OK && out->ids.n > before)
       rc = msg_mongo_places_add(&out->places, places.at[i], err);
   }
@@ -82,18 +84,19 @@ static int find_in_topics(msg_mongo_txn *t, const msg_mongo_key_topics *topics,
   return rc;
 }
 
-int msg_mongo_replaced_find(msg_mongo_txn *t, msg_put *const *items, size_t n,
+int msg_mongo_replaced_find(msg_mongo_session *s, msg_mongo_use *u, msg_put *const *items, size_t n,
                             msg_mongo_replaced *out, msg_err *err) {
   int rc = MSG_OK;
   for (size_t start = 0, end = 0; rc == MSG_OK && start < n; start = end) {
     msg_mongo_key_topics topics;
-    end += msg_mongo_key_topics_of(t->s, items + start, n - start, &topics);
-    rc = find_in_topics(t, &topics, items + start, end - start, out, err);
+    end += msg_mongo_key_topics_of(s, items + start, n - start, &topics);
+    rc = find_in_topics(s, u, &topics, items + start, end - start, out, err);
   }
   return rc;
 }
 
-static int delete_here(msg_mongo_txn *t, const msg_mongo_replaced *replaced, msg_err *err) {
+static int delete_here(msg_mongo_session *s, msg_mongo_use *u, void *arg, msg_err *err) {
+  const msg_mongo_replaced *replaced = arg;
   int rc = MSG_OK;
   for (size_t start = 0, end = 0; rc == MSG_OK && start < replaced->ids.n; start = end) {
     while (end < replaced->ids.n && replaced->keep_ms[end] == replaced->keep_ms[start])
@@ -102,22 +105,15 @@ static int delete_here(msg_mongo_txn *t, const msg_mongo_replaced *replaced, msg
     msg_mongo_append_ids(filter, "_id", "$in", replaced->ids.at + start, end - start);
     msg_mongo_ending ending = {"send", filter, .error = MSG_RUN_REPLACED,
                                .keep_ms = replaced->keep_ms[start]};
-    rc = msg_mongo_end(t, &ending, NULL, err);
+    rc = msg_mongo_end(s, u, &ending, NULL, err);
     bson_destroy(filter);
   }
   return rc;
 }
 
-int msg_mongo_replaced_delete(msg_mongo_txn *t, const msg_mongo_replaced *replaced, msg_err *err) {
-  msg_mongo_session *s = t->s;
-  int rc = MSG_OK;
-  for (size_t i = 0; rc == MSG_OK && i < replaced->places.n; i++) {
-    msg_mongo_session at = msg_mongo_session_at(s, replaced->places.at[i]);
-    t->s = &at;
-    rc = delete_here(t, replaced, err);
-    t->s = s;
-  }
-  return rc;
+int msg_mongo_replaced_delete(msg_mongo_session *s, msg_mongo_use *u,
+                              const msg_mongo_replaced *replaced, msg_err *err) {
+  return msg_mongo_places_each(s, u, &replaced->places, delete_here, (void *)replaced, err);
 }
 
 void msg_mongo_replaced_clear(msg_mongo_replaced *replaced) {

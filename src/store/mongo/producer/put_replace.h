@@ -16,13 +16,14 @@ typedef struct msg_mongo_replaced {
 } msg_mongo_replaced;
 
 /** Add the messages that the items replace to *out. The items are sorted by topic. */
-int msg_mongo_replaced_find(msg_mongo_txn *t, msg_put *const *items, size_t n,
+int msg_mongo_replaced_find(msg_mongo_session *s, msg_mongo_use *u, msg_put *const *items, size_t n,
                             msg_mongo_replaced *out, msg_err *err);
 /** Add a message that the same transaction is about to insert. */
-int msg_mongo_replaced_add(msg_mongo_txn *t, const msg_message *m, int64_t keep_ms,
+int msg_mongo_replaced_add(msg_mongo_session *s, const msg_message *m, int64_t keep_ms,
                            msg_mongo_replaced *out, msg_err *err);
 /** Delete those of them that are still waiting. */
-int msg_mongo_replaced_delete(msg_mongo_txn *t, const msg_mongo_replaced *replaced, msg_err *err);
+int msg_mongo_replaced_delete(msg_mongo_session *s, msg_mongo_use *u,
+                              const msg_mongo_replaced *replaced, msg_err *err);
 void msg_mongo_replaced_clear(msg_mongo_replaced *replaced);
 
 #endif

@@ -3,7 +3,8 @@
 #include "base/mem.h"
 #include "store/mongo/catalog/place_catalog.h"
 #include "store/mongo/client/clock.h"
-#include "store/mongo/client/updates.h"
+#include "store/mongo/client/read.h"
+#include "store/mongo/client/write.h"
 #include "store/mongo/format/change.h"
 #include "store/mongo/lifecycle/steps.h"
 #include "store/mongo/producer/put_keys.h"
@@ -23,7 +24,8 @@ typedef struct target {
 } target;
 
 typedef struct delivery {
-  msg_mongo_txn *t;
+  msg_mongo_session *s;
+  msg_mongo_use *u;
   target *at;
   size_t n;
   msg_mongo_place *searched; /* The running query reads this collection. */
@@ -67,14 +69,13 @@ static bson_t *new_sought_filter(const delivery *d) {
 
 static int find_at(msg_mongo_session *at, msg_mongo_use *u, void *arg, msg_err *err) {
   delivery *d = arg;
-  (void)u;
   bson_t *filter = new_sought_filter(d);
   if (!filter)
     return MSG_OK;
   bson_t *opts =
       BCON_NEW("projection", "{", "timestamp", BCON_INT32(1), "sq.sent", BCON_INT32(1), "}");
   d->searched = at->place;
-  int rc = msg_mongo_txn_each(d->t, at->names.messages, WHAT, filter, opts, note_job, d, err);
+  int rc = msg_mongo_each(u, at->names.messages, WHAT, filter, opts, note_job, d, err);
   bson_destroy(opts);
   bson_destroy(filter);
   return rc;
@@ -85,9 +86,9 @@ static int find_jobs(delivery *d, msg_err *err) {
   int rc = MSG_OK;
   for (size_t i = 0; rc == MSG_OK && i < d->n; i++)
     if (d->at[i].state == SOUGHT)
-      rc = msg_mongo_places_ever(d->t->s, d->at[i].signal.job, &places, err);
+      rc = msg_mongo_places_ever(d->s, d->at[i].signal.job, &places, err);
   if (rc == MSG_OK)
-    rc = msg_mongo_places_each(d->t->s, d->t->u, &places, find_at, d, err);
+    rc = msg_mongo_places_each(d->s, d->u, &places, find_at, d, err);
   msg_mongo_places_clear(&places);
   return rc;
 }
@@ -113,11 +114,11 @@ static int find_sends(delivery *d, const msg_unit *unit, msg_err *err) {
     to->send = to->own ? *to->own : (msg_put){.message = signal->job};
     /* If an earlier unit had the send, a job that is newer than the commit may be its successor. */
     if (!to->own && signal->committed_ms > 0) {
-      to->before_ms = signal->committed_ms + msg_mongo_clock_offset_ms(d->t->s->store);
+      to->before_ms = signal->committed_ms + msg_mongo_clock_offset_ms(d->s->store);
       earlier[n++] = &to->send;
     }
   }
-  return msg_mongo_keys_find(d->t, earlier, n, err);
+  return msg_mongo_keys_find(d->s, d->u, earlier, n, err);
 }
 
 /* Another sender may have stored the key of a job that was sent together with its signal. That
@@ -137,12 +138,12 @@ static int redirect(delivery *d, const msg_unit *unit, msg_err *err) {
     to->signal.job = other ? other->message : to->signal.job;
   }
   rc = find_jobs(d, err);
-  if (rc != MSG_OK || !d->t->s->queue->layout->topics)
+  if (rc != MSG_OK || !d->s->queue->layout->topics)
     return rc;
   /* The repeated job may have other recipients, in whose collections the layout multi keeps it. */
   bson_t *filter = new_sought_filter(d);
   if (filter)
-    rc = msg_mongo_wherever(d->t->s, d->t->u, filter, find_at, d, err);
+    rc = msg_mongo_wherever(d->s, d->u, filter, find_at, d, err);
   bson_destroy(filter);
   return rc;
 }
@@ -151,19 +152,17 @@ static int redirect(delivery *d, const msg_unit *unit, msg_err *err) {
 
 static int wake_at(msg_mongo_session *at, msg_mongo_use *u, void *arg, msg_err *err) {
   const delivery *d = arg;
-  msg_mongo_updates updates;
-  (void)u;
-  msg_mongo_updates_begin(&updates, d->t, at->names.messages, WHAT);
+  msg_mongo_bulk bulk = msg_mongo_bulk_begin(u, at->names.messages, WHAT);
   for (const target *to = d->at; to < d->at + d->n; to++) {
     if (to->place != at->place)
       continue;
     bson_t filter = BSON_INITIALIZER, *change = msg_mongo_change_signal(to->signal.step.name);
     msg_mongo_append_oid(&filter, "_id", &to->signal.step.id);
-    msg_mongo_updates_add(&updates, &filter, change, MSG_MONGO_WRITE_MANY);
+    msg_mongo_bulk_add(&bulk, &filter, change, MSG_MONGO_WRITE_MANY);
     bson_destroy(change);
     bson_destroy(&filter);
   }
-  return msg_mongo_updates_finish(&updates, err);
+  return msg_mongo_bulk_finish(&bulk, err);
 }
 
 /* The values keep their order, because the first signal of a name wins. */
@@ -174,22 +173,23 @@ static int store_values(const delivery *d, msg_err *err) {
   for (size_t i = 0; i < d->n; i++)
     if (d->at[i].state == FOUND)
       values.steps[values.step_count++] = d->at[i].signal.step;
-  int rc = msg_mongo_steps_add(d->t, &values, err);
+  int rc = msg_mongo_steps_add(d->s, d->u, &values, err);
   msg_free(values.steps);
   return rc;
 }
 
-int msg_mongo_signals_add(msg_mongo_txn *t, const msg_unit *unit, msg_err *err) {
+int msg_mongo_signals_add(msg_mongo_session *s, msg_mongo_use *u, const msg_unit *unit,
+                          msg_err *err) {
   int rc = MSG_OK;
   for (size_t first = 0; rc == MSG_OK && first < unit->signal_count; first += BATCH) {
     size_t n = unit->signal_count - first < BATCH ? unit->signal_count - first : BATCH;
-    delivery d = {.t = t, .at = msg_alloc(n * sizeof *d.at), .n = n};
+    delivery d = {.s = s, .u = u, .at = msg_alloc(n * sizeof *d.at), .n = n};
     if (!d.at)
       return msg_err_nomem(err);
     for (size_t i = 0; i < n; i++)
       d.at[i] = (target){.signal = unit->signals[first + i], .before_ms = MSG_NEVER};
     if ((rc = find_jobs(&d, err)) == MSG_OK && (rc = redirect(&d, unit, err)) == MSG_OK &&
-        (rc = msg_mongo_places_each(t->s, t->u, &d.found, wake_at, &d, err)) == MSG_OK)
+        (rc = msg_mongo_places_each(s, u, &d.found, wake_at, &d, err)) == MSG_OK)
       rc = store_values(&d, err);
     msg_mongo_places_clear(&d.found);
     msg_free(d.at);

@@ -5,6 +5,7 @@
 #include "store/mongo/client/work.h"
 
 /** Deliver the unit's signals, after its sends. A signal whose job the store lacks is dropped. */
-int msg_mongo_signals_add(msg_mongo_txn *t, const msg_unit *unit, msg_err *err);
+int msg_mongo_signals_add(msg_mongo_session *s, msg_mongo_use *u, const msg_unit *unit,
+                          msg_err *err);
 
 #endif

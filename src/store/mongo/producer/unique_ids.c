@@ -1,7 +1,8 @@
 #include "store/mongo/producer/unique_ids.h"
 
 #include "store/mongo/client/clock.h"
-#include "store/mongo/client/updates.h"
+#include "store/mongo/client/read.h"
+#include "store/mongo/client/write.h"
 #include "store/mongo/format/query.h"
 #include "store/mongo/producer/put_combine.h"
 
@@ -13,22 +14,22 @@ bool msg_mongo_needs_reservation(const msg_mongo_store *store, const msg_message
 
 /* Two open transactions do not see each other's messages. Both write the id's reservation, so one
  * has a write conflict, runs again and then finds the message. Nobody reads a reservation. */
-static int write_reservations(msg_mongo_txn *t, const msg_mongo_ids *ids, msg_err *err) {
-  int64_t until_ms = msg_mongo_now_ms(t->s->store) + RESERVATION_MS;
+static int write_reservations(msg_mongo_session *s, msg_mongo_use *u, const msg_mongo_ids *ids,
+                              msg_err *err) {
+  int64_t until_ms = msg_mongo_now_ms(s->store) + RESERVATION_MS;
   /* An update that changed nothing would not conflict, hence the counter. */
   bson_t *change = BCON_NEW("$set", "{", "until", BCON_DATE_TIME(until_ms), "}", "$inc", "{",
                             "sends", BCON_INT32(1), "}");
-  msg_mongo_updates updates;
-  msg_mongo_updates_begin(&updates, t, t->s->names.keys, "send");
+  msg_mongo_bulk bulk = msg_mongo_bulk_begin(u, s->names.keys, "send");
   for (size_t i = 0; i < ids->n; i++) {
     bson_t filter = BSON_INITIALIZER;
     msg_mongo_append_oid(&filter, "_id", &ids->at[i]);
-    msg_mongo_updates_add(&updates, &filter, change, MSG_MONGO_UPSERT);
+    msg_mongo_bulk_add(&bulk, &filter, change, MSG_MONGO_UPSERT);
     bson_destroy(&filter);
   }
   bson_destroy(change);
-  int rc = msg_mongo_updates_finish(&updates, err);
-  t->again = t->again || rc == MSG_EXISTS;
+  int rc = msg_mongo_bulk_finish(&bulk, err);
+  u->attempt.again = u->attempt.again || rc == MSG_EXISTS;
   return rc;
 }
 
@@ -38,23 +39,24 @@ static int refuse_existing(void *arg, const bson_t *doc, msg_err *err) {
   return msg_mongo_get_oid(doc, "_id", &id) ? msg_mongo_taken(&id, err) : MSG_OK;
 }
 
-int msg_mongo_reserve_ids(msg_mongo_txn *t, const msg_mongo_route *route, msg_err *err) {
+int msg_mongo_reserve_ids(msg_mongo_session *s, msg_mongo_use *u, const msg_mongo_route *route,
+                          msg_err *err) {
   msg_mongo_ids ids = {0};
   int rc = MSG_OK;
   for (size_t i = 0; rc == MSG_OK && i < route->n; i++) {
     const msg_put *item = route->items[i];
-    if (!item->existed && msg_mongo_needs_reservation(t->s->store, item->message) &&
+    if (!item->existed && msg_mongo_needs_reservation(s->store, item->message) &&
         msg_mongo_ids_add(&ids, &item->message->id) != MSG_OK)
       rc = msg_err_nomem(err);
   }
   if (rc == MSG_OK && ids.n > 0)
-    rc = write_reservations(t, &ids, err);
+    rc = write_reservations(s, u, &ids, err);
   if (rc == MSG_OK && ids.n > 0) {
     bson_t filter = BSON_INITIALIZER;
     bson_t *opts = BCON_NEW("projection", "{", "_id", BCON_INT32(1), "}", "limit", BCON_INT64(1));
     msg_mongo_append_ids(&filter, "_id", "$in", ids.at, ids.n);
-    rc = msg_mongo_txn_each(t, route->place->at.messages, "send", &filter, opts, refuse_existing,
-                            NULL, err);
+    rc = msg_mongo_each(u, route->place->at.messages, "send", &filter, opts, refuse_existing, NULL,
+                        err);
     bson_destroy(opts);
     bson_destroy(&filter);
   }

@@ -10,6 +10,7 @@
 bool msg_mongo_needs_reservation(const msg_mongo_store *store, const msg_message *m);
 /** Call this in the transaction that inserts the route's messages, before it does so. Returns
  *  MSG_EXISTS if any shard has one of their given ids. */
-int msg_mongo_reserve_ids(msg_mongo_txn *t, const msg_mongo_route *route, msg_err *err);
+int msg_mongo_reserve_ids(msg_mongo_session *s, msg_mongo_use *u, const msg_mongo_route *route,
+                          msg_err *err);
 
 #endif
