@@ -29,27 +29,24 @@ struct over {
  * removed. */
 static int break_over(msg_mongo_session *s, msg_mongo_use *u, void *arg, msg_err *err) {
   const struct over *w = arg;
-  bson_t filter = BSON_INITIALIZER;
+  msg_auto_bson *filter = bson_new();
   bool plain;
-  msg_mongo_append_topics(&filter, w->topics->at + w->from, w->n);
-  BCON_APPEND(&filter, "sq.until", "{", "$lte", BCON_DATE_TIME(w->now_ms), "}", "sq.state",
-              BCON_UTF8("claimed"), "sq.lease", BCON_BOOL(true));
-  int rc = msg_mongo_leases_break(s, u, "purge", &filter, &plain, NULL, NULL, err);
-  bson_destroy(&filter);
-  return rc;
+  msg_mongo_append_topics(filter, w->topics->at + w->from, w->n);
+  MSG_BSON_APPEND(filter, {"sq.until": {"$lte": Date(w->now_ms)}, "sq.state": "claimed",
+                           "sq.lease": true});
+  return msg_mongo_leases_break(s, u, "purge", filter, &plain, NULL, NULL, err);
 }
 
 /* Everything but what is claimed, by us or by a Java node's lock; or was acked. */
 static void append_purged(bson_t *filter, const msg_texts *topics, size_t from, size_t n,
                           const msg_mongo_locks *locks, int64_t now_ms) {
-  bson_t done = BSON_INITIALIZER;
+  msg_auto_bson *done = bson_new();
+  msg_mongo_append_done(done);
   msg_mongo_append_topics(filter, topics->at + from, n);
-  msg_mongo_append_done(&done);
-  BCON_APPEND(filter, "$nor", "[", BCON_DOCUMENT(&done), "{", "sq.state", BCON_UTF8("claimed"),
-              "sq.until", "{", "$gt", BCON_DATE_TIME(now_ms), "}", "}", "{", "sq.state",
-              BCON_UTF8("claimed"), "sq.lease", BCON_BOOL(true), "processed_by.0", "{", "$exists",
-              BCON_BOOL(true), "}", "}", "]");
-  bson_destroy(&done);
+  MSG_BSON_APPEND(filter, {"$nor": [
+    Doc(done),
+    {"sq.state": "claimed", "sq.until": {"$gt": Date(now_ms)}},
+    {"sq.state": "claimed", "sq.lease": true, "processed_by.0": {"$exists": true}}]});
   msg_mongo_append_unlocked(filter, locks);
 }
 

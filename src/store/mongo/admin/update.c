@@ -107,19 +107,15 @@ static bool is_life_deferred(const struct changing *w) {
 
 static void append_life(const struct changing *w, bson_t *set) {
   int64_t ttl_ms = w->update.ttl_ms;
-  bson_t gone;
-  msg_mongo_now_expr(&gone, ttl_ms);
-  BSON_APPEND_INT64(set, "ttl", ttl_ms);
-  BSON_APPEND_BOOL(set, "timing_out", ttl_ms > 0);
+  MSG_BSON_APPEND(set, {"ttl": Long(ttl_ms), "timing_out": Bool(ttl_ms > 0)});
   if (is_life_deferred(w))
-    BCON_APPEND(set, "sq.life", BCON_DOCUMENT(&gone), "delete_at", "{", "$max", "[",
-                BCON_DOCUMENT(&gone), "{", "$add", "[", BCON_UTF8("$sq.until"),
-                BCON_INT64(MSG_MONGO_DONE_MS), "]", "}", "]", "}");
+    MSG_BSON_APPEND(set, {
+      "sq.life": Now(ttl_ms),
+      "delete_at": {"$max": [Now(ttl_ms), {"$add": ["$sq.until", Long(MSG_MONGO_DONE_MS)]}]}});
   else if (ttl_ms > 0 && strcmp(w->state, "dead") != 0) /* a dead letter gets it when redriven */
-    BSON_APPEND_DOCUMENT(set, "delete_at", &gone);
+    MSG_BSON_APPEND(set, {"delete_at": Now(ttl_ms)});
   else
     BSON_APPEND_NULL(set, "delete_at");
-  bson_destroy(&gone);
 }
 
 /* Where it stands with its new time: delayed, or out. */
@@ -135,42 +131,28 @@ static void append_standing(const struct changing *w, bson_t *set, bool *goes_ou
   bool out = !w->m.exclusive && w->m.state != MSG_STATE_DELAYED;
   bool placed = !out && strcmp(w->state, "blocked") != 0 && strcmp(w->state, "dead") != 0 &&
                 w->m.state != MSG_STATE_PROCESSED;
-  BSON_APPEND_INT64(set, "timestamp", at_ms);
-  BCON_APPEND(set, "sq.sent", "{", "$ifNull", "[", BCON_UTF8("$sq.sent"), BCON_UTF8("$timestamp"),
-              "]", "}");
-  if (late && (w->m.signal || w->m.sleep) && w->m.deliver_at_ms > msg_mongo_now_ms(w->s->store))
-    BSON_APPEND_INT64(set, "sq.wait.until", at_ms);
-  if (!placed)
-    return;
-  if (late) {
-    BCON_APPEND(set, "processed_by", "[", BCON_UTF8(MSG_MONGO_DELAYED), "]", "sq.state",
-                BCON_UTF8("delayed"), "sq.until", BCON_DATE_TIME(at_ms));
-    return;
-  }
-  *goes_out = true;
-  BCON_APPEND(set, "processed_by", "[", "]", "recipients", "{", "$cond", "[", "{", "$eq", "[", "{",
-              "$type", BCON_UTF8("$sq.to"), "}", BCON_UTF8("missing"), "]", "}",
-              BCON_UTF8("$recipients"), BCON_UTF8("$sq.to"), "]", "}");
+  const bool snoozed =
+      (w->m.signal || w->m.sleep) && w->m.deliver_at_ms > msg_mongo_now_ms(w->s->store);
+  *goes_out = placed && !late;
+  MSG_BSON_APPEND(set, {
+    "timestamp": Long(at_ms), "sq.sent": {"$ifNull": ["$sq.sent", "$timestamp"]},
+    If(late && snoozed) "sq.wait.until": Long(at_ms),
+    If(placed && late) ...{"processed_by": ["~delayed"], "sq.state": "delayed",
+                           "sq.until": Date(at_ms)},
+    If(*goes_out) ...{"processed_by": [], "recipients": Take(msg_mongo_real_recipients())}});
 }
 
 static bson_t *change_of(const struct changing *w) {
   const msg_update *u = &w->update;
-  bson_t set = BSON_INITIALIZER;
+  msg_auto_bson *set = MSG_BSON({If(u->has_priority) "priority": Int32(u->priority)});
   bool goes_out = false;
-  if (u->has_priority)
-    BSON_APPEND_INT32(&set, "priority", u->priority);
   if (u->has_ttl)
-    append_life(w, &set);
+    append_life(w, set);
   if (u->has_deliver_at)
-    append_standing(w, &set, &goes_out);
-  bson_t *change = BCON_NEW("0", "{", "$set", BCON_DOCUMENT(&set), "}");
-  if (goes_out)
-    BCON_APPEND(change, "1", "{", "$unset", "[", BCON_UTF8("sq.state"), BCON_UTF8("sq.until"),
-                BCON_UTF8("sq.to"), "]", "}");
-  else if (u->has_ttl && !is_life_deferred(w))
-    BCON_APPEND(change, "1", "{", "$unset", BCON_UTF8("sq.life"), "}");
-  bson_destroy(&set);
-  return change;
+    append_standing(w, set, &goes_out);
+  return MSG_BSON([{"$set": Doc(set)},
+                   If(goes_out) {"$unset": ["sq.state", "sq.until", "sq.to"]},
+                   If(!goes_out && u->has_ttl && !is_life_deferred(w)) {"$unset": "sq.life"}]);
 }
 
 /* ---- leases ---- */
@@ -182,14 +164,10 @@ struct breaking {
 
 static int break_in(msg_mongo_session *s, msg_mongo_use *u, void *arg, msg_err *err) {
   struct breaking *w = arg;
-  bson_t filter = BSON_INITIALIZER;
+  msg_auto_bson *filter = MSG_BSON({"_id": ObjectId(w->id), "sq.state": "claimed"});
   bool plain;
   msg_texts_clear(&w->done);
-  msg_mongo_append_oid(&filter, "_id", w->id);
-  BSON_APPEND_UTF8(&filter, "sq.state", "claimed");
-  int rc = msg_mongo_leases_break(s, u, "change", &filter, &plain, &w->done, NULL, err);
-  bson_destroy(&filter);
-  return rc;
+  return msg_mongo_leases_break(s, u, "change", filter, &plain, &w->done, NULL, err);
 }
 
 /* Nobody acks it with its lease any more; or *done that way. */
@@ -202,25 +180,17 @@ static int break_lease(msg_mongo_session *s, msg_mongo_use *u, const msg_oid *id
   return rc;
 }
 
-static void append_unleased(bson_t *filter) {
-  BCON_APPEND(filter, "sq.lease", "{", "$ne", BCON_BOOL(true), "}");
-}
-
 /* ---- the change ---- */
 
 /* Only as it was read. What has a life is of no lease. */
-static void append_guard(const struct changing *w, bson_t *filter) {
-  msg_mongo_append_oid(filter, "_id", w->id);
-  if (w->state[0])
-    BSON_APPEND_UTF8(filter, "sq.state", w->state);
-  else
-    BSON_APPEND_NULL(filter, "sq.state");
-  if (w->m.wait_for)
-    BCON_APPEND(filter, "sq.deliver_at", "{", "$exists", BCON_BOOL(w->waits), "}");
-  if (w->update.has_ttl)
-    append_unleased(filter);
+static bson_t *guard_of(const struct changing *w) {
+  bson_t *filter = MSG_BSON({"_id": ObjectId(w->id),
+                             "sq.state": Text(w->state[0] ? w->state : NULL),
+                             If(w->m.wait_for) "sq.deliver_at": {"$exists": Bool(w->waits)},
+                             If(w->update.has_ttl) "sq.lease": {"$ne": true}});
   if (w->m.exclusive && w->update.has_deliver_at && w->m.state == MSG_STATE_READY && !w->state[0])
     msg_mongo_append_untaken(filter);
+  return filter;
 }
 
 static int change(struct changing *w, int64_t *matched, msg_err *err) {
@@ -229,12 +199,8 @@ static int change(struct changing *w, int64_t *matched, msg_err *err) {
   int rc = w->leased && w->update.has_ttl ? break_lease(w->s, w->u, w->id, &done, err) : MSG_OK;
   if (rc != MSG_OK)
     return rc;
-  bson_t filter = BSON_INITIALIZER, *how = change_of(w);
-  append_guard(w, &filter);
-  rc = msg_mongo_update(w->u, w->s->names.messages, "update", &filter, how, matched, err);
-  bson_destroy(how);
-  bson_destroy(&filter);
-  return rc;
+  msg_auto_bson *filter = guard_of(w), *how = change_of(w);
+  return msg_mongo_update(w->u, w->s->names.messages, "update", filter, how, matched, err);
 }
 
 static int redrive(const struct changing *w, int64_t *count, msg_err *err) {
@@ -310,31 +276,32 @@ struct removing {
   msg_texts sets;
 };
 
+static bson_t *removable(const msg_oid *id) {
+  bson_t *filter = MSG_BSON({"_id": ObjectId(id)});
+  msg_mongo_append_there(filter);
+  return MSG_BSON_APPEND(filter, {"sq.lease": {"$ne": true}});
+}
+
 /* The message must still meet the expectation, but may have changed in other ways meanwhile. */
 static void append_expected(const struct removing *w, bson_t *filter) {
   if (w->expect == MSG_EXPECT_DEAD)
     BSON_APPEND_UTF8(filter, "sq.state", "dead");
   if (w->expect != MSG_EXPECT_UNFINISHED_JOB)
     return;
-  BCON_APPEND(filter, "sq.state", "{", "$ne", "dead", "}");
-  if (!msg_message_is_unfinished_job(&w->read.m)) /* A Java node is working on it. */
-    return;
-  bson_t untaken = BSON_INITIALIZER;
-  msg_mongo_append_untaken(&untaken);
-  BCON_APPEND(filter, "$or", "[", "{", "sq.state", "{", "$ne", BCON_NULL, "}", "}",
-              BCON_DOCUMENT(&untaken), "]");
-  bson_destroy(&untaken);
+  MSG_BSON_APPEND(filter, {
+    "sq.state": {"$ne": "dead"},
+    /* Otherwise a Java node is working on it, and has marked it. */
+    If(msg_message_is_unfinished_job(&w->read.m))
+      "$or": [{"sq.state": {"$ne": null}}, {"processed_by": {"$in": [null, []]}}]});
 }
 
 static int remove_key(msg_mongo_session *s, msg_mongo_use *u, const msg_message *m, msg_err *err) {
   if (!m->topic || !m->key || (m->reason && strcmp(m->reason, MSG_REASON_IN_TRANSIT) == 0))
     return MSG_OK;
-  bson_t *key = BCON_NEW("_id", "{", "t", BCON_UTF8(m->topic), "k", BCON_UTF8(m->key), "}");
-  msg_mongo_append_oid(key, "msg", &m->id);
-  BSON_APPEND_NULL(key, "copied"); /* A copy in another layout still needs the key. */
-  int rc = msg_mongo_update(u, s->names.keys, "delete", key, NULL, NULL, err);
-  bson_destroy(key);
-  return rc;
+  msg_auto_bson *key = MSG_BSON({
+    "_id": {"t": Text(m->topic), "k": Text(m->key)}, "msg": ObjectId(&m->id),
+    "copied": null /* A copy in another layout still needs the key. */});
+  return msg_mongo_update(u, s->names.keys, "delete", key, NULL, NULL, err);
 }
 
 /* The key goes first, because a key without its message would swallow the next send. If the message
@@ -345,15 +312,11 @@ static int remove_work(msg_mongo_session *s, msg_mongo_use *u, void *arg, msg_er
   int rc = remove_key(s, u, &w->read.m, err);
   if (rc != MSG_OK)
     return rc;
-  bson_t filter = BSON_INITIALIZER;
-  msg_mongo_append_oid(&filter, "_id", w->read.id);
-  msg_mongo_append_there(&filter);
-  append_unleased(&filter);
-  append_expected(w, &filter);
-  msg_mongo_ending ending = {"delete", &filter, .policies = w->policies};
+  msg_auto_bson *filter = removable(w->read.id);
+  append_expected(w, filter);
+  msg_mongo_ending ending = {"delete", filter, .policies = w->policies};
   rc = u->attempt.session ? msg_mongo_end(s, u, &ending, &deleted, err)
                           : msg_mongo_end_all(s, u, &ending, 0, &deleted, err);
-  bson_destroy(&filter);
   return rc == MSG_OK && deleted == 0 ? MSG_NOTFOUND : rc;
 }
 
@@ -373,15 +336,11 @@ static int remove_unread_work(msg_mongo_session *s, msg_mongo_use *u, void *arg,
   struct changing *read = &w->read;
   if (!u->attempt.session)
     return MSG_NOTFOUND;
-  bson_t filter = BSON_INITIALIZER;
-  msg_mongo_append_oid(&filter, "_id", read->id);
-  msg_mongo_append_there(&filter);
-  append_unleased(&filter);
-  msg_mongo_ending ending = {"delete", &filter, .policies = w->policies, .on_deleted = note,
+  msg_auto_bson *filter = removable(read->id);
+  msg_mongo_ending ending = {"delete", filter, .policies = w->policies, .on_deleted = note,
                              .arg = read};
   read->there = false;
   int rc = msg_mongo_end(s, u, &ending, NULL, err);
-  bson_destroy(&filter);
   if (rc == MSG_OK && (!read->there || msg_expect_of(&read->m) != w->expect))
     rc = MSG_NOTFOUND;
   if (rc == MSG_OK)

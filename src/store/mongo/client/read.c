@@ -82,6 +82,12 @@ int msg_mongo_each(msg_mongo_use *u, const char *collection, const char *what, c
   return rc == MSG_NOTFOUND ? MSG_OK : rc;
 }
 
+int msg_mongo_find_ids(msg_mongo_use *u, const char *collection, const char *what,
+                       const bson_t *filter, msg_mongo_ids *out, msg_err *err) {
+  msg_auto_bson *opts = MSG_BSON({"projection": {"_id": 1}});
+  return msg_mongo_each(u, collection, what, filter, opts, msg_mongo_note_id, out, err);
+}
+
 static int note_one(void *arg, const bson_t *doc, msg_err *err) {
   (void)doc, (void)err;
   *(bool *)arg = true;

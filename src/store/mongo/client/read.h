@@ -7,6 +7,7 @@
 #define MSG_MONGO_READ_H
 
 #include "store/mongo/client/pool.h"
+#include "store/mongo/format/lists.h"
 
 /** An error ends the query and is returned. MSG_NOTFOUND ends it successfully. */
 typedef int (*msg_mongo_row_fn)(void *arg, const bson_t *doc, msg_err *err);
@@ -15,6 +16,9 @@ typedef int (*msg_mongo_row_fn)(void *arg, const bson_t *doc, msg_err *err);
  *  many rows as fit into each reply. */
 int msg_mongo_each(msg_mongo_use *u, const char *collection, const char *what, const bson_t *query,
                    const bson_t *opts, msg_mongo_row_fn row, void *arg, msg_err *err);
+/** Adds the ids of the matching documents to *out, apart from those that are no ObjectIds. */
+int msg_mongo_find_ids(msg_mongo_use *u, const char *collection, const char *what,
+                       const bson_t *filter, msg_mongo_ids *out, msg_err *err);
 /** Tells whether a document matches. `hint` names an index or is NULL, and `max_ms` limits the
  *  server's time unless it is 0. *out is false after an error. */
 int msg_mongo_any(msg_mongo_use *u, const char *collection, const char *what, const bson_t *filter,

@@ -83,9 +83,9 @@ static int add_spot(msg_mongo_session *at, msg_mongo_use *u, void *arg, msg_err 
  * That takes one command for all of them. The term on `topic` only lets the server use sq_topic. */
 static int drop_idle_places(msg_mongo_claiming *c, msg_mongo_places *places, msg_err *err) {
   msg_mongo_places busy = {0};
-  bson_t *match = BCON_NEW("topic", "{", "$lt", BCON_MAXKEY, "}", "exclusive", BCON_BOOL(true));
+  msg_auto_bson *any = BCON_NEW("$lt", BCON_MAXKEY);
+  msg_auto_bson *match = MSG_BSON({"topic": Doc(any), "exclusive": true});
   int rc = msg_mongo_places_matching(c->u, "claim", places, match, &busy, err);
-  bson_destroy(match);
   msg_mongo_places_clear(places);
   *places = busy;
   return rc;
@@ -206,12 +206,10 @@ static int forget_unknown_tasks(msg_mongo_claiming *c, size_t from, msg_err *err
     rc = msg_mongo_ids_add(&ids, &job->id) == MSG_OK ? MSG_OK : msg_err_nomem(err);
   }
   if (rc == MSG_OK && ids.n > 0) {
-    bson_t *filter = BCON_NEW("sq.token", BCON_UTF8(c->token));
-    bson_t *change = BCON_NEW("0", "{", "$unset", "[", BCON_UTF8("sq.reason"), "]", "}");
-    msg_mongo_append_ids(filter, "_id", "$in", ids.at, ids.n);
+    msg_auto_bson *filter =
+        MSG_BSON({"sq.token": Text(c->token), "_id": {"$in": ObjectIds(ids.at, ids.n)}});
+    msg_auto_bson *change = MSG_BSON([{"$unset": ["sq.reason"]}]);
     rc = msg_mongo_update_batch(c->s, c->u, "claim", ids.n, filter, change, NULL, err);
-    bson_destroy(change);
-    bson_destroy(filter);
   }
   msg_mongo_ids_clear(&ids);
   return rc;

@@ -26,7 +26,7 @@ typedef struct batch {
 typedef struct update {
   const batch *batch;
   const char *token_field, *owner_field;
-  bson_t *condition, *change;
+  const bson_t *condition, *change;
   int64_t matched;
 } update;
 
@@ -55,11 +55,10 @@ static int write_update(msg_mongo_session *s, msg_mongo_use *u, void *arg, msg_e
     const char *token = b->items[start]->token;
     while (end < b->n && same_token(b->items[end]->token, token))
       end++;
-    bson_t *filter = bson_copy(x->condition);
-    msg_mongo_append_ids(filter, "_id", "$in", b->ids + start, end - start);
-    BSON_APPEND_UTF8(filter, token ? x->token_field : x->owner_field, token ? token : b->node);
+    msg_auto_bson *filter = MSG_BSON({
+      ...Doc(x->condition), "_id": {"$in": ObjectIds(b->ids + start, end - start)},
+      Name(token ? x->token_field : x->owner_field): Text(token ? token : b->node)});
     msg_mongo_bulk_add(&bulk, filter, x->change, MSG_MONGO_WRITE_MANY);
-    bson_destroy(filter);
   }
   int rc = msg_mongo_bulk_finish(&bulk, err);
   x->matched = bulk.matched;
@@ -81,37 +80,30 @@ static int note_extended(void *arg, const bson_t *doc, msg_err *err) {
   return MSG_OK;
 }
 
-/* Runs an update, takes its items out of the batch, and destroys its two documents. */
+/* Runs an update, and takes its items out of the batch. */
 static int run_update(batch *b, update x, msg_err *err) {
   int rc = msg_mongo_write_batch(b->s, b->u, "extend", b->n, write_update, &x, err);
-  bson_destroy(x.change);
-  bson_destroy(x.condition);
   if (rc != MSG_OK)
     return rc;
   if (x.matched == (int64_t)b->n) {
     for (size_t i = 0; i < b->n; i++)
       b->items[i]->done = true;
   } else {
-    bson_t *filter = BCON_NEW("sq.mark", BCON_UTF8(b->mark));
-    bson_t *opts = BCON_NEW("projection", "{", "sq", BCON_INT32(1), "}");
-    msg_mongo_append_ids(filter, "_id", "$in", b->ids, b->n);
+    msg_auto_bson *filter =
+        MSG_BSON({"sq.mark": Text(b->mark), "_id": {"$in": ObjectIds(b->ids, b->n)}});
+    msg_auto_bson *opts = MSG_BSON({"projection": {"sq": 1}});
     rc = msg_mongo_each(b->u, b->s->names.messages, "extend", filter, opts, note_extended, b, err);
-    bson_destroy(opts);
-    bson_destroy(filter);
   }
   narrow(b, NULL);
   return rc;
 }
 
 static int extend_unswept(batch *b, msg_err *err) {
-  bson_t *condition = BCON_NEW("sq.state", "claimed", "sq.lease", "{", "$ne", BCON_BOOL(true), "}");
-  /* A job whose lifetime has ended during its claim counts as cancelled from the lease's end. */
-  bson_t now;
-  msg_mongo_now_expr(&now, 0);
-  BCON_APPEND(condition, "$expr", "{", "$gt", "[", "{", "$ifNull", "[", "$sq.life",
-              BCON_DATE_TIME(MSG_TIME_MAX_MS), "]", "}", BCON_DOCUMENT(&now), "]", "}");
-  bson_destroy(&now);
-  bson_t *change = msg_mongo_change_extend(b->mark, &(msg_settle){.lease_ms = b->lease_ms});
+  msg_auto_bson *condition = MSG_BSON({
+    "sq.state": "claimed", "sq.lease": {"$ne": true},
+    /* A job whose lifetime has ended during its claim counts as cancelled from the lease's end. */
+    "$expr": {"$gt": [{"$ifNull": ["$sq.life", Date(MSG_TIME_MAX_MS)]}, Now(0)]}});
+  msg_auto_bson *change = msg_mongo_change_extend(b->mark, &(msg_settle){.lease_ms = b->lease_ms});
   return run_update(b, (update){b, "sq.token", "sq.owner", condition, change, 0}, err);
 }
 
@@ -131,20 +123,17 @@ static int skip_java_locks(batch *b, msg_err *err) {
 
 /* All versions change sq.mark when they end a later claim, and remove sq.attempts in a redrive. */
 static int take_back(batch *b, msg_err *err) {
-  bson_t now;
-  msg_mongo_now_expr(&now, 0);
-  bson_t *condition =
-      BCON_NEW("sq.attempts", "{", "$gt", BCON_INT32(0), "}", "sq.state", BCON_NULL, "processed_by",
-               "[", "]", "$expr", "{", "$and", "[", "{", "$eq", "[", "$sq.mark", "$sq.lapsed.mark",
-               "]", "}", "{", "$lte", "[", "$sq.lapsed.until", BCON_DOCUMENT(&now), "]", "}", "{",
-               "$gt", "[", "{", "$ifNull", "[", "$delete_at", BCON_DATE_TIME(MSG_TIME_MAX_MS), "]",
-               "}", BCON_DOCUMENT(&now), "]", "}", "]", "}");
-  bson_destroy(&now);
-  bson_t *change = msg_mongo_change_claim(b->node, "", b->lease_ms, 0, true);
-  BCON_APPEND(change, "2", "{", "$set", "{", "processed_by", "[", "$sq.lapsed.owner", "]",
-              "sq.owner", "$sq.lapsed.owner", "sq.token", "$sq.lapsed.token", "sq.since",
-              "$sq.lapsed.since", "sq.limit", "$sq.lapsed.limit", "sq.attempts", "{", "$add", "[",
-              "$sq.attempts", BCON_INT32(-1), "]", "}", "sq.mark", BCON_UTF8(b->mark), "}", "}");
+  msg_auto_bson *condition = MSG_BSON({
+    "sq.attempts": {"$gt": 0}, "sq.state": null, "processed_by": [],
+    "$expr": {"$and": [{"$eq": ["$sq.mark", "$sq.lapsed.mark"]},
+                       {"$lte": ["$sq.lapsed.until", Now(0)]},
+                       {"$gt": [{"$ifNull": ["$delete_at", Date(MSG_TIME_MAX_MS)]}, Now(0)]}]}});
+  msg_auto_bson *change = MSG_BSON([
+    ...Take(msg_mongo_change_claim(b->node, "", b->lease_ms, 0, true)),
+    {"$set": {"processed_by": ["$sq.lapsed.owner"], "sq.owner": "$sq.lapsed.owner",
+              "sq.token": "$sq.lapsed.token", "sq.since": "$sq.lapsed.since",
+              "sq.limit": "$sq.lapsed.limit", "sq.attempts": {"$add": ["$sq.attempts", -1]},
+              "sq.mark": Name(b->mark)}}]);
   return run_update(b, (update){b, "sq.lapsed.token", "sq.lapsed.owner", condition, change, 0},
                     err);
 }

@@ -81,6 +81,11 @@ void msg_mongo_append_alive_now(bson_t *doc) {
                                           {"$gt": ["$delete_at", Now(0)]}]}});
 }
 
+void msg_mongo_append_expired_now(bson_t *doc) {
+  MSG_BSON_APPEND(doc, {"$expr": {"$and": [{"$gt": ["$delete_at", null]},
+                                           {"$lte": ["$delete_at", Now(0)]}]}});
+}
+
 void msg_mongo_append_untaken(bson_t *doc) {
   MSG_BSON_APPEND(doc, {"processed_by": {"$in": [null, []]}});
 }

@@ -32,6 +32,8 @@ void msg_mongo_append_cover(bson_t *doc, const char *key, const msg_texts *cover
 void msg_mongo_append_alive(bson_t *doc, int64_t now_ms);
 /** The same by the server's own clock: $expr. */
 void msg_mongo_append_alive_now(bson_t *doc);
+/** Matches the messages that have expired by the server's clock, with $expr. */
+void msg_mongo_append_expired_now(bson_t *doc);
 /** Nobody took it: processed_by: {$in: [null, []]}. */
 void msg_mongo_append_untaken(bson_t *doc);
 /** It waits for its removal after an ack, and nobody has requeued it by emptying processed_by. */

@@ -18,19 +18,14 @@ struct running {
 };
 
 static bson_t *filter_of(const char *field, const msg_mongo_ids *ids) {
-  bson_t *filter = bson_new();
-  msg_mongo_append_ids(filter, field, "$in", ids->at, ids->n);
-  return filter;
+  return MSG_BSON({Name(field): {"$in": ObjectIds(ids->at, ids->n)}});
 }
 
 static int find_ids(msg_mongo_use *u, const struct running *r, const bson_t *filter,
                     msg_mongo_ids *out, msg_err *err) {
-  bson_t *opts = BCON_NEW("projection", "{", "_id", BCON_INT32(1), "}");
   int rc = MSG_OK;
   for (size_t i = 0; rc == MSG_OK && i < r->places.n; i++)
-    rc = msg_mongo_each(u, r->places.at[i]->at.messages, WHAT, filter, opts, msg_mongo_note_id, out,
-                        err);
-  bson_destroy(opts);
+    rc = msg_mongo_find_ids(u, r->places.at[i]->at.messages, WHAT, filter, out, err);
   return rc;
 }
 
@@ -44,24 +39,21 @@ static int update(msg_mongo_use *u, const struct running *r, const bson_t *filte
 }
 
 static bson_t *own_sends(const msg_mongo_action *a) {
-  bson_t *filter = filter_of("_id", &a->ids);
-  bson_t *span = BCON_NEW("$gte", BCON_INT64(a->sends.from_ms), "$lte", BCON_INT64(a->sends.to_ms));
-  BCON_APPEND(filter, "$or", "[", "{", "sq.clock", BCON_DOCUMENT(span), "}", "{", "sq.clock",
-              BCON_NULL, "sq.sent", BCON_DOCUMENT(span), "}", "{", "sq.sent", BCON_NULL,
-              "timestamp", BCON_DOCUMENT(span), "}", "]");
-  bson_destroy(span);
-  return filter;
+  msg_auto_bson *span = MSG_BSON({"$gte": Long(a->sends.from_ms), "$lte": Long(a->sends.to_ms)});
+  return MSG_BSON({"_id": {"$in": ObjectIds(a->ids.at, a->ids.n)},
+                   "$or": [{"sq.clock": Doc(span)},
+                           {"sq.clock": null, "sq.sent": Doc(span)},
+                           {"sq.sent": null, "timestamp": Doc(span)}]});
 }
 
 /* The keys go first, because a key without its message would swallow the next send. */
 static int remove_sends(msg_mongo_session *s, msg_mongo_use *u, void *arg, msg_err *err) {
   const struct running *r = arg;
   msg_mongo_ids found = {0};
-  bson_t *untaken = own_sends(r->action);
-  BCON_APPEND(untaken, "processed_by", "{", "$in", "[", BCON_NULL, "[", "]", "[",
-              BCON_UTF8(MSG_MONGO_DELAYED), "]", "[", BCON_UTF8(MSG_MONGO_BLOCKED), "]", "]", "}");
-  /* A broadcast that has made jobs stays, because workers may have handled them. */
-  BCON_APPEND(untaken, "sq.fanout", "{", "$ne", BCON_BOOL(true), "}", "sq.subscribers", BCON_NULL);
+  bson_t *untaken = MSG_BSON({
+    ...Take(own_sends(r->action)), "processed_by": {"$in": [null, [], ["~delayed"], ["~fifo"]]},
+    /* A broadcast that has made jobs stays, because workers may have handled them. */
+    "sq.fanout": {"$ne": true}, "sq.subscribers": null});
   int rc = find_ids(u, r, untaken, &found, err);
   bson_t *keys = filter_of("msg", &found);
   if (rc != MSG_OK || found.n == 0 ||
@@ -114,7 +106,7 @@ static int remove_runs(msg_mongo_session *s, msg_mongo_use *u, const struct runn
     bson_snprintf(index, sizeof index, "%zu", i);
     msg_mongo_append_run_id(&keys, index, &ids.at[i], r->action->claim.token);
   }
-  bson_t *runs = BCON_NEW("_id", "{", "$in", BCON_ARRAY(&keys), "}");
+  bson_t *runs = MSG_BSON({"_id": {"$in": [...Doc(&keys)]}});
   /* A user who may not remove runs must still get the jobs back. */
   if (rc == MSG_OK && ids.n > 0 &&
       msg_mongo_update(u, s->queue->runs, WHAT, runs, NULL, NULL, err) == MSG_UNAVAILABLE)
@@ -128,8 +120,8 @@ static int remove_runs(msg_mongo_session *s, msg_mongo_use *u, const struct runn
 static int revive_jobs(msg_mongo_session *s, msg_mongo_use *u, void *arg, msg_err *err) {
   const struct running *r = arg;
   bson_t *ended = filter_of("_id", &r->action->ids), *change = msg_mongo_change_revive();
-  BCON_APPEND(ended, "sq.mark", BCON_UTF8(r->action->claim.token), "sq.state", "{", "$in", "[",
-              "done", "dead", "]", "}");
+  MSG_BSON_APPEND(ended, {"sq.mark": Text(r->action->claim.token),
+                          "sq.state": {"$in": ["done", "dead"]}});
   int rc = r->action->claim.has_runs ? remove_runs(s, u, r, ended, err) : MSG_OK;
   if (rc == MSG_OK)
     rc = update(u, r, ended, change, err);

@@ -6,6 +6,7 @@
 #include "base/mem.h"
 #include "store/mongo/client/chores.h"
 #include "store/mongo/client/transaction_leftovers.h"
+#include "store/mongo/format/template.h"
 
 #define REPEAT_MS 3600000 /* A send with a given id can be repeated for this long. */
 #define MERGE_MAX 1000    /* Actions are merged up to this number of ids. */
@@ -71,7 +72,7 @@ bool msg_mongo_compensation_enqueue(msg_mongo_session *s, compensation *c) {
 
 void msg_mongo_compensate_session(msg_mongo_session *s, msg_mongo_use *u, const bson_t *lsid) {
   compensation c = {0};
-  bson_t *lsids = BCON_NEW("0", BCON_DOCUMENT(lsid));
+  bson_t *lsids = MSG_BSON([Doc(lsid)]);
   bool added = msg_mongo_compensation_add(
       &c, (msg_mongo_action){.kind = MSG_MONGO_END_SESSION, .lsids = lsids});
   if (!added || !msg_mongo_compensation_enqueue(s, &c))

@@ -25,7 +25,7 @@ enum {
   INDEX_CHECK_MS = 60000
 };
 
-/* How runs are written. Each refusal by the server moves msg_mongo_attempt.run_refusals one step on. An
+/* How runs are written. Each refusal by the server moves the attempt's run_refusals one step on. An
  * insert is refused if the claim already has a run, as when its lease ended before a late ack. */
 enum { INSERT, REPLACE, REPLACE_SHORT, OMIT };
 
@@ -51,14 +51,10 @@ typedef struct jobs {
 /* --- changing the jobs ----------------------------------------------------------------------- */
 
 /* The server's own time keeps the runs of a job in order, whichever machines write them. */
-static void append_projection(bson_t *opts, const char *name) {
-  bson_t now;
-  msg_mongo_now_expr(&now, 0);
-  BCON_APPEND(opts, name, "{", "topic", BCON_INT32(1), "name", BCON_INT32(1), "value",
-              BCON_INT32(1), "exclusive", BCON_INT32(1), "timestamp", BCON_INT32(1), "processed_by",
-              BCON_INT32(1), "ttl", BCON_INT32(1), "timing_out", BCON_INT32(1), "delete_at",
-              BCON_INT32(1), "sq", BCON_INT32(1), "sq_now", BCON_DOCUMENT(&now), "}");
-  bson_destroy(&now);
+static bson_t *job_fields(void) {
+  return MSG_BSON({"topic": 1, "name": 1, "value": 1, "exclusive": 1, "timestamp": 1,
+                   "processed_by": 1, "ttl": 1, "timing_out": 1, "delete_at": 1, "sq": 1,
+                   "sq_now": Now(0)});
 }
 
 static int compare_item(const void *id, const void *item) {
@@ -156,31 +152,23 @@ static int read_outcomes(jobs *l, int64_t matched, msg_err *err) {
     l->at[i].ended = matched > 0 && (certain || !e->change);
   if (certain || matched == 0)
     return MSG_OK;
-  bson_t filter = BSON_INITIALIZER;
-  bson_t *opts = BCON_NEW("projection", "{", "sq", BCON_INT32(1), "}");
+  msg_auto_bson *filter = bson_new(), *opts = MSG_BSON({"projection": {"sq": 1}});
   qsort(l->at, l->n, sizeof *l->at, compare_jobs);
-  append_job_ids(l, NULL, &filter);
-  int rc = msg_mongo_each(l->u, l->s->names.messages, e->what, &filter, opts, note_changed, l, err);
-  bson_destroy(opts);
-  bson_destroy(&filter);
-  return rc;
+  append_job_ids(l, NULL, filter);
+  return msg_mongo_each(l->u, l->s->names.messages, e->what, filter, opts, note_changed, l, err);
 }
 
 /* Reads and changes one job with a single command. */
 static int change_one(jobs *l, int64_t *matched, msg_err *err) {
-  msg_mongo_session *s = l->s;
-  msg_mongo_use *u = l->u;
   const msg_mongo_ending *e = l->endings;
-  bson_t *command = BCON_NEW("findAndModify", BCON_UTF8(s->names.messages), "query",
-                             BCON_DOCUMENT(e->filter), "hint", "_id_");
-  if (e->change)
-    BSON_APPEND_ARRAY(command, "update", e->change);
-  else
-    BSON_APPEND_BOOL(command, "remove", true);
+  msg_auto_bson *command = MSG_BSON({
+    "findAndModify": Name(l->s->names.messages), "query": Doc(e->filter), "hint": "_id_",
+    If(e->change) "update": [...Doc(e->change)],
+    If(!e->change) "remove": true,
+    "fields": Take(job_fields())});
   bson_t reply, doc;
   bson_iter_t it;
-  append_projection(command, "fields");
-  int rc = msg_mongo_write_command(u, s->store->db, e->what, command, &reply, err);
+  int rc = msg_mongo_write_command(l->u, l->s->store->db, e->what, command, &reply, err);
   if (rc == MSG_OK && bson_iter_init_find(&it, &reply, "value") && BSON_ITER_HOLDS_DOCUMENT(&it)) {
     uint32_t length;
     const uint8_t *data;
@@ -192,49 +180,40 @@ static int change_one(jobs *l, int64_t *matched, msg_err *err) {
   }
   *matched = (int64_t)l->n;
   bson_destroy(&reply);
-  bson_destroy(command);
   return rc;
 }
 
 /* The list of ids lets one index scan serve all the branches. */
-static int append_any_ending(const jobs *l, bson_t *filter, msg_err *err) {
+static bson_t *any_ending(const jobs *l) {
   if (l->ending_count == 1)
-    return bson_concat(filter, l->endings->filter) ? MSG_OK : msg_err_nomem(err);
-  msg_mongo_ids ids = {0};
-  bson_t branches;
-  uint32_t n = 0;
-  int rc = MSG_OK;
-  BSON_APPEND_ARRAY_BEGIN(filter, "$or", &branches);
-  for (const msg_mongo_ending *e = l->endings; e < l->endings + l->ending_count; e++) {
-    msg_mongo_append_item(&branches, &n, bson_copy(e->filter));
-    for (size_t i = 0; rc == MSG_OK && i < e->item_count; i++)
-      rc = msg_mongo_ids_add(&ids, &e->items[i]->id);
+    return bson_copy(l->endings->filter);
+  const msg_mongo_ending *end = l->endings + l->ending_count;
+  size_t n = 0;
+  for (const msg_mongo_ending *e = l->endings; e < end; e++)
+    n += e->item_count;
+  msg_oid *ids = bson_malloc(n * sizeof *ids), *next = ids;
+  msg_auto_bson *branches = bson_new();
+  for (const msg_mongo_ending *e = l->endings; e < end; e++) {
+    MSG_BSON_APPEND(branches, [Doc(e->filter)]);
+    for (size_t i = 0; i < e->item_count; i++)
+      *next++ = e->items[i]->id;
   }
-  bson_append_array_end(filter, &branches);
-  msg_mongo_append_ids(filter, "_id", "$in", ids.at, ids.n);
-  msg_mongo_ids_clear(&ids);
-  return rc == MSG_OK ? rc : msg_err_nomem(err);
+  bson_t *filter = MSG_BSON({"$or": [...Doc(branches)], "_id": {"$in": ObjectIds(ids, n)}});
+  bson_free(ids);
+  return filter;
 }
 
 static int read_jobs(jobs *l, msg_err *err) {
-  msg_mongo_session *s = l->s;
-  msg_mongo_use *u = l->u;
   const msg_mongo_ending *e = l->endings;
-  bson_t opts = BSON_INITIALIZER, filter = BSON_INITIALIZER;
+  msg_auto_bson *filter = any_ending(l), *opts = bson_new();
   if (l->partial && !e->items)
-    msg_mongo_append_limit(&opts, BATCH_JOBS + 1);
+    msg_mongo_append_limit(opts, BATCH_JOBS + 1);
   else
-    BSON_APPEND_INT32(&opts, "batchSize", INT32_MAX);
-  if (!s->store->plain)
-    append_projection(&opts, "projection");
-  if (!s->store->plain && bson_has_field(e->filter, "_id"))
-    BSON_APPEND_UTF8(&opts, "hint", "_id_");
-  int rc = append_any_ending(l, &filter, err);
-  if (rc == MSG_OK)
-    rc = msg_mongo_each(u, s->names.messages, e->what, &filter, &opts, add_job, l, err);
-  bson_destroy(&filter);
-  bson_destroy(&opts);
-  return l->more ? MSG_OK : rc;
+    BSON_APPEND_INT32(opts, "batchSize", INT32_MAX);
+  if (!l->s->store->plain)
+    MSG_BSON_APPEND(opts, {"projection": Take(job_fields()),
+                           If(bson_has_field(e->filter, "_id")) "hint": "_id_"});
+  return msg_mongo_each(l->u, l->s->names.messages, e->what, filter, opts, add_job, l, err);
 }
 
 static int change_many(jobs *l, int64_t *matched, msg_err *err) {
@@ -243,10 +222,9 @@ static int change_many(jobs *l, int64_t *matched, msg_err *err) {
     return rc;
   msg_mongo_bulk bulk = msg_mongo_bulk_begin(l->u, l->s->names.messages, l->endings->what);
   for (const msg_mongo_ending *e = l->endings; e < l->endings + l->ending_count; e++) {
-    bson_t *filter = BCON_NEW("$and", "[", BCON_DOCUMENT(e->filter), "]");
+    msg_auto_bson *filter = MSG_BSON({"$and": [Doc(e->filter)]});
     if (append_job_ids(l, e, filter))
       msg_mongo_bulk_add(&bulk, filter, e->change, MSG_MONGO_WRITE_MANY);
-    bson_destroy(filter);
   }
   rc = msg_mongo_bulk_finish(&bulk, err);
   *matched = bulk.matched;
@@ -322,25 +300,19 @@ static void append_run_id(bson_t *doc, const job *j) {
   msg_mongo_append_run_id(doc, "_id", &j->m.id, j->m.token[0] ? j->m.token : key);
 }
 
-static int insert_runs(msg_mongo_session *s, msg_mongo_use *u, const char *what,
-                       const bson_t **docs, size_t n, msg_err *err) {
-  return msg_mongo_insert(u, s->queue->runs, what, docs, n, NULL, err);
-}
-
-static int replace_runs(msg_mongo_session *s, msg_mongo_use *u, const char *what,
-                        const bson_t **docs, size_t n, msg_err *err) {
-  msg_mongo_bulk bulk = msg_mongo_bulk_begin(u, s->queue->runs, what);
+static int store_runs(const jobs *l, const bson_t *const *docs, size_t n, msg_err *err) {
+  const char *runs = l->s->queue->runs, *what = l->endings->what;
+  if (l->u->attempt.run_refusals == INSERT)
+    return msg_mongo_insert(l->u, runs, what, docs, n, NULL, err);
+  msg_mongo_bulk bulk = msg_mongo_bulk_begin(l->u, runs, what);
   for (size_t i = 0; i < n; i++) {
-    bson_t *filter = BCON_NEW("_id", BCON_UTF8(msg_mongo_get_text(docs[i], "_id")));
+    msg_auto_bson *filter = MSG_BSON({"_id": Text(msg_mongo_get_text(docs[i], "_id"))});
     msg_mongo_bulk_add(&bulk, filter, docs[i], MSG_MONGO_UPSERT);
-    bson_destroy(filter);
   }
   return msg_mongo_bulk_finish(&bulk, err);
 }
 
 static int write_runs(jobs *l, msg_err *err) {
-  msg_mongo_session *s = l->s;
-  msg_mongo_use *u = l->u;
   bson_t *docs[BATCH_JOBS];
   int rc = MSG_OK;
   for (size_t i = 0; rc == MSG_OK && i < l->n;) {
@@ -352,14 +324,13 @@ static int write_runs(jobs *l, msg_err *err) {
         continue;
       docs[n] = bson_new();
       append_run_id(docs[n], &l->at[i]);
-      bool is_short = l->at[i].is_short || u->attempt.run_refusals == REPLACE_SHORT;
+      bool is_short = l->at[i].is_short || l->u->attempt.run_refusals == REPLACE_SHORT;
       rc = msg_mongo_run_document(&run, keep_ms, is_short ? SHORT_FIELD_BYTES : MSG_RUN_FIELD_MAX,
                                   docs[n], err);
       bytes += docs[n++]->len;
     }
     if (rc == MSG_OK && n > 0)
-      rc = (u->attempt.run_refusals == INSERT ? insert_runs : replace_runs)(
-          s, u, l->endings->what, (const bson_t **)docs, n, err);
+      rc = store_runs(l, (const bson_t *const *)docs, n, err);
     while (n > 0)
       bson_destroy(docs[--n]);
   }

@@ -4,6 +4,7 @@
 #include "base/mem.h"
 #include "store/mongo/client/clock.h"
 #include "store/mongo/format/change.h"
+#include "store/mongo/format/template.h"
 #include "store/mongo/lifecycle/group.h"
 #include "store/mongo/lifecycle/transaction.h"
 
@@ -69,18 +70,12 @@ static void take_batch(msg_mongo_session *s, msg_mongo_ids *out) {
 
 int msg_mongo_remove_done(msg_mongo_session *s, msg_mongo_use *u, const msg_mongo_ids *ids,
                           msg_err *err) {
-  bson_t kept_since;
-  msg_mongo_now_expr(&kept_since, -MSG_MONGO_KEPT_MS);
-  bson_t *filter =
-      BCON_NEW("$expr", "{", "$lte", "[", BCON_UTF8("$sq.at"), BCON_DOCUMENT(&kept_since), "]", "}",
-               "sq.until", "{", "$lte",
-               BCON_DATE_TIME(msg_mongo_now_ms(s->store) + MSG_MONGO_OWNER_FIRST_MS), "}");
-  msg_mongo_append_ids(filter, "_id", "$in", ids->at, ids->n);
+  msg_auto_bson *filter = MSG_BSON({
+    "$expr": {"$lte": ["$sq.at", Now(-MSG_MONGO_KEPT_MS)]},
+    "sq.until": {"$lte": Date(msg_mongo_now_ms(s->store) + MSG_MONGO_OWNER_FIRST_MS)},
+    "_id": {"$in": ObjectIds(ids->at, ids->n)}});
   msg_mongo_append_done(filter);
-  int rc = msg_mongo_update_batch(s, u, "sweep", ids->n, filter, NULL, NULL, err);
-  bson_destroy(filter);
-  bson_destroy(&kept_since);
-  return rc;
+  return msg_mongo_update_batch(s, u, "sweep", ids->n, filter, NULL, NULL, err);
 }
 
 int msg_mongo_finished_remove(msg_mongo_session *s, msg_mongo_use *u, msg_err *err) {

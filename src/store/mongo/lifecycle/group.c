@@ -13,6 +13,7 @@
 #include "store/mongo/client/clock.h"
 #include "store/mongo/client/read.h"
 
+#define WHAT       "look at groups"
 #define REPAIR_MAX 256
 #define SAMPLE     32 /* followers read to learn which groups have some */
 #define SAMPLES    3  /* of one send */
@@ -72,45 +73,29 @@ int msg_mongo_groups_add_of(msg_mongo_groups *g, const bson_t *doc, msg_err *err
   return msg_err_nomem(err);
 }
 
-/* The groups of the topic that begins at number i. Returns where the next topic begins. */
-static size_t append_of_topic(bson_t *doc, const msg_mongo_groups *g, size_t i) {
-  const char *topic = g->at[i].topic, *k;
-  bson_t in, names;
-  char buffer[16];
-  BSON_APPEND_UTF8(doc, "topic", topic);
-  BSON_APPEND_DOCUMENT_BEGIN(doc, "sq.group", &in);
-  BSON_APPEND_ARRAY_BEGIN(&in, "$in", &names);
-  for (uint32_t n = 0; i < g->n && strcmp(g->at[i].topic, topic) == 0; i++) {
-    bson_uint32_to_string(n++, &k, buffer, sizeof buffer);
-    BSON_APPEND_UTF8(&names, k, g->at[i].group);
-  }
-  bson_append_array_end(&in, &names);
-  bson_append_document_end(doc, &in);
-  return i;
-}
-
-/* One branch for each topic: with one for each of 1,000 groups the server takes seconds. `also`
- * stands in each, or no partial index would serve it. */
-static void append_groups(bson_t *doc, const msg_mongo_groups *g, const bson_t *also) {
-  bson_t any, one;
-  char buffer[16];
-  const char *k;
-  uint32_t n = 0;
-  BSON_APPEND_ARRAY_BEGIN(doc, "$or", &any);
+/* Matches the messages of the groups. The filter has a branch for each topic, because the server
+ * takes seconds with one for each of 1,000 groups. `also` stands in each branch, or no partial
+ * index would serve it. */
+static bson_t *in_groups(const msg_mongo_groups *g, const bson_t *also) {
+  char **names = bson_malloc(g->n * sizeof *names);
+  msg_auto_bson *branches = bson_new();
+  uint32_t count = 0;
   for (size_t i = 0; i < g->n;) {
-    bson_uint32_to_string(n++, &k, buffer, sizeof buffer);
-    BSON_APPEND_DOCUMENT_BEGIN(&any, k, &one);
-    i = append_of_topic(&one, g, i);
-    bson_concat(&one, also);
-    bson_append_document_end(&any, &one);
+    const char *topic = g->at[i].topic;
+    size_t n = 0;
+    for (; i < g->n && strcmp(g->at[i].topic, topic) == 0; i++)
+      names[n++] = g->at[i].group;
+    msg_mongo_append_item(
+        branches, &count,
+        MSG_BSON({"topic": Text(topic), "sq.group": {"$in": Texts(names, n)}, ...Doc(also)}));
   }
-  bson_append_array_end(doc, &any);
+  bson_free(names);
+  return MSG_BSON({"$or": [...Doc(branches)]});
 }
 
-static void append_heads(bson_t *filter, const msg_mongo_groups *g) {
-  bson_t *head = BCON_NEW("sq.head", BCON_BOOL(true));
-  append_groups(filter, g, head);
-  bson_destroy(head);
+static bson_t *heads_of(const msg_mongo_groups *g) {
+  msg_auto_bson *head = MSG_BSON({"sq.head": true});
+  return in_groups(g, head);
 }
 
 /* ---- which have a head ---- */
@@ -137,15 +122,9 @@ static int note_head(void *arg, const bson_t *doc, msg_err *err) {
 
 /* Sets `head` of a list that is not empty. */
 static int find_heads(msg_mongo_session *s, msg_mongo_use *u, void *groups, msg_err *err) {
-  bson_t filter = BSON_INITIALIZER;
-  bson_t *opts =
-      BCON_NEW("projection", "{", "topic", BCON_INT32(1), "sq.group", BCON_INT32(1), "}");
-  append_heads(&filter, groups);
-  int rc =
-      msg_mongo_each(u, s->names.messages, "look at groups", &filter, opts, note_head, groups, err);
-  bson_destroy(opts);
-  bson_destroy(&filter);
-  return rc;
+  msg_auto_bson *filter = heads_of(groups);
+  msg_auto_bson *opts = MSG_BSON({"projection": {"topic": 1, "sq.group": 1}});
+  return msg_mongo_each(u, s->names.messages, WHAT, filter, opts, note_head, groups, err);
 }
 
 static int copy_headless(const msg_mongo_groups *g, msg_mongo_groups *out, msg_err *err) {
@@ -156,7 +135,7 @@ static int copy_headless(const msg_mongo_groups *g, msg_mongo_groups *out, msg_e
 }
 
 static bson_t *new_follower_filter(const msg_mongo_session *s) {
-  bson_t *waits = BCON_NEW("sq.state", BCON_UTF8("blocked"));
+  bson_t *waits = MSG_BSON({"sq.state": "blocked"});
   msg_mongo_append_alive(waits, msg_mongo_now_ms(s->store));
   return waits;
 }
@@ -164,20 +143,15 @@ static bson_t *new_follower_filter(const msg_mongo_session *s) {
 /* Sets `head` of some of the groups that have only followers. */
 static int find_followed(msg_mongo_session *s, msg_mongo_use *u, msg_mongo_groups *g,
                          msg_err *err) {
-  bson_t filter = BSON_INITIALIZER;
-  bson_t *opts = BCON_NEW("projection", "{", "topic", BCON_INT32(1), "sq.group", BCON_INT32(1), "}",
-                          "limit", BCON_INT64(SAMPLE));
   msg_mongo_groups headless = {0};
   int rc = copy_headless(g, &headless, err);
   if (rc == MSG_OK) {
-    bson_t *waits = new_follower_filter(s);
-    append_groups(&filter, &headless, waits);
-    bson_destroy(waits);
-    rc = msg_mongo_each(u, s->names.messages, "look at groups", &filter, opts, note_head, g, err);
+    msg_auto_bson *waits = new_follower_filter(s), *filter = in_groups(&headless, waits);
+    msg_auto_bson *opts =
+        MSG_BSON({"projection": {"topic": 1, "sq.group": 1}, "limit": Long(SAMPLE)});
+    rc = msg_mongo_each(u, s->names.messages, WHAT, filter, opts, note_head, g, err);
   }
   msg_mongo_groups_clear(&headless);
-  bson_destroy(opts);
-  bson_destroy(&filter);
   return rc;
 }
 
@@ -211,7 +185,7 @@ enum { OLDEST = 1, NEWEST = -1 };
 
 /* Selects, in each group, the oldest or the newest of the messages that match `filter`. */
 struct end_query {
-  bson_t *filter;
+  const bson_t *filter;
   int direction;
   msg_mongo_row_fn row;
   void *arg;
@@ -219,48 +193,25 @@ struct end_query {
 
 /* The stages use sq_group, so their cost does not depend on the length of the group. */
 static bson_t *new_end_stages(const struct end_query *q, struct msg_mongo_group *one) {
-  bson_t match = BSON_INITIALIZER;
-  append_groups(&match, &(msg_mongo_groups){.at = one, .n = 1}, q->filter);
-  bson_t *stages =
-      BCON_NEW("0", "{", "$match", BCON_DOCUMENT(&match), "}", "1", "{", "$sort", "{", "sq.sent",
-               BCON_INT32(q->direction), "sq.turn", BCON_INT32(q->direction), "_id",
-               BCON_INT32(q->direction), "}", "}", "2", "{", "$limit", BCON_INT32(1), "}", "3", "{",
-               "$project", "{", "topic", BCON_INT32(1), "sq.group", BCON_INT32(1), "sq.sent",
-               BCON_INT32(1), "}", "}");
-  bson_destroy(&match);
-  return stages;
-}
-
-/* Runs the query for AT_ONCE groups, from number `from` on. */
-static int query_some_ends(msg_mongo_session *s, msg_mongo_use *u, const msg_mongo_groups *g,
-                           size_t from, const struct end_query *q, msg_err *err) {
-  bson_t *stages = new_end_stages(q, &g->at[from]);
-  uint32_t n = bson_count_keys(stages);
-  for (size_t i = from + 1; i < g->n && i < from + AT_ONCE; i++) {
-    char buffer[16];
-    const char *key;
-    bson_t *its = new_end_stages(q, &g->at[i]);
-    bson_uint32_to_string(n++, &key, buffer, sizeof buffer);
-    BCON_APPEND(stages, key, "{", "$unionWith", "{", "coll", BCON_UTF8(s->names.messages),
-                "pipeline", BCON_ARRAY(its), "}", "}");
-    bson_destroy(its);
-  }
-  bson_t *pipeline = BCON_NEW("pipeline", BCON_ARRAY(stages));
-  int rc =
-      msg_mongo_each(u, s->names.messages, "look at groups", pipeline, NULL, q->row, q->arg, err);
-  bson_destroy(pipeline);
-  bson_destroy(stages);
-  return rc;
+  return MSG_BSON([
+    {"$match": Take(in_groups(&(msg_mongo_groups){.at = one, .n = 1}, q->filter))},
+    {"$sort": {"sq.sent": Int32(q->direction), "sq.turn": Int32(q->direction),
+               "_id": Int32(q->direction)}},
+    {"$limit": 1},
+    {"$project": {"topic": 1, "sq.group": 1, "sq.sent": 1}}]);
 }
 
 static int query_ends(msg_mongo_session *s, msg_mongo_use *u, const msg_mongo_groups *g,
                       const struct end_query *q, msg_err *err) {
-  for (size_t i = 0; i < g->n; i += AT_ONCE) {
-    int rc = query_some_ends(s, u, g, i, q, err);
-    if (rc != MSG_OK)
-      return rc;
+  int rc = MSG_OK;
+  for (size_t from = 0; rc == MSG_OK && from < g->n; from += AT_ONCE) {
+    msg_auto_bson *pipeline = new_end_stages(q, &g->at[from]);
+    for (size_t i = from + 1; i < g->n && i < from + AT_ONCE; i++)
+      MSG_BSON_APPEND(pipeline, [{"$unionWith": {
+        "coll": Name(s->names.messages), "pipeline": [...Take(new_end_stages(q, &g->at[i]))]}}]);
+    rc = msg_mongo_each(u, s->names.messages, WHAT, pipeline, NULL, q->row, q->arg, err);
   }
-  return MSG_OK;
+  return rc;
 }
 
 static int note_newest(void *arg, const bson_t *doc, msg_err *err) {
@@ -274,21 +225,17 @@ static int note_newest(void *arg, const bson_t *doc, msg_err *err) {
 /* Dead letters and acknowledged messages count too, because both can return to their group. */
 int msg_mongo_groups_find_ends(msg_mongo_session *s, msg_mongo_use *u, msg_mongo_groups *g,
                                int64_t from_ms, msg_err *err) {
-  struct end_query later = {BCON_NEW("sq.sent", "{", "$gte", BCON_INT64(from_ms), "}"), NEWEST,
-                            note_newest, g};
-  bson_t filter = BSON_INITIALIZER;
+  msg_auto_bson *later = MSG_BSON({"sq.sent": {"$gte": Long(from_ms)}});
+  msg_auto_bson *filter = in_groups(g, later);
   bool any = false;
   for (size_t i = 0; i < g->n; i++)
     g->at[i].not_before_ms = from_ms;
-  /* While the clocks agree there is seldom a later message, and one query settles all groups. */
-  append_groups(&filter, g, later.filter);
   const msg_mongo_attempt work = msg_mongo_suspend(u);
-  int rc = msg_mongo_any(u, s->names.messages, "look at groups", &filter, NULL, 0, &any, err);
+  /* While the clocks agree there is seldom a later message, and one query settles all groups. */
+  int rc = msg_mongo_any(u, s->names.messages, WHAT, filter, NULL, 0, &any, err);
   if (any)
-    rc = query_ends(s, u, g, &later, err);
+    rc = query_ends(s, u, g, &(struct end_query){later, NEWEST, note_newest, g}, err);
   u->attempt = work;
-  bson_destroy(&filter);
-  bson_destroy(later.filter);
   return rc;
 }
 
@@ -307,17 +254,11 @@ static int note_next(void *arg, const bson_t *doc, msg_err *err) {
 }
 
 static void add_promotions(msg_mongo_bulk *bulk, const msg_mongo_ids *ids, bool fair) {
-  if (ids->n == 0)
-    return;
-  bson_t *change = msg_mongo_change_promote(fair);
+  msg_auto_bson *change = ids->n > 0 ? msg_mongo_change_promote(fair) : NULL;
   for (size_t i = 0; i < ids->n; i++) {
-    bson_t filter = BSON_INITIALIZER;
-    msg_mongo_append_oid(&filter, "_id", &ids->at[i]);
-    BSON_APPEND_UTF8(&filter, "sq.state", "blocked");
-    msg_mongo_bulk_add(bulk, &filter, change, MSG_MONGO_WRITE_ONE);
-    bson_destroy(&filter);
+    msg_auto_bson *filter = MSG_BSON({"_id": ObjectId(&ids->at[i]), "sq.state": "blocked"});
+    msg_mongo_bulk_add(bulk, filter, change, MSG_MONGO_WRITE_ONE);
   }
-  bson_destroy(change);
 }
 
 /* A group that has a head refuses a second one (11000). */
@@ -326,12 +267,8 @@ static int crown(msg_mongo_session *s, msg_mongo_use *u, void *arg, msg_err *err
   msg_mongo_bulk bulk = msg_mongo_bulk_begin(u, s->names.messages, "promote in groups");
   add_promotions(&bulk, &p->plain, false);
   add_promotions(&bulk, &p->fair, true);
-  int rc = msg_mongo_bulk_finish(&bulk, NULL);
-  if (rc == MSG_OK || rc == MSG_EXISTS)
-    return MSG_OK;
-  if (err)
-    *err = bulk.failure;
-  return rc;
+  const int rc = msg_mongo_bulk_finish(&bulk, err);
+  return rc == MSG_EXISTS ? MSG_OK : rc;
 }
 
 /* The index sq_head alone would not do to keep out a second head: it may be lost, and could then
@@ -345,10 +282,9 @@ int msg_mongo_groups_promote(msg_mongo_session *s, msg_mongo_use *u, msg_mongo_g
     rc = copy_headless(g, &headless, err);
   if (rc == MSG_OK && headless.n > 0 && msg_store_may_have_fair_groups(&s->store->base))
     rc = msg_mongo_policies_load(s, u, &p.policies, err);
-  struct end_query next = {new_follower_filter(s), OLDEST, note_next, &p};
+  msg_auto_bson *waits = new_follower_filter(s);
   if (rc == MSG_OK)
-    rc = query_ends(s, u, &headless, &next, err);
-  bson_destroy(next.filter);
+    rc = query_ends(s, u, &headless, &(struct end_query){waits, OLDEST, note_next, &p}, err);
   if (rc == MSG_OK && p.plain.n + p.fair.n > 0)
     rc = msg_mongo_alone(s, u, crown, &p, err);
   msg_mongo_ids_clear(&p.plain);
@@ -366,15 +302,9 @@ static int note_group(void *arg, const bson_t *doc, msg_err *err) {
 
 int msg_mongo_groups_find(msg_mongo_session *s, msg_mongo_use *u, const bson_t *filter,
                           msg_mongo_groups *g, msg_err *err) {
-  bson_t *grouped = bson_copy(filter);
-  bson_t *opts =
-      BCON_NEW("projection", "{", "topic", BCON_INT32(1), "sq.group", BCON_INT32(1), "}");
-  BCON_APPEND(grouped, "sq.group", "{", "$exists", BCON_BOOL(true), "}");
-  int rc =
-      msg_mongo_each(u, s->names.messages, "look at groups", grouped, opts, note_group, g, err);
-  bson_destroy(opts);
-  bson_destroy(grouped);
-  return rc;
+  msg_auto_bson *grouped = MSG_BSON({...Doc(filter), "sq.group": {"$exists": true}});
+  msg_auto_bson *opts = MSG_BSON({"projection": {"topic": 1, "sq.group": 1}});
+  return msg_mongo_each(u, s->names.messages, WHAT, grouped, opts, note_group, g, err);
 }
 
 int msg_mongo_groups_after(msg_mongo_session *s, msg_mongo_use *u, const msg_oid *ids, size_t n,
@@ -395,17 +325,14 @@ int msg_mongo_groups_reorder(msg_mongo_session *s, msg_mongo_use *u, msg_mongo_g
                              msg_err *err) {
   if (g->n == 0)
     return MSG_OK;
-  bson_t filter = BSON_INITIALIZER, *change = msg_mongo_change_yield();
+  msg_auto_bson *filter = heads_of(g), *change = msg_mongo_change_yield();
   msg_mongo_locks locks = {0};
   msg_mongo_places place = {&s->place, 1, 1};
   int rc = msg_mongo_locks_read(u, &place, NULL, msg_mongo_now_ms(s->store), &locks, err);
-  append_heads(&filter, g);
-  msg_mongo_append_unlocked(&filter, &locks);
+  msg_mongo_append_unlocked(filter, &locks);
   if (rc == MSG_OK)
-    rc = msg_mongo_update(u, s->names.messages, "reorder groups", &filter, change, NULL, err);
+    rc = msg_mongo_update(u, s->names.messages, "reorder groups", filter, change, NULL, err);
   msg_mongo_locks_clear(&locks);
-  bson_destroy(change);
-  bson_destroy(&filter);
   return rc == MSG_OK ? msg_mongo_groups_promote(s, u, g, err) : rc;
 }
 
@@ -417,40 +344,28 @@ struct passing {
 };
 
 /* A head with a mark and no state of ours. */
-static void append_passed(bson_t *filter) {
-  BCON_APPEND(filter, "sq.head", BCON_BOOL(true), "sq.state", BCON_NULL, "processed_by.0", "{",
-              "$exists", BCON_BOOL(true), "}");
+static bson_t *passed_heads(void) {
+  return MSG_BSON({"sq.head": true, "sq.state": null, "processed_by.0": {"$exists": true}});
 }
 
 static int find_passed(msg_mongo_session *s, msg_mongo_use *u, struct passing *p, msg_err *err) {
-  bson_t filter = BSON_INITIALIZER, locks = BSON_INITIALIZER;
-  bson_t *opts = BCON_NEW("projection", "{", "_id", BCON_INT32(1), "}", "limit",
-                          BCON_INT64(REPAIR_MAX), "hint", BCON_UTF8("sq_head"));
-  append_passed(&filter);
-  int rc = msg_mongo_each(u, s->names.messages, "look at groups", &filter, opts, msg_mongo_note_id,
-                          &p->ids, err);
-  bson_destroy(opts);
-  opts = BCON_NEW("projection", "{", "_id", BCON_INT32(1), "}");
-  if (rc == MSG_OK && p->ids.n) {
-    msg_mongo_append_ids(&locks, "_id", "$in", p->ids.at, p->ids.n);
-    msg_mongo_append_alive(&locks, msg_mongo_now_ms(s->store));
-    rc = msg_mongo_each(u, s->names.locks, "look at groups", &locks, opts, msg_mongo_note_id,
-                        &p->held, err);
-  }
-  bson_destroy(opts);
-  bson_destroy(&locks);
-  bson_destroy(&filter);
-  return rc;
+  msg_auto_bson *filter = passed_heads();
+  msg_auto_bson *opts =
+      MSG_BSON({"projection": {"_id": 1}, "limit": Long(REPAIR_MAX), "hint": "sq_head"});
+  int rc =
+      msg_mongo_each(u, s->names.messages, WHAT, filter, opts, msg_mongo_note_id, &p->ids, err);
+  if (rc != MSG_OK || p->ids.n == 0)
+    return rc;
+  msg_auto_bson *locks = MSG_BSON({"_id": {"$in": ObjectIds(p->ids.at, p->ids.n)}});
+  msg_mongo_append_alive(locks, msg_mongo_now_ms(s->store));
+  return msg_mongo_find_ids(u, s->names.locks, WHAT, locks, &p->held, err);
 }
 
 static int pass_on(msg_mongo_session *s, msg_mongo_use *u, const msg_mongo_ids *ids, msg_err *err) {
-  bson_t filter = BSON_INITIALIZER;
-  bson_t *change = BCON_NEW("$unset", "{", "sq.head", BCON_INT32(1), "}");
-  append_passed(&filter);
-  msg_mongo_append_ids(&filter, "_id", "$in", ids->at, ids->n);
-  int rc = msg_mongo_update(u, s->names.messages, "look at groups", &filter, change, NULL, err);
-  bson_destroy(change);
-  bson_destroy(&filter);
+  msg_auto_bson *filter =
+      MSG_BSON({...Take(passed_heads()), "_id": {"$in": ObjectIds(ids->at, ids->n)}});
+  msg_auto_bson *change = MSG_BSON({"$unset": {"sq.head": 1}});
+  int rc = msg_mongo_update(u, s->names.messages, WHAT, filter, change, NULL, err);
   return rc == MSG_OK ? msg_mongo_groups_after(s, u, ids->at, ids->n, err) : rc;
 }
 
@@ -481,15 +396,14 @@ static int note_headless(msg_mongo_groups *g, const bson_t *doc, msg_err *err) {
 }
 
 int msg_mongo_groups_repair(msg_mongo_session *s, msg_mongo_use *u, msg_err *err) {
-  bson_t *pipeline = BCON_NEW(
-      "pipeline", "[", "{", "$match", "{", "sq.group", "{", "$exists", BCON_BOOL(true), "}", "}",
-      "}", "{", "$group", "{", "_id", "{", "t", BCON_UTF8("$topic"), "g", BCON_UTF8("$sq.group"),
-      "}", "heads", "{", "$sum", "{", "$cond", "[", BCON_UTF8("$sq.head"), BCON_INT32(1),
-      BCON_INT32(0), "]", "}", "}", "waiting", "{", "$sum", "{", "$cond", "[", "{", "$eq", "[",
-      BCON_UTF8("$sq.state"), BCON_UTF8("blocked"), "]", "}", BCON_INT32(1), BCON_INT32(0), "]",
-      "}", "}", "}", "}", "{", "$match", "{", "heads", BCON_INT32(0), "waiting", "{", "$gt",
-      BCON_INT32(0), "}", "}", "}", "{", "$limit", BCON_INT32(REPAIR_MAX), "}", "]");
-  bson_t *opts = BCON_NEW("maxTimeMS", BCON_INT32(REPAIR_MS), "hint", BCON_UTF8("sq_group"));
+  msg_auto_bson *pipeline = MSG_BSON([
+    {"$match": {"sq.group": {"$exists": true}}},
+    {"$group": {"_id": {"t": "$topic", "g": "$sq.group"},
+                "heads": {"$sum": {"$cond": ["$sq.head", 1, 0]}},
+                "waiting": {"$sum": {"$cond": [{"$eq": ["$sq.state", "blocked"]}, 1, 0]}}}},
+    {"$match": {"heads": 0, "waiting": {"$gt": 0}}},
+    {"$limit": Int32(REPAIR_MAX)}]);
+  msg_auto_bson *opts = MSG_BSON({"maxTimeMS": Int32(REPAIR_MS), "hint": "sq_group"});
   mongoc_cursor_t *cursor = msg_mongo_cursor(u, s->names.messages, pipeline, opts);
   msg_mongo_groups g = {0};
   const bson_t *doc;
@@ -497,8 +411,6 @@ int msg_mongo_groups_repair(msg_mongo_session *s, msg_mongo_use *u, msg_err *err
   while (rc == MSG_OK && mongoc_cursor_next(cursor, &doc)) /* an error: next time */
     rc = note_headless(&g, doc, err);
   mongoc_cursor_destroy(cursor);
-  bson_destroy(pipeline);
-  bson_destroy(opts);
   if (rc == MSG_OK)
     rc = msg_mongo_groups_promote(s, u, &g, err);
   msg_mongo_groups_clear(&g);

@@ -63,44 +63,30 @@ static int note_done(void *arg, const bson_t *doc, msg_err *err) {
 
 static int read_tokens(msg_mongo_session *s, msg_mongo_use *u, const char *what,
                        const bson_t *which, struct breaking *w, msg_err *err) {
-  bson_t *opts =
-      BCON_NEW("projection", "{", "sq.token", BCON_INT32(1), "sq.lease", BCON_INT32(1), "}");
-  int rc = msg_mongo_each(u, s->names.messages, what, which, opts, note_token, w, err);
-  bson_destroy(opts);
-  return rc;
+  msg_auto_bson *opts = MSG_BSON({"projection": {"sq.token": 1, "sq.lease": 1}});
+  return msg_mongo_each(u, s->names.messages, what, which, opts, note_token, w, err);
 }
 
 static int read_leases(msg_mongo_session *s, msg_mongo_use *u, const char *what, bool done,
                        msg_mongo_row_fn row, struct breaking *w, msg_err *err) {
-  bson_t filter = BSON_INITIALIZER;
-  msg_mongo_append_texts(&filter, "_id", "$in", w->tokens.at, w->tokens.n, false);
-  if (done)
-    BSON_APPEND_BOOL(&filter, "done", true);
-  int rc = msg_mongo_each(u, s->names.leases, what, &filter, NULL, row, w, err);
-  bson_destroy(&filter);
-  return rc;
+  msg_auto_bson *filter =
+      MSG_BSON({"_id": {"$in": Texts(w->tokens.at, w->tokens.n)}, If(done) "done": true});
+  return msg_mongo_each(u, s->names.leases, what, filter, NULL, row, w, err);
 }
 
 static int remove_open(msg_mongo_session *s, msg_mongo_use *u, const char *what, struct breaking *w,
                        msg_err *err) {
-  bson_t filter = BSON_INITIALIZER;
-  msg_mongo_append_texts(&filter, "_id", "$in", w->tokens.at, w->tokens.n, false);
-  BCON_APPEND(&filter, "done", "{", "$ne", BCON_BOOL(true), "}");
-  int rc = msg_mongo_update(u, s->names.leases, what, &filter, NULL, NULL, err);
-  bson_destroy(&filter);
-  return rc;
+  msg_auto_bson *filter =
+      MSG_BSON({"_id": {"$in": Texts(w->tokens.at, w->tokens.n)}, "done": {"$ne": true}});
+  return msg_mongo_update(u, s->names.leases, what, filter, NULL, NULL, err);
 }
 
 static int unflag(msg_mongo_session *s, msg_mongo_use *u, const char *what,
                   const struct breaking *w, const msg_texts *open, msg_err *err) {
-  bson_t filter = BSON_INITIALIZER;
-  bson_t *change = BCON_NEW("$unset", "{", "sq.lease", BCON_INT32(1), "}");
-  msg_mongo_append_ids(&filter, "_id", "$in", w->ids.at, w->ids.n);
-  msg_mongo_append_texts(&filter, "sq.token", "$in", open->at, open->n, false);
-  int rc = msg_mongo_update(u, s->names.messages, what, &filter, change, NULL, err);
-  bson_destroy(change);
-  bson_destroy(&filter);
-  return rc;
+  msg_auto_bson *filter = MSG_BSON({"_id": {"$in": ObjectIds(w->ids.at, w->ids.n)},
+                                    "sq.token": {"$in": Texts(open->at, open->n)}});
+  msg_auto_bson *change = MSG_BSON({"$unset": {"sq.lease": 1}});
+  return msg_mongo_update(u, s->names.messages, what, filter, change, NULL, err);
 }
 
 /* Once its document is gone nobody can ack it whole any more. */
@@ -145,9 +131,6 @@ int msg_mongo_leases_break(msg_mongo_session *s, msg_mongo_use *u, const char *w
 
 int msg_mongo_leases_break_ids(msg_mongo_session *s, msg_mongo_use *u, const char *what,
                                const msg_oid *ids, size_t n, bool *plain, msg_err *err) {
-  bson_t *filter = BCON_NEW("sq.state", "claimed");
-  msg_mongo_append_ids(filter, "_id", "$in", ids, n);
-  int rc = msg_mongo_leases_break(s, u, what, filter, plain, NULL, NULL, err);
-  bson_destroy(filter);
-  return rc;
+  msg_auto_bson *filter = MSG_BSON({"sq.state": "claimed", "_id": {"$in": ObjectIds(ids, n)}});
+  return msg_mongo_leases_break(s, u, what, filter, plain, NULL, NULL, err);
 }

@@ -35,26 +35,17 @@ static int note_borne(void *arg, const bson_t *doc, msg_err *err) {
 
 static int read_over(msg_mongo_session *s, msg_mongo_use *u, struct tidying *w, msg_err *err) {
   int64_t then_ms = msg_mongo_now_ms(s->store) - MSG_MONGO_KEPT_MS;
-  bson_t *filter =
-      BCON_NEW("done", "{", "$in", "[", BCON_NULL, BCON_BOOL(true), "]", "}", "until", "{", "$lte",
-               BCON_DATE_TIME(then_ms), "}", "in", BCON_UTF8(s->names.messages));
-  bson_t *opts =
-      BCON_NEW("limit", BCON_INT64(TIDY_BATCH), "projection", "{", "ids", BCON_INT32(1), "}");
-  int rc = msg_mongo_each(u, s->names.leases, "sweep", filter, opts, note_over, w, err);
-  bson_destroy(opts);
-  bson_destroy(filter);
-  return rc;
+  msg_auto_bson *filter = MSG_BSON({"done": {"$in": [null, true]}, "until": {"$lte": Date(then_ms)},
+                                    "in": Name(s->names.messages)});
+  msg_auto_bson *opts = MSG_BSON({"limit": Long(TIDY_BATCH), "projection": {"ids": 1}});
+  return msg_mongo_each(u, s->names.leases, "sweep", filter, opts, note_over, w, err);
 }
 
 static int read_borne(msg_mongo_session *s, msg_mongo_use *u, struct tidying *w, msg_err *err) {
-  bson_t filter = BSON_INITIALIZER;
-  bson_t *opts = BCON_NEW("projection", "{", "sq.token", BCON_INT32(1), "}");
-  msg_mongo_append_ids(&filter, "_id", "$in", w->ids.at, w->ids.n);
-  BSON_APPEND_BOOL(&filter, "sq.lease", true);
-  int rc = msg_mongo_each(u, s->names.messages, "sweep", &filter, opts, note_borne, w, err);
-  bson_destroy(opts);
-  bson_destroy(&filter);
-  return rc;
+  msg_auto_bson *filter =
+      MSG_BSON({"_id": {"$in": ObjectIds(w->ids.at, w->ids.n)}, "sq.lease": true});
+  msg_auto_bson *opts = MSG_BSON({"projection": {"sq.token": 1}});
+  return msg_mongo_each(u, s->names.messages, "sweep", filter, opts, note_borne, w, err);
 }
 
 static int remove_unborne(msg_mongo_session *s, msg_mongo_use *u, struct tidying *w, size_t *n,

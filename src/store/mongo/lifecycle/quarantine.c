@@ -93,12 +93,9 @@ int msg_mongo_quarantine_skip(msg_mongo_store *store, msg_mongo_place *place, co
 
 void msg_mongo_append_not_skipped(bson_t *filter, const msg_mongo_session *s) {
   msg_mutex_lock(s->store->mtx);
-  if (s->place->skipped.n) {
-    bson_t skipped = BSON_INITIALIZER;
-    msg_mongo_append_ids(&skipped, "_id", "$in", s->place->skipped.at, s->place->skipped.n);
-    BCON_APPEND(filter, "$nor", "[", BCON_DOCUMENT(&skipped), "]");
-    bson_destroy(&skipped);
-  }
+  const msg_mongo_ids *skipped = &s->place->skipped;
+  if (skipped->n)
+    MSG_BSON_APPEND(filter, {"$nor": [{"_id": {"$in": ObjectIds(skipped->at, skipped->n)}}]});
   msg_mutex_unlock(s->store->mtx);
 }
 

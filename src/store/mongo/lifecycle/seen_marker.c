@@ -17,55 +17,31 @@
 
 /* ---- the marks of one place ---- */
 
-/* processed_by, which may be null, missing or an array, and behind it who is new. */
-static void append_marked(bson_t *set, const msg_mongo_seen_by *by) {
-  bson_t *before = BCON_NEW("$cond", "[", "{", "$isArray", BCON_UTF8("$processed_by"), "}",
-                            BCON_UTF8("$processed_by"), "[", "]", "]");
-  bson_t both, array, new, names;
-  BSON_APPEND_DOCUMENT_BEGIN(set, "processed_by", &both);
-  BSON_APPEND_ARRAY_BEGIN(&both, "$concatArrays", &array);
-  BSON_APPEND_DOCUMENT(&array, "0", before);
-  BSON_APPEND_DOCUMENT_BEGIN(&array, "1", &new);
-  BSON_APPEND_ARRAY_BEGIN(&new, "$setDifference", &names);
-  msg_mongo_append_texts(&names, "0", "$literal", by->nodes.at, by->nodes.n, false);
-  BSON_APPEND_DOCUMENT(&names, "1", before);
-  bson_append_array_end(&new, &names);
-  bson_append_document_end(&array, &new);
-  bson_append_array_end(&both, &array);
-  bson_append_document_end(set, &both);
-  bson_destroy(before);
-}
-
 /* A copy in a lane goes with its owner's mark, another once nobody else is to have it. */
-static void append_deletion(bson_t *pipeline, bool in_lane) {
-  bson_t now;
-  msg_mongo_now_expr(&now, 0);
-  bson_t *over = in_lane ? BCON_NEW("$literal", BCON_BOOL(true))
-                         : BCON_NEW("$cond", "[", "{", "$isArray", BCON_UTF8("$recipients"), "}",
-                                    "{", "$setIsSubset", "[", BCON_UTF8("$recipients"),
-                                    BCON_UTF8("$processed_by"), "]", "}", BCON_BOOL(true), "]");
-  BCON_APPEND(pipeline, "1", "{", "$set", "{", "delete_at", "{", "$cond", "[", BCON_DOCUMENT(over),
-              "{", "$add", "[", BCON_DOCUMENT(&now), "{", "$ifNull", "[",
-              BCON_UTF8("$delete_after_processing_time"), BCON_INT32(0), "]", "}", "]", "}",
-              BCON_UTF8("$delete_at"), "]", "}", "}", "}");
-  bson_destroy(over);
-  bson_destroy(&now);
+static bson_t *deletion_stage(bool in_lane) {
+  return MSG_BSON({"$set": {"delete_at": {"$cond": [
+    If(in_lane) {"$literal": true},
+    If(!in_lane) {"$cond": [{"$isArray": "$recipients"},
+                            {"$setIsSubset": ["$recipients", "$processed_by"]},
+                            true]},
+    {"$add": [Now(0), {"$ifNull": ["$delete_after_processing_time", 0]}]},
+    "$delete_at"]}}});
 }
 
 static void add_part(msg_mongo_bulk *bulk, const msg_mongo_seen_by *by, bool in_lane) {
-  bson_t filter = BSON_INITIALIZER, set = BSON_INITIALIZER, names;
-  msg_mongo_append_ids(&filter, "_id", "$in", by->ids.at, by->ids.n);
-  BSON_APPEND_DOCUMENT_BEGIN(&filter, "processed_by", &names);
-  msg_mongo_append_texts(&names, "$not", "$all", by->nodes.at, by->nodes.n, false);
-  bson_append_document_end(&filter, &names);
-  append_marked(&set, by);
-  bson_t *change = BCON_NEW("0", "{", "$set", BCON_DOCUMENT(&set), "}");
-  if (by->deletes)
-    append_deletion(change, in_lane);
-  msg_mongo_bulk_add(bulk, &filter, change, MSG_MONGO_WRITE_MANY);
-  bson_destroy(change);
-  bson_destroy(&set);
-  bson_destroy(&filter);
+  msg_auto_bson *filter =
+      MSG_BSON({
+    "_id": {"$in": ObjectIds(by->ids.at, by->ids.n)},
+    "processed_by": {"$not": {"$all": Texts(by->nodes.at, by->nodes.n)}}});
+  /* The field may also be null or missing. */
+  msg_auto_bson *before = MSG_BSON({"$cond": [{"$isArray": "$processed_by"}, "$processed_by", []]});
+  msg_auto_bson *change =
+      MSG_BSON([
+    {"$set": {"processed_by": {"$concatArrays": [
+      Doc(before),
+      {"$setDifference": [{"$literal": Texts(by->nodes.at, by->nodes.n)}, Doc(before)]}]}}},
+    If(by->deletes) Take(deletion_stage(in_lane))]);
+  msg_mongo_bulk_add(bulk, filter, change, MSG_MONGO_WRITE_MANY);
 }
 
 static int write_parts(msg_mongo_session *s, msg_mongo_use *u, void *arg, msg_err *err) {
@@ -95,23 +71,17 @@ static int write_all(msg_mongo_use *u, const msg_mongo_seen_list *l, msg_err *er
 
 /* What fails here goes by its delete_at. */
 static void remove_done(msg_mongo_use *u, const msg_mongo_seen_list *l) {
-  bson_t filter = BSON_INITIALIZER, now;
   msg_mongo_ids ids = {0};
   for (size_t i = 0; i < l->n; i++)
     for (size_t k = 0; l->at[i].deletes && k < l->at[i].ids.n; k++)
       msg_mongo_ids_add(&ids, &l->at[i].ids.at[k]);
-  msg_mongo_now_expr(&now, 0);
-  msg_mongo_append_ids(&filter, "_id", "$in", ids.at, ids.n);
-  BSON_APPEND_BOOL(&filter, "delete_after_processing", true);
-  BCON_APPEND(&filter, "$expr", "{", "$and", "[", "{", "$gt", "[", BCON_UTF8("$delete_at"),
-              BCON_NULL, "]", "}", "{", "$lte", "[", BCON_UTF8("$delete_at"), BCON_DOCUMENT(&now),
-              "]", "}", "]", "}");
+  msg_auto_bson *filter =
+      MSG_BSON({"_id": {"$in": ObjectIds(ids.at, ids.n)}, "delete_after_processing": true});
+  msg_mongo_append_expired_now(filter);
   msg_mongo_session s = session_at(u->store, l->place);
   if (ids.n)
-    msg_mongo_update_batch(&s, u, "await", ids.n, &filter, NULL, NULL, NULL);
+    msg_mongo_update_batch(&s, u, "await", ids.n, filter, NULL, NULL, NULL);
   msg_mongo_ids_clear(&ids);
-  bson_destroy(&now);
-  bson_destroy(&filter);
 }
 
 /* One bad document ends a whole update. Halve the ids until it is alone, and skip it from now on:

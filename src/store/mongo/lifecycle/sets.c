@@ -15,6 +15,7 @@
 #include "store/mongo/client/write.h"
 #include "store/mongo/format/change.h"
 #include "store/mongo/format/set_query.h"
+#include "store/mongo/format/template.h"
 #include "store/mongo/lifecycle/ending.h"
 #include "store/mongo/lifecycle/group.h"
 #include "store/mongo/lifecycle/sweep_apart.h"
@@ -70,19 +71,15 @@ static int query(msg_mongo_session *s, msg_mongo_use *u, msg_mongo_place *place,
                  const char *index, const char *order, int64_t limit, msg_mongo_row_fn row,
                  void *arg, msg_err *err) {
   msg_mongo_session at = msg_mongo_session_at(s, place);
-  bson_t *opts = BCON_NEW("projection", "{", "topic", BCON_INT32(1), "sq.part_of", BCON_INT32(1),
-                          "sq.wait_for", BCON_INT32(1), "}");
+  msg_auto_bson *opts = MSG_BSON({"projection": {"topic": 1, "sq.part_of": 1, "sq.wait_for": 1}});
   msg_mongo_append_limit(opts, limit);
-  if (place->kind != MSG_MONGO_LANES)
-    BSON_APPEND_UTF8(opts, "hint", index);
-  if (order)
-    BCON_APPEND(opts, "sort", "{", order, BCON_INT32(1), "}");
+  MSG_BSON_APPEND(opts, {If(place->kind != MSG_MONGO_LANES) "hint": Name(index),
+                         If(order) "sort": {Name(order): 1}});
   int rc = msg_mongo_each(u, place->at.messages, WHAT, filter, opts, row, arg, err);
   if (rc != MSG_OK && msg_mongo_lost_indexes(&at, err)) {
     msg_mongo_need_sets(&at);
     u->attempt.again = msg_mongo_indexes(&at, u, NULL) == MSG_OK;
   }
-  bson_destroy(opts);
   bson_destroy(filter);
   return rc;
 }
@@ -91,10 +88,8 @@ static int query(msg_mongo_session *s, msg_mongo_use *u, msg_mongo_place *place,
 
 int msg_mongo_holds_each(msg_mongo_session *s, msg_mongo_use *u, msg_mongo_row_fn row, void *arg,
                          msg_err *err) {
-  bson_t *filter = msg_mongo_record_range(&(msg_record_range){.kind = MSG_HOLD_KIND});
-  int rc = msg_mongo_each(u, s->queue->records, WHAT, filter, NULL, row, arg, err);
-  bson_destroy(filter);
-  return rc;
+  msg_auto_bson *filter = msg_mongo_record_range(&(msg_record_range){.kind = MSG_HOLD_KIND});
+  return msg_mongo_each(u, s->queue->records, WHAT, filter, NULL, row, arg, err);
 }
 
 int msg_mongo_locked_ids(msg_mongo_session *s, msg_mongo_use *u, const msg_mongo_place *place,
@@ -218,40 +213,29 @@ static int note_killed(void *arg, const bson_t *doc, msg_err *err) {
 }
 
 static int release(msg_mongo_session *s, msg_mongo_use *u, const bson_t *filter, msg_err *err) {
-  bson_t *change = msg_mongo_change_end_wait(s->place->kind == MSG_MONGO_APART);
-  int rc = msg_mongo_update(u, s->names.messages, WHAT, filter, change, NULL, err);
-  bson_destroy(change);
-  return rc;
+  msg_auto_bson *change = msg_mongo_change_end_wait(s->place->kind == MSG_MONGO_APART);
+  return msg_mongo_update(u, s->names.messages, WHAT, filter, change, NULL, err);
 }
 
 /* The server gives each job the reason of the set that it waits for. */
 static int bury(msg_mongo_session *s, msg_mongo_use *u, struct decision *d, const bson_t *filter,
                 msg_err *err) {
-  bson_t reasons = BSON_INITIALIZER;
-  uint32_t n = 0;
+  msg_auto_bson *reasons = bson_new();
   int rc = d->policies ? MSG_OK : msg_mongo_policies_load(s, u, &d->policies, err);
   for (const struct set *set = d->sets; rc == MSG_OK && set < d->sets + d->n; set++) {
     char *reason = set->dead ? msg_dependency_reason(set->name, &set->dead_member) : NULL;
     if (reason)
-      msg_mongo_append_item(&reasons, &n,
-                            BCON_NEW("case", "{", "$eq", "[", "$sq.wait_for", "{", "$literal",
-                                     BCON_UTF8(set->name), "}", "]", "}", "then", "{", "$literal",
-                                     BCON_UTF8(reason), "}"));
+      MSG_BSON_APPEND(reasons, [{"case": {"$eq": ["$sq.wait_for", Literal(set->name)]},
+                                 "then": Literal(reason)}]);
     else if (set->dead)
       rc = msg_err_nomem(err);
     msg_free(reason);
   }
-  bson_t *change = msg_mongo_change_bury("set", NULL);
-  n = bson_count_keys(change);
-  msg_mongo_append_item(change, &n,
-                        BCON_NEW("$set", "{", "sq.reason", "{", "$switch", "{", "branches",
-                                 BCON_ARRAY(&reasons), "default", "", "}", "}", "}"));
+  msg_auto_bson *change = MSG_BSON([
+    ...Take(msg_mongo_change_bury("set", NULL)),
+    {"$set": {"sq.reason": {"$switch": {"branches": [...Doc(reasons)], "default": ""}}}}]);
   msg_mongo_ending ending = {WHAT, filter, change, "set", .policies = d->policies};
-  if (rc == MSG_OK)
-    rc = msg_mongo_end(s, u, &ending, NULL, err);
-  bson_destroy(change);
-  bson_destroy(&reasons);
-  return rc;
+  return rc == MSG_OK ? msg_mongo_end(s, u, &ending, NULL, err) : rc;
 }
 
 static int move_waiting(msg_mongo_session *s, msg_mongo_use *u, struct decision *d,
@@ -267,26 +251,20 @@ static int move_waiting(msg_mongo_session *s, msg_mongo_use *u, struct decision 
   bool fails = decision == MSG_DECISION_FAIL;
   int64_t now_ms = msg_mongo_now_ms(s->store);
   size_t first = d->moved.n;
-  bson_t *waiting = msg_mongo_waiting_jobs(&sets, now_ms);
-  if (runs_on_failure)
-    BSON_APPEND_UTF8(waiting, "sq.on_failure", "run");
-  else
-    BSON_APPEND_NULL(waiting, "sq.on_failure");
-  /* A redrive is not atomic. It may be about to revive the dead member, and then decides itself. */
-  if (fails && d->sweeps)
-    BCON_APPEND(waiting, "sq.revived", "{", "$not", "{", "$gt", BCON_DATE_TIME(now_ms - REVIVAL_MS),
-                "}", "}");
+  bson_t *waiting = MSG_BSON({
+    ...Take(msg_mongo_waiting_jobs(&sets, now_ms)),
+    "sq.on_failure": Text(runs_on_failure ? "run" : NULL),
+    /* A redrive is not atomic. It may be about to revive the dead member, and then decides. */
+    If(fails && d->sweeps) "sq.revived": {"$not": {"$gt": Date(now_ms - REVIVAL_MS)}}});
   int rc = query(s, u, place, waiting, "sq_waiting", NULL, u->attempt.session ? BATCH : 1,
                  fails ? note_killed : note_released, d, err);
   if (rc != MSG_OK || !u->attempt.session || d->moved.n == first)
     return rc;
 
   msg_mongo_session at = msg_mongo_session_at(s, place);
-  bson_t filter = BSON_INITIALIZER;
-  msg_mongo_append_ids(&filter, "_id", "$in", d->moved.at + first, d->moved.n - first);
-  rc = fails ? bury(&at, u, d, &filter, err) : release(&at, u, &filter, err);
-  bson_destroy(&filter);
-  return rc;
+  msg_auto_bson *filter =
+      MSG_BSON({"_id": {"$in": ObjectIds(d->moved.at + first, d->moved.n - first)}});
+  return fails ? bury(&at, u, d, filter, err) : release(&at, u, filter, err);
 }
 
 /* A snapshot does not see a member that is added meanwhile. So a decision writes the set's guard,
@@ -294,16 +272,13 @@ static int move_waiting(msg_mongo_session *s, msg_mongo_use *u, struct decision 
  * committed before the send returns. Inside their transactions, senders would abort each other. */
 static int write_guards(msg_mongo_session *s, msg_mongo_use *u, void *arg, msg_err *err) {
   const msg_texts *sets = arg;
-  bson_t *change =
-      BCON_NEW("$set", "{", "until", BCON_DATE_TIME(msg_mongo_now_ms(s->store) + GUARD_MS), "}",
-               "$inc", "{", "writes", BCON_INT32(1), "}");
+  msg_auto_bson *change = MSG_BSON({"$set": {"until": Date(msg_mongo_now_ms(s->store) + GUARD_MS)},
+                                    "$inc": {"writes": 1}});
   msg_mongo_bulk bulk = msg_mongo_bulk_begin(u, s->names.keys, WHAT);
   for (size_t i = 0; i < sets->n; i++) {
-    bson_t *filter = BCON_NEW("_id", "{", "set", BCON_UTF8(sets->at[i]), "}");
+    msg_auto_bson *filter = MSG_BSON({"_id": {"set": Text(sets->at[i])}});
     msg_mongo_bulk_add(&bulk, filter, change, MSG_MONGO_UPSERT);
-    bson_destroy(filter);
   }
-  bson_destroy(change);
   int rc = msg_mongo_bulk_finish(&bulk, err);
   u->attempt.again = u->attempt.again || rc == MSG_EXISTS;
   return rc;
@@ -407,15 +382,14 @@ void msg_mongo_sets_find(msg_mongo_session *at, msg_mongo_use *u, const bson_t *
                          msg_texts *sets) {
   if (!msg_mongo_sets_in_use(at, u))
     return;
-  bson_t *awaited = BCON_NEW("$cond", "[", "{", "$eq", "[", "$sq.state", "dead", "]", "}",
-                             "$sq.wait_for", BCON_NULL, "]");
-  bson_t *pipeline =
-      BCON_NEW("pipeline", "[", "{", "$match", BCON_DOCUMENT(filter), "}", "{", "$project", "{",
-               "set", "[", "$sq.part_of", BCON_DOCUMENT(awaited), "]", "}", "}", "{", "$unwind",
-               "$set", "}", "{", "$group", "{", "_id", "$set", "}", "}", "]");
+  msg_auto_bson *pipeline =
+      MSG_BSON([
+    {"$match": Doc(filter)},
+    {"$project": {"set": ["$sq.part_of",
+                          {"$cond": [{"$eq": ["$sq.state", "dead"]}, "$sq.wait_for", null]}]}},
+    {"$unwind": "$set"},
+    {"$group": {"_id": "$set"}}]);
   msg_mongo_each(u, at->names.messages, WHAT, pipeline, NULL, note_set, sets, NULL);
-  bson_destroy(pipeline);
-  bson_destroy(awaited);
 }
 
 void msg_mongo_sets_after_ending(msg_mongo_session *at, msg_mongo_use *u, const msg_oid *ids,
@@ -468,8 +442,7 @@ static int find_next(msg_mongo_session *s, msg_mongo_use *u, void *arg, msg_err 
   int rc = msg_mongo_set_places(s, u, &places, err);
   for (size_t i = 0; rc == MSG_OK && i < places.n; i++) {
     bson_t *filter = msg_mongo_waiting_jobs(NULL, msg_mongo_now_ms(s->store));
-    BCON_APPEND(filter, "$and", "[", "{", "sq.wait_for", "{", "$gt", BCON_UTF8(p->last), "}", "}",
-                "]");
+    MSG_BSON_APPEND(filter, {"$and": [{"sq.wait_for": {"$gt": Text(p->last)}}]});
     rc =
         query(s, u, places.at[i], filter, "sq_waiting", "sq.wait_for", SETS_MAX, note_next, p, err);
   }

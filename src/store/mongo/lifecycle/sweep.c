@@ -105,21 +105,13 @@ static int note(void *arg, const bson_t *doc, msg_err *err) {
 }
 
 static int look(msg_mongo_session *s, msg_mongo_use *u, struct due *d, msg_err *err) {
-  bson_t *filter =
-      BCON_NEW("$or", "[", "{", "sq.until", "{", "$lte", BCON_DATE_TIME(d->now_ms), "}", "}", "{",
-               "delete_at", "{", "$lte", BCON_DATE_TIME(d->now_ms), "}", "}", "]");
-  bson_t *opts =
-      BCON_NEW("limit", BCON_INT64(BATCH), "projection", "{", "topic", BCON_INT32(1), "delete_at",
-               BCON_INT32(1), "sq.state", BCON_INT32(1), "sq.until", BCON_INT32(1), "sq.lease",
-               BCON_INT32(1), "sq.at", BCON_INT32(1), "sq.group", BCON_INT32(1), "processed_by",
-               BCON_INT32(1), "name", BCON_INT32(1), "sender", BCON_INT32(1), "recipients",
-               BCON_INT32(1), "exclusive", BCON_INT32(1), "timestamp", BCON_INT32(1), "sq.sent",
-               BCON_INT32(1), "delete_after_processing", BCON_INT32(1), "sq.head", BCON_INT32(1),
-               "sq.life", BCON_INT32(1), "}");
-  int rc = msg_mongo_each(u, s->names.messages, "sweep", filter, opts, note, d, err);
-  bson_destroy(filter);
-  bson_destroy(opts);
-  return rc;
+  msg_auto_bson *filter = MSG_BSON({"$or": [{"sq.until": {"$lte": Date(d->now_ms)}},
+                                            {"delete_at": {"$lte": Date(d->now_ms)}}]});
+  msg_auto_bson *opts = MSG_BSON({"limit": Long(BATCH), "projection": {
+    "topic": 1, "delete_at": 1, "sq.state": 1, "sq.until": 1, "sq.lease": 1, "sq.at": 1,
+    "sq.group": 1, "processed_by": 1, "name": 1, "sender": 1, "recipients": 1, "exclusive": 1,
+    "timestamp": 1, "sq.sent": 1, "delete_after_processing": 1, "sq.head": 1, "sq.life": 1}});
+  return msg_mongo_each(u, s->names.messages, "sweep", filter, opts, note, d, err);
 }
 
 /* A lease can end while its claim still waits for the server. If the sweep returned that job, the
@@ -136,12 +128,18 @@ static void skip_running_claims(msg_mongo_session *s, msg_mongo_ids *ids) {
 
 /* ---- moves, each guarded by the server's own time ---- */
 
-/* `field` is `ms` ago, or longer. */
-static void append_past(bson_t *filter, const char *field, int64_t ms) {
-  bson_t then;
-  msg_mongo_now_expr(&then, -ms);
-  BCON_APPEND(filter, "$expr", "{", "$lte", "[", BCON_UTF8(field), BCON_DOCUMENT(&then), "]", "}");
-  bson_destroy(&then);
+static void append_due(bson_t *filter) {
+  MSG_BSON_APPEND(filter, {"$expr": {"$lte": ["$sq.until", Now(0)]}});
+}
+
+/* Changes those of the messages that also match `condition`. Takes over both documents. */
+static int update_some(msg_mongo_session *s, msg_mongo_use *u, const msg_mongo_ids *ids,
+                       bson_t *condition, bson_t *change, msg_err *err) {
+  msg_auto_bson *filter =
+      MSG_BSON({"_id": {"$in": ObjectIds(ids->at, ids->n)}, ...Take(condition)});
+  const int rc = msg_mongo_update_batch(s, u, "sweep", ids->n, filter, change, NULL, err);
+  bson_destroy(change);
+  return rc;
 }
 
 static int bring_back(msg_mongo_session *s, msg_mongo_use *u, const struct due *d, msg_err *err) {
@@ -152,72 +150,49 @@ static int bring_back(msg_mongo_session *s, msg_mongo_use *u, const struct due *
   char mark[MSG_OID_HEX + 1];
   msg_oid call = msg_oid_new();
   msg_oid_hex(&call, mark);
-  bson_t filter = BSON_INITIALIZER,
-         *change = msg_mongo_change_release(mark, &(msg_settle){0}, NULL, 0);
-  msg_mongo_append_ids(&filter, "_id", "$in", ids->at, ids->n);
-  BCON_APPEND(&filter, "sq.state", "{", "$in", "[", BCON_UTF8("claimed"), BCON_UTF8("delayed"),
-              BCON_UTF8("done"), "]", "}", "sq.lease", "{", "$ne", BCON_BOOL(true), "}");
-  /* A lease that has begun since the look may belong to a claim that is still running. */
-  BCON_APPEND(&filter, "sq.until", "{", "$lte", BCON_DATE_TIME(d->now_ms), "}");
-  msg_mongo_append_there(&filter);
-  append_past(&filter, "$sq.until", 0);
-  msg_mongo_ending ending = {"sweep", &filter, change, mark, &LOST, .error = MSG_RUN_LEASE_ENDED};
+  msg_auto_bson *change = msg_mongo_change_release(mark, &(msg_settle){0}, NULL, 0);
+  msg_auto_bson *filter = MSG_BSON({
+    "_id": {"$in": ObjectIds(ids->at, ids->n)},
+    "sq.state": {"$in": ["claimed", "delayed", "done"]}, "sq.lease": {"$ne": true},
+    /* A lease that has begun since the look may belong to a claim that is still running. */
+    "sq.until": {"$lte": Date(d->now_ms)}});
+  msg_mongo_append_there(filter);
+  append_due(filter);
+  msg_mongo_ending ending = {"sweep", filter, change, mark, &LOST, .error = MSG_RUN_LEASE_ENDED};
   int rc = (d->ends_claims ? msg_mongo_end_by_policy : msg_mongo_end_all)(s, u, &ending, ids->n,
                                                                           NULL, err);
   msg_mongo_note_returned(s, ids);
-  bson_destroy(change);
-  bson_destroy(&filter);
   return rc;
-}
-
-static void append_expired(bson_t *filter, const msg_mongo_ids *ids) {
-  bson_t now;
-  msg_mongo_now_expr(&now, 0);
-  msg_mongo_append_ids(filter, "_id", "$in", ids->at, ids->n);
-  BCON_APPEND(filter, "$expr", "{", "$and", "[", "{", "$gt", "[", BCON_UTF8("$delete_at"),
-              BCON_NULL, "]", "}", "{", "$lte", "[", BCON_UTF8("$delete_at"), BCON_DOCUMENT(&now),
-              "]", "}", "]", "}");
-  bson_destroy(&now);
 }
 
 /* An expired head is demoted first, and removed only after the promotion. Until then its document
  * tells every other sweep that the group needs a new head. */
 static int demote_heads(msg_mongo_session *s, msg_mongo_use *u, const msg_mongo_ids *ids,
                         msg_err *err) {
-  bson_t filter = BSON_INITIALIZER, *change = msg_mongo_change_demote();
-  append_expired(&filter, ids);
-  int rc = msg_mongo_update_batch(s, u, "sweep", ids->n, &filter, change, NULL, err);
-  bson_destroy(change);
-  bson_destroy(&filter);
-  return rc;
+  bson_t *expired = bson_new();
+  msg_mongo_append_expired_now(expired);
+  return update_some(s, u, ids, expired, msg_mongo_change_demote(), err);
 }
 
 static int remove_over(msg_mongo_session *s, msg_mongo_use *u, const struct due *d, msg_err *err) {
   const msg_mongo_ids *ids = &d->over;
-  bson_t filter = BSON_INITIALIZER;
-  append_expired(&filter, ids);
-  BCON_APPEND(&filter, "sq.head", "{", "$ne", BCON_BOOL(true), "}");
+  msg_auto_bson *filter = MSG_BSON({"_id": {"$in": ObjectIds(ids->at, ids->n)}});
+  msg_mongo_append_expired_now(filter);
+  MSG_BSON_APPEND(filter, {"sq.head": {"$ne": true}});
   (void)msg_mongo_note_skipped(s, u, &d->expired, NULL); /* Counting must not hold up expiry. */
-  msg_mongo_ending ending = {"sweep", &filter, .error = MSG_RUN_EXPIRED};
+  msg_mongo_ending ending = {"sweep", filter, .error = MSG_RUN_EXPIRED};
   int64_t deleted = 0;
   int rc = (d->expires_jobs ? msg_mongo_end_by_policy : msg_mongo_end_all)(s, u, &ending, ids->n,
                                                                            &deleted, err);
   if (rc == MSG_OK)
     msg_mongo_note_expired(s, &d->expired, deleted);
-  bson_destroy(&filter);
   return rc;
 }
 
 static int put_off(msg_mongo_session *s, msg_mongo_use *u, const msg_mongo_ids *ids, msg_err *err) {
-  bson_t filter = BSON_INITIALIZER;
-  bson_t *change = BCON_NEW("0", "{", "$set", "{", "sq.until", "{", "$add", "[",
-                            BCON_UTF8("$sq.at"), BCON_INT64(MSG_MONGO_KEPT_MS), "]", "}", "}", "}");
-  msg_mongo_append_ids(&filter, "_id", "$in", ids->at, ids->n);
-  BSON_APPEND_UTF8(&filter, "sq.state", "done");
-  int rc = msg_mongo_update_batch(s, u, "sweep", ids->n, &filter, change, NULL, err);
-  bson_destroy(change);
-  bson_destroy(&filter);
-  return rc;
+  bson_t *change =
+      MSG_BSON([{"$set": {"sq.until": {"$add": ["$sq.at", Long(MSG_MONGO_KEPT_MS)]}}}]);
+  return update_some(s, u, ids, MSG_BSON({"sq.state": "done"}), change, err);
 }
 
 /* ---- leases ---- */
@@ -225,48 +200,33 @@ static int put_off(msg_mongo_session *s, msg_mongo_use *u, const msg_mongo_ids *
 /* Afterwards only those that are done are leases. */
 static int break_leases(msg_mongo_session *s, msg_mongo_use *u, void *arg, msg_err *err) {
   struct due *d = arg;
-  bson_t filter = BSON_INITIALIZER;
   bool plain;
   msg_texts_clear(&d->acked);
   msg_texts_clear(&d->just_acked);
-  msg_mongo_append_ids(&filter, "_id", "$in", d->leased.at, d->leased.n);
-  BSON_APPEND_UTF8(&filter, "sq.state", "claimed");
-  append_past(&filter, "$sq.until", 0);
-  int rc = msg_mongo_leases_break(s, u, "sweep", &filter, &plain, &d->acked, &d->just_acked, err);
-  bson_destroy(&filter);
-  return rc;
+  msg_auto_bson *filter =
+      MSG_BSON({"_id": {"$in": ObjectIds(d->leased.at, d->leased.n)}, "sq.state": "claimed"});
+  append_due(filter);
+  return msg_mongo_leases_break(s, u, "sweep", filter, &plain, &d->acked, &d->just_acked, err);
 }
 
-static void append_leased(bson_t *filter, const struct due *d) {
-  msg_mongo_append_ids(filter, "_id", "$in", d->leased.at, d->leased.n);
-  BCON_APPEND(filter, "sq.state", BCON_UTF8("claimed"), "sq.lease", BCON_BOOL(true),
-              "processed_by.0", "{", "$exists", BCON_BOOL(true), "}");
+static bson_t *leased(void) {
+  return MSG_BSON({"sq.state": "claimed", "sq.lease": true, "processed_by.0": {"$exists": true}});
 }
 
 /* As put_off. */
 static int put_off_leased(msg_mongo_session *s, msg_mongo_use *u, const struct due *d,
                           msg_err *err) {
-  bson_t filter = BSON_INITIALIZER, until;
-  msg_mongo_now_expr(&until, MSG_MONGO_KEPT_MS);
-  bson_t *change = BCON_NEW("0", "{", "$set", "{", "sq.until", BCON_DOCUMENT(&until), "}", "}");
-  append_leased(&filter, d);
-  msg_mongo_append_texts(&filter, "sq.token", "$in", d->just_acked.at, d->just_acked.n, false);
-  int rc = msg_mongo_update_batch(s, u, "sweep", d->leased.n, &filter, change, NULL, err);
-  bson_destroy(change);
-  bson_destroy(&until);
-  bson_destroy(&filter);
-  return rc;
+  bson_t *filter = leased(), *change = MSG_BSON([{"$set": {"sq.until": Now(MSG_MONGO_KEPT_MS)}}]);
+  msg_mongo_append_texts(filter, "sq.token", "$in", d->just_acked.at, d->just_acked.n, false);
+  return update_some(s, u, &d->leased, filter, change, err);
 }
 
 static int remove_leased(msg_mongo_session *s, msg_mongo_use *u, const struct due *d,
                          msg_err *err) {
-  bson_t filter = BSON_INITIALIZER;
-  append_leased(&filter, d);
-  append_past(&filter, "$sq.until", 0);
-  msg_mongo_append_texts(&filter, "sq.token", "$in", d->acked.at, d->acked.n, false);
-  int rc = msg_mongo_update_batch(s, u, "sweep", d->leased.n, &filter, NULL, NULL, err);
-  bson_destroy(&filter);
-  return rc;
+  bson_t *filter = leased();
+  append_due(filter);
+  msg_mongo_append_texts(filter, "sq.token", "$in", d->acked.at, d->acked.n, false);
+  return update_some(s, u, &d->leased, filter, NULL, err);
 }
 
 /* Those whose lease is done go; the others come back as other claims do. */
@@ -284,15 +244,8 @@ static int end_leases(msg_mongo_session *s, msg_mongo_use *u, struct due *d, msg
 
 static int note_settled(msg_mongo_session *s, msg_mongo_use *u, const msg_mongo_ids *ids,
                         msg_err *err) {
-  bson_t filter = BSON_INITIALIZER,
-         *change = BCON_NEW("$unset", "{", "sq.until", BCON_INT32(1), "}");
-  msg_mongo_append_ids(&filter, "_id", "$in", ids->at, ids->n);
-  BCON_APPEND(&filter, "sq.state", "{", "$in", "[", BCON_UTF8("dead"), BCON_UTF8("blocked"), "]",
-              "}");
-  int rc = msg_mongo_update_batch(s, u, "sweep", ids->n, &filter, change, NULL, err);
-  bson_destroy(change);
-  bson_destroy(&filter);
-  return rc;
+  bson_t *filter = MSG_BSON({"sq.state": {"$in": ["dead", "blocked"]}});
+  return update_some(s, u, ids, filter, MSG_BSON({"$unset": {"sq.until": 1}}), err);
 }
 
 static int move(msg_mongo_session *s, msg_mongo_use *u, struct due *d, msg_err *err) {

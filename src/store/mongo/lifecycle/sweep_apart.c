@@ -37,13 +37,9 @@ static int read_row(void *arg, const bson_t *doc, msg_err *err) {
 }
 
 /* If its time has come. */
-static void append_due(bson_t *filter, const msg_oid *id) {
-  bson_t now;
-  msg_mongo_now_expr(&now, 0);
-  msg_mongo_append_oid(filter, "_id", id);
-  BCON_APPEND(filter, "sq.state", BCON_UTF8("delayed"), "$expr", "{", "$lte", "[",
-              BCON_UTF8("$sq.until"), BCON_DOCUMENT(&now), "]", "}");
-  bson_destroy(&now);
+static bson_t *if_due(const msg_oid *id) {
+  return MSG_BSON({"_id": ObjectId(id), "sq.state": "delayed",
+                   "$expr": {"$lte": ["$sq.until", Now(0)]}});
 }
 
 /* The same document without its hiding: recipients from sq.to, no state, nobody's mark. */
@@ -72,7 +68,7 @@ static bson_t *shown(const bson_t *doc) {
     if (strcmp(key, "recipients") == 0 && hidden)
       bson_append_iter(out, "recipients", -1, &to);
     else if (strcmp(key, "processed_by") == 0)
-      BCON_APPEND(out, "processed_by", "[", "]");
+      MSG_BSON_APPEND(out, {"processed_by": []});
     else if (strcmp(key, "sq") == 0 && BSON_ITER_HOLDS_DOCUMENT(&it) && bson_iter_recurse(&it, &sq))
       append_sq(out, &sq);
     else
@@ -92,36 +88,32 @@ static int delete_it(msg_mongo_session *s, msg_mongo_use *u, const bson_t *filte
 static int accept_earlier_copy(msg_mongo_use *u, const msg_mongo_place *p, const struct leaving *l,
                                msg_err *err) {
   bool differs = false;
-  bson_t *filter = BCON_NEW("$or", "[", "{", "sender", "{", "$ne", BCON_UTF8(l->m.sender), "}", "}",
-                            "{", "timestamp", "{", "$ne",
-                            BCON_INT64(msg_mongo_get_int(l->doc, "timestamp", 0)), "}", "}", "]");
-  msg_mongo_append_oid(filter, "_id", &l->id);
+  msg_auto_bson *filter =
+      MSG_BSON({
+    "$or": [{"sender": {"$ne": Text(l->m.sender)}},
+            {"timestamp": {"$ne": Long(msg_mongo_get_int(l->doc, "timestamp", 0))}}],
+    "_id": ObjectId(&l->id)});
   int rc = msg_mongo_any(u, p->at.messages, "sweep", filter, NULL, 0, &differs, err);
-  bson_destroy(filter);
   return rc == MSG_OK && differs ? MSG_EXISTS : rc;
 }
 
 /* As it is now: who was faster has moved it, or put it off. */
 static int move(msg_mongo_session *s, msg_mongo_use *u, void *arg, msg_err *err) {
   struct leaving *l = arg;
-  bson_t filter = BSON_INITIALIZER;
-  append_due(&filter, &l->id);
+  msg_auto_bson *filter = if_due(&l->id);
   leaving_drop(l);
-  int rc = msg_mongo_each(u, s->names.messages, "sweep", &filter, NULL, read_row, l, err);
-  if (rc == MSG_OK && l->doc) {
-    bson_t *doc = shown(l->doc);
-    for (size_t i = 0; rc == MSG_OK && i < l->to.n; i++) {
-      rc = msg_mongo_insert(u, l->to.at[i]->at.messages, "sweep", &(const bson_t *){doc}, 1, NULL,
-                            err);
-      if (rc == MSG_EXISTS && !u->attempt.session)
-        rc = accept_earlier_copy(u, l->to.at[i], l, err);
-    }
-    if (rc == MSG_OK) /* Deleting last loses nothing on a server without transactions. */
-      rc = delete_it(s, u, &filter, err);
-    bson_destroy(doc);
+  int rc = msg_mongo_each(u, s->names.messages, "sweep", filter, NULL, read_row, l, err);
+  if (rc != MSG_OK || !l->doc)
+    return rc;
+  msg_auto_bson *doc = shown(l->doc);
+  for (size_t i = 0; rc == MSG_OK && i < l->to.n; i++) {
+    rc = msg_mongo_insert(u, l->to.at[i]->at.messages, "sweep", &(const bson_t *){doc}, 1, NULL,
+                          err);
+    if (rc == MSG_EXISTS && !u->attempt.session)
+      rc = accept_earlier_copy(u, l->to.at[i], l, err);
   }
-  bson_destroy(&filter);
-  return rc;
+  /* Deleting last loses nothing on a server without transactions. */
+  return rc == MSG_OK ? delete_it(s, u, filter, err) : rc;
 }
 
 static int ready(msg_mongo_session *at, msg_mongo_use *u, void *arg, msg_err *err) {
@@ -159,13 +151,11 @@ int msg_mongo_apart_out(msg_mongo_session *at, msg_mongo_use *u, const msg_mongo
   int rc = MSG_OK;
   for (size_t i = 0; rc == MSG_OK && i < ids->n; i++) {
     struct leaving l = {.id = ids->at[i]};
-    bson_t filter = BSON_INITIALIZER;
+    msg_auto_bson *filter = if_due(&l.id);
     msg_message_init(&l.m);
-    append_due(&filter, &l.id);
-    rc = msg_mongo_each(u, at->names.messages, "sweep", &filter, NULL, read_row, &l, err);
+    rc = msg_mongo_each(u, at->names.messages, "sweep", filter, NULL, read_row, &l, err);
     if (rc == MSG_OK && l.doc)
       rc = move_or_quarantine(at, u, &l, err);
-    bson_destroy(&filter);
     msg_mongo_places_clear(&l.to);
     leaving_drop(&l);
   }

@@ -20,13 +20,8 @@ static int find_existing(const msg_mongo_session *s, msg_mongo_use *u, const msg
         rc = msg_err_nomem(err);
     }
     if (rc == MSG_OK && ids.n > 0) {
-      bson_t filter = BSON_INITIALIZER;
-      bson_t *opts = BCON_NEW("projection", "{", "_id", BCON_INT32(1), "}");
-      msg_mongo_append_ids(&filter, "_id", "$in", ids.at, ids.n);
-      rc = msg_mongo_each(u, at.names.messages, "commit", &filter, opts, msg_mongo_note_id, out,
-                          err);
-      bson_destroy(opts);
-      bson_destroy(&filter);
+      msg_auto_bson *filter = MSG_BSON({"_id": {"$in": ObjectIds(ids.at, ids.n)}});
+      rc = msg_mongo_find_ids(u, at.names.messages, "commit", filter, out, err);
     }
     msg_mongo_ids_clear(&ids);
   }

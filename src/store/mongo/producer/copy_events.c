@@ -94,22 +94,19 @@ static int flag_events(msg_mongo_use *u, batch *b, msg_err *err) {
     return msg_err_nomem(err);
   for (size_t i = 0; i < n; i++)
     ids[i] = b->route->items[i]->message->id;
-  /* $expr keeps the server from searching sq_event, which has every event without the flag. */
-  bson_t *filter = BCON_NEW("$expr", "{", "$in", "[", "{", "$type", "$sq.fanout", "}", "[",
-                            "missing", "null", "]", "]", "}");
-  bson_t *opts = BCON_NEW("projection", "{", "sq.subscribers", BCON_INT32(1), "}");
-  bson_t *change = b->only ? BCON_NEW("$addToSet", "{", "sq.subscribers", BCON_UTF8(b->only), "}")
-                           : BCON_NEW("$set", "{", "sq.fanout", BCON_BOOL(true), "}");
-  msg_mongo_append_ids(filter, "_id", "$in", ids, n);
+  msg_auto_bson *filter = MSG_BSON({
+    /* $expr keeps the server from searching sq_event, which has every event without the flag. */
+    "$expr": {"$in": [{"$type": "$sq.fanout"}, ["missing", "null"]]},
+    "_id": {"$in": ObjectIds(ids, n)}});
+  msg_auto_bson *opts = MSG_BSON({"projection": {"sq.subscribers": 1}});
+  msg_auto_bson *change = MSG_BSON({If(b->only) "$addToSet": {"sq.subscribers": Text(b->only)},
+                                    If(!b->only) "$set": {"sq.fanout": true}});
   const size_t before = b->flagged;
   int rc = msg_mongo_each(u, collection, WHAT, filter, opts, select_jobs, b, err);
   if (rc == MSG_OK && b->job_count > 1 && b->job_bytes > MSG_MONGO_FANOUT_BYTES)
     rc = msg_err_set(err, MSG_TOOBIG, WHAT ": the jobs are too large for one transaction");
   if (rc == MSG_OK && b->flagged > before)
     rc = msg_mongo_update(u, collection, WHAT, filter, change, NULL, err);
-  bson_destroy(change);
-  bson_destroy(opts);
-  bson_destroy(filter);
   msg_free(ids);
   return rc;
 }

@@ -9,6 +9,7 @@
 #include "store/mongo/client/read.h"
 #include "store/mongo/client/write.h"
 #include "store/mongo/format/document.h"
+#include "store/mongo/format/template.h"
 
 #define ID_MAX 64
 
@@ -48,12 +49,11 @@ static int insert(msg_mongo_session *s, msg_mongo_use *u, const char *id, int64_
 
 static bson_t *filter_of(const msg_receipt *receipt) {
   receipt_id id = id_of(&receipt->writer, 0);
-  return BCON_NEW("_id", BCON_UTF8(id.s), "batch", "{", "$lt", BCON_INT64(receipt->first), "}");
+  return MSG_BSON({"_id": Text(id.s), "batch": {"$lt": Long(receipt->first)}});
 }
 
 static bson_t *change_of(const msg_mongo_session *s, const msg_receipt *receipt) {
-  return BCON_NEW("$set", "{", "batch", BCON_INT64(receipt->last), "at",
-                  BCON_DATE_TIME(msg_mongo_now_ms(s->store)), "}");
+  return MSG_BSON({"$set": {"batch": Long(receipt->last), "at": Date(msg_mongo_now_ms(s->store))}});
 }
 
 /* One command advances all receipts. The upsert of one that has advanced already is a duplicate. */
@@ -61,10 +61,8 @@ static int write_list(msg_mongo_session *s, msg_mongo_use *u, const msg_receipt 
                       msg_err *err) {
   msg_mongo_bulk bulk = msg_mongo_bulk_begin(u, s->names.keys, "relay");
   for (; receipt; receipt = receipt->next) {
-    bson_t *filter = filter_of(receipt), *change = change_of(s, receipt);
+    msg_auto_bson *filter = filter_of(receipt), *change = change_of(s, receipt);
     msg_mongo_bulk_add(&bulk, filter, change, MSG_MONGO_UPSERT);
-    bson_destroy(change);
-    bson_destroy(filter);
   }
   int rc = msg_mongo_bulk_finish(&bulk, err);
   return rc == MSG_EXISTS ? replayed(err) : rc;
@@ -87,10 +85,8 @@ int msg_mongo_outbox_receipt_write(msg_mongo_session *s, msg_mongo_use *u,
       receipt->refusal ? insert(s, u, refusal.s, receipt->first, receipt->refusal, err) : MSG_OK;
   if (rc != MSG_OK)
     return rc;
-  bson_t *filter = filter_of(receipt), *change = change_of(s, receipt);
+  msg_auto_bson *filter = filter_of(receipt), *change = change_of(s, receipt);
   rc = msg_mongo_update(u, s->names.keys, "relay", filter, change, &changed, err);
-  bson_destroy(change);
-  bson_destroy(filter);
   return rc == MSG_OK && changed == 0 ? insert(s, u, id.s, receipt->last, NULL, err) : rc;
 }
 
@@ -125,30 +121,20 @@ static int note(void *arg, const bson_t *doc, msg_err *err) {
 /* Reads the writers' receipts, or else their refusals, with one query. */
 static int read_all(msg_mongo_session *s, msg_mongo_use *u, struct reading *r, bool refusals,
                     msg_err *err) {
-  bson_t terms = BSON_INITIALIZER, opts = BSON_INITIALIZER;
-  int count = 0;
+  msg_auto_bson *terms = bson_new();
   for (const msg_receipt *asked = r->asked; asked; asked = asked->next) {
-    char key[16];
-    snprintf(key, sizeof key, "%d", count++);
-    receipt_id from = id_of(&asked->writer, asked->first), to = id_of(&asked->writer, asked->last);
-    if (refusals)
-      BCON_APPEND(&terms, key, "{", "_id", "{", "$gte", BCON_UTF8(from.s), "$lte", BCON_UTF8(to.s),
-                  "}", "}");
-    else
-      BSON_APPEND_UTF8(&terms, key, id_of(&asked->writer, 0).s);
+    const receipt_id from = id_of(&asked->writer, refusals ? asked->first : 0);
+    const receipt_id to = id_of(&asked->writer, asked->last);
+    MSG_BSON_APPEND(terms, [If(refusals) {"_id": {"$gte": Text(from.s), "$lte": Text(to.s)}},
+                            If(!refusals) Text(from.s)]);
   }
-  bson_t *filter = refusals ? BCON_NEW("$or", BCON_ARRAY(&terms))
-                            : BCON_NEW("_id", "{", "$in", BCON_ARRAY(&terms), "}");
-  if (count == 1) /* Only a writer's first refusal matters. */
-    BCON_APPEND(&opts, "sort", "{", "_id", BCON_INT32(1), "}", "limit", BCON_INT64(1));
+  msg_auto_bson *filter = MSG_BSON({If(refusals) "$or": [...Doc(terms)],
+                                    If(!refusals) "_id": {"$in": [...Doc(terms)]}});
+  /* Only a writer's first refusal matters. */
+  msg_auto_bson *opts = MSG_BSON({If(!r->asked->next) ...{"sort": {"_id": 1}, "limit": Long(1)}});
   /* Rows are deleted on the strength of this answer, so a failover must not be able to undo it. */
-  if (s->store->replicated)
-    BCON_APPEND(&opts, "readConcern", "{", "level", "majority", "}");
-  int rc = msg_mongo_each(u, s->names.keys, "relay", filter, &opts, note, r, err);
-  bson_destroy(filter);
-  bson_destroy(&opts);
-  bson_destroy(&terms);
-  return rc;
+  msg_mongo_append_majority(s->store, opts);
+  return msg_mongo_each(u, s->names.keys, "relay", filter, opts, note, r, err);
 }
 
 int msg_mongo_outbox_receipt_read(msg_session *base, const msg_receipt *asked,

@@ -83,18 +83,15 @@ static int note_ours(void *arg, const bson_t *doc, msg_err *err) {
 /* After a try whose outcome was unknown: what is there from the same sender is ours. */
 static void forgive_ours(struct batch *b) {
   msg_mongo_ids ids = {0};
-  bson_t filter = BSON_INITIALIZER;
-  bson_t *opts = BCON_NEW("projection", "{", "sender", BCON_INT32(1), "}");
   int rc = MSG_OK;
   for (size_t i = 0; rc == MSG_OK && i < b->n; i++)
     if (b->at[i]->rc == MSG_EXISTS)
       rc = msg_mongo_ids_add(&ids, &b->at[i]->message->id);
-  msg_mongo_append_ids(&filter, "_id", "$in", ids.at, ids.n);
+  msg_auto_bson *filter = MSG_BSON({"_id": {"$in": ObjectIds(ids.at, ids.n)}});
+  msg_auto_bson *opts = MSG_BSON({"projection": {"sender": 1}});
   if (rc == MSG_OK && ids.n)
-    msg_mongo_each(b->u, b->s->names.messages, "send", &filter, opts, note_ours, b, NULL);
+    msg_mongo_each(b->u, b->s->names.messages, "send", filter, opts, note_ours, b, NULL);
   msg_mongo_ids_clear(&ids);
-  bson_destroy(opts);
-  bson_destroy(&filter);
 }
 
 /* Gives each error to its sender. Returns false if *error concerns the whole batch. So does a time

@@ -59,10 +59,10 @@ static int note_job(void *arg, const bson_t *doc, msg_err *err) {
 
 static int find_at(msg_mongo_session *s, msg_mongo_use *u, struct search *w,
                    const msg_mongo_place *place, const msg_texts *keys, msg_err *err) {
-  bson_t *filter = BCON_NEW("exclusive", BCON_BOOL(true), "sq.state", "{", "$ne", "dead", "}");
-  bson_t *opts = BCON_NEW("projection", "{", "value", BCON_INT32(0), "}");
-  msg_mongo_append_texts(filter, "topic", "$in", w->topics->at, w->topics->n, false);
-  msg_mongo_append_texts(filter, "sq.key", "$in", keys->at, keys->n, false);
+  msg_auto_bson *filter = MSG_BSON({"exclusive": true, "sq.state": {"$ne": "dead"},
+                                    "topic": {"$in": Texts(w->topics->at, w->topics->n)},
+                                    "sq.key": {"$in": Texts(keys->at, keys->n)}});
+  msg_auto_bson *opts = MSG_BSON({"projection": {"value": 0}});
   msg_mongo_append_there(filter);
   /* A snapshot may lack an ack that went through another mongos, so a second query confirms it. */
   w->marks = !s->store->sharded;
@@ -75,8 +75,6 @@ static int find_at(msg_mongo_session *s, msg_mongo_use *u, struct search *w,
     u->attempt = work;
   }
   msg_mongo_ids_clear(&w->unfinished);
-  bson_destroy(opts);
-  bson_destroy(filter);
   return rc;
 }
 

@@ -37,8 +37,8 @@ static int by_key(const void *pa, const void *pb) {
   return c ? c : (a > b) - (a < b);
 }
 
-static void append_key(bson_t *doc, const char *name, const msg_message *m) {
-  BCON_APPEND(doc, name, "{", "t", BCON_UTF8(m->topic), "k", BCON_UTF8(m->key), "}");
+static bson_t *key_of(const msg_message *m) {
+  return MSG_BSON({"t": Text(m->topic), "k": Text(m->key)});
 }
 
 /* It repeats another: nothing is added. A copy is, without its key. */
@@ -96,49 +96,37 @@ static int note_known(void *arg, const bson_t *doc, msg_err *err) {
   return MSG_OK;
 }
 
-static void append_keys(bson_t *filter, const struct entering *e) {
-  bson_t in, array;
-  char buffer[16];
-  const char *k;
-  BSON_APPEND_DOCUMENT_BEGIN(filter, "_id", &in);
-  BSON_APPEND_ARRAY_BEGIN(&in, "$in", &array);
-  for (size_t i = 0; i < e->n; i++) {
-    bson_uint32_to_string((uint32_t)i, &k, buffer, sizeof buffer);
-    append_key(&array, k, e->at[i]->message);
-  }
-  bson_append_array_end(&in, &array);
-  bson_append_document_end(filter, &in);
+static bson_t *keys_of(const struct entering *e) {
+  msg_auto_bson *keys = bson_new();
+  uint32_t n = 0;
+  for (size_t i = 0; i < e->n; i++)
+    msg_mongo_append_item(keys, &n, key_of(e->at[i]->message));
+  return MSG_BSON({"_id": {"$in": [...Doc(keys)]}});
 }
 
 static int find_known(msg_mongo_session *s, msg_mongo_use *u, struct entering *e, msg_err *err) {
-  bson_t filter = BSON_INITIALIZER;
-  append_keys(&filter, e);
-  int rc = msg_mongo_each(u, s->names.keys, "send", &filter, NULL, note_known, e, err);
-  bson_destroy(&filter);
-  return rc;
+  msg_auto_bson *filter = keys_of(e);
+  return msg_mongo_each(u, s->names.keys, "send", filter, NULL, note_known, e, err);
 }
 
 /* A window that began under a clock that ran ahead starts again now, with the same length. */
 static int restart_windows(msg_mongo_session *s, msg_mongo_use *u, const struct entering *e,
                            msg_err *err) {
   int64_t now_ms = msg_mongo_now_ms(s->store);
-  bson_t *filter = BCON_NEW("since", "{", "$gt", BCON_DATE_TIME(now_ms + MSG_CLOCK_SKEW_MS), "}");
-  bson_t *change = BCON_NEW("0", "{", "$set", "{", "since", BCON_DATE_TIME(now_ms), "until", "{",
-                            "$add", "[", BCON_DATE_TIME(now_ms), "{", "$subtract", "[",
-                            BCON_UTF8("$until"), BCON_UTF8("$since"), "]", "}", "]", "}", "}", "}");
-  append_keys(filter, e);
-  int rc = msg_mongo_update(u, s->names.keys, "send", filter, change, NULL, err);
-  bson_destroy(change);
-  bson_destroy(filter);
-  return rc;
+  msg_auto_bson *filter =
+      MSG_BSON({"since": {"$gt": Date(now_ms + MSG_CLOCK_SKEW_MS)}, ...Take(keys_of(e))});
+  msg_auto_bson *change = MSG_BSON([{"$set": {
+    "since": Date(now_ms),
+    "until": {"$add": [Date(now_ms), {"$subtract": ["$until", "$since"]}]}}}]);
+  return msg_mongo_update(u, s->names.keys, "send", filter, change, NULL, err);
 }
 
-static void append_window(bson_t *doc, const msg_mongo_session *s, const msg_mongo_use *u,
-                          const msg_put *item) {
-  BSON_APPEND_DATE_TIME(doc, "since", msg_mongo_now_ms(s->store));
-  BSON_APPEND_DATE_TIME(doc, "until", item->key_until_ms + msg_mongo_clock_offset_ms(s->store));
-  if (!u->attempt.session)
-    BSON_APPEND_UTF8(doc, "pending", item->message->replaces ? "replace" : "send");
+/* Returns the fields of a key that the item enters. */
+static bson_t *entry_of(const msg_mongo_use *u, const msg_put *item) {
+  return MSG_BSON({
+    "msg": ObjectId(&item->message->id), "since": Date(msg_mongo_now_ms(u->store)),
+    "until": Date(item->key_until_ms + msg_mongo_clock_offset_ms(u->store)),
+    If(!u->attempt.session) "pending": Text(item->message->replaces ? "replace" : "send")});
 }
 
 /* Of equal keys in the batch the first counts. An item with `keeps` repeats only an added job. */
@@ -164,20 +152,13 @@ static void find_repeated(struct entering *e) {
   }
 }
 
-static void add_takeover(const msg_mongo_session *s, msg_mongo_bulk *bulk, const struct entering *e,
-                         const msg_put *item) {
-  bson_t filter = BSON_INITIALIZER, set = BSON_INITIALIZER;
-  append_key(&filter, "_id", item->message);
-  if (!item->message->keeps && !item->resumes)
-    BCON_APPEND(&filter, "until", "{", "$lte", BCON_DATE_TIME(e->now_ms), "}");
-  msg_mongo_append_oid(&set, "msg", &item->message->id);
-  append_window(&set, s, bulk->u, item);
-  bson_t *change =
-      BCON_NEW("$set", BCON_DOCUMENT(&set), "$unset", "{", "copied", BCON_INT32(1), "}");
-  msg_mongo_bulk_add(bulk, &filter, change, MSG_MONGO_WRITE_MANY);
-  bson_destroy(change);
-  bson_destroy(&set);
-  bson_destroy(&filter);
+static void add_takeover(msg_mongo_bulk *bulk, const struct entering *e, const msg_put *item) {
+  msg_auto_bson *filter = MSG_BSON({
+    "_id": Take(key_of(item->message)),
+    If(!item->message->keeps && !item->resumes) "until": {"$lte": Date(e->now_ms)}});
+  msg_auto_bson *change =
+      MSG_BSON({"$set": Take(entry_of(bulk->u, item)), "$unset": {"copied": 1}});
+  msg_mongo_bulk_add(bulk, filter, change, MSG_MONGO_WRITE_MANY);
 }
 
 /* Takes over the keys whose windows have ended, unless another sender was faster. */
@@ -188,7 +169,7 @@ static int take_over(msg_mongo_session *s, msg_mongo_use *u, const struct enteri
   msg_mongo_bulk bulk = msg_mongo_bulk_begin(u, s->names.keys, "send");
   for (size_t i = 0; i < e->n; i++) {
     if (e->known[i] && !e->at[i]->existed && !e->left[i]) {
-      add_takeover(s, &bulk, e, e->at[i]);
+      add_takeover(&bulk, e, e->at[i]);
       key = e->at[i]->message->key;
       expected++;
     }
@@ -209,12 +190,8 @@ static int insert_new(msg_mongo_session *s, msg_mongo_use *u, const struct enter
   size_t n = 0;
   for (size_t i = 0; i < e->n; i++) {
     const msg_put *item = e->at[i];
-    if (item->existed || e->known[i] || e->left[i])
-      continue;
-    bson_t *doc = docs[n++] = bson_new();
-    append_key(doc, "_id", item->message);
-    msg_mongo_append_oid(doc, "msg", &item->message->id);
-    append_window(doc, s, u, item);
+    if (!item->existed && !e->known[i] && !e->left[i])
+      docs[n++] = MSG_BSON({"_id": Take(key_of(item->message)), ...Take(entry_of(u, item))});
   }
   bson_error_t cause = {0};
   const int rc = n > 0 ? msg_mongo_insert(u, s->names.keys, "send", (const bson_t *const *)docs, n,
@@ -239,14 +216,10 @@ static int mark_copied(msg_mongo_session *s, msg_mongo_use *u, const struct ente
         msg_mongo_ids_add(&copies, &e->at[i]->message->id) != MSG_OK)
       rc = msg_err_nomem(err);
   if (rc == MSG_OK && copies.n > 0) {
-    bson_t filter = BSON_INITIALIZER;
-    bson_t *change = BCON_NEW("$set", "{", "copied", BCON_BOOL(true), "}");
-    int64_t matched = 0;
-    append_keys(&filter, e);
-    msg_mongo_append_ids(&filter, "msg", "$in", copies.at, copies.n);
-    rc = msg_mongo_update(u, s->names.keys, "send", &filter, change, &matched, err);
-    bson_destroy(change);
-    bson_destroy(&filter);
+    msg_auto_bson *filter =
+        MSG_BSON({...Take(keys_of(e)), "msg": {"$in": ObjectIds(copies.at, copies.n)}});
+    msg_auto_bson *change = MSG_BSON({"$set": {"copied": true}});
+    rc = msg_mongo_update(u, s->names.keys, "send", filter, change, NULL, err);
   }
   msg_mongo_ids_clear(&copies);
   return rc;
@@ -307,10 +280,8 @@ static int pick_winners(msg_mongo_session *s, msg_mongo_use *u, struct entering 
 /* These writes also make concurrent transactions that replace the same key conflict. */
 static int overwrite(msg_mongo_session *s, msg_mongo_use *u, struct entering *winners,
                      msg_err *err) {
-  bson_t filter = BSON_INITIALIZER;
-  append_keys(&filter, winners);
-  int rc = msg_mongo_update(u, s->names.keys, "send", &filter, NULL, NULL, err);
-  bson_destroy(&filter);
+  msg_auto_bson *filter = keys_of(winners);
+  int rc = msg_mongo_update(u, s->names.keys, "send", filter, NULL, NULL, err);
   if (rc == MSG_OK)
     rc = insert_new(s, u, winners, err);
   return rc == MSG_EXISTS && !u->attempt.session ? MSG_OK
@@ -388,24 +359,18 @@ int msg_mongo_keys_confirm(msg_mongo_session *s, msg_mongo_use *u, msg_put *item
     }
     if (e.n == 0)
       break;
-    bson_t *filter = bson_new(), *change = BCON_NEW("$unset", "{", "pending", BCON_INT32(1), "}");
-    append_keys(filter, &e);
-    msg_mongo_append_ids(filter, "msg", "$in", ids, e.n);
+    msg_auto_bson *filter = MSG_BSON({...Take(keys_of(&e)), "msg": {"$in": ObjectIds(ids, e.n)}});
+    msg_auto_bson *change = MSG_BSON({"$unset": {"pending": 1}});
     rc = msg_mongo_update(u, s->names.keys, "send", filter, change, NULL, err);
-    bson_destroy(change);
-    bson_destroy(filter);
   }
   return rc;
 }
 
 int msg_mongo_key_abandon(msg_mongo_session *s, msg_mongo_use *u, const msg_message *m,
                           msg_err *err) {
-  bson_t *filter = BCON_NEW("pending", "{", "$exists", BCON_BOOL(true), "}");
-  append_key(filter, "_id", m);
-  msg_mongo_append_oid(filter, "msg", &m->id);
-  int rc = msg_mongo_update(u, s->names.keys, "send", filter, NULL, NULL, err);
-  bson_destroy(filter);
-  return rc;
+  msg_auto_bson *filter =
+      MSG_BSON({"pending": {"$exists": true}, "_id": Take(key_of(m)), "msg": ObjectId(&m->id)});
+  return msg_mongo_update(u, s->names.keys, "send", filter, NULL, NULL, err);
 }
 
 int msg_mongo_keys_find(msg_mongo_session *s, msg_mongo_use *u, msg_put **items, size_t n,

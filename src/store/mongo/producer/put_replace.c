@@ -10,9 +10,8 @@
 #include "store/mongo/producer/put_keep.h"
 
 static bson_t *waiting_filter(void) {
-  return BCON_NEW("$or", "[", "{", "sq.state", "{", "$in", "[", "delayed", "blocked", "]", "}", "}",
-                  "{", "exclusive", BCON_BOOL(true), "processed_by.0", "{", "$exists",
-                  BCON_BOOL(false), "}", "}", "]");
+  return MSG_BSON({"$or": [{"sq.state": {"$in": ["delayed", "blocked"]}},
+                           {"exclusive": true, "processed_by.0": {"$exists": false}}]});
 }
 
 static int add_job(msg_mongo_replaced *out, const msg_oid *id, int64_t keep_ms, msg_err *err) {
@@ -64,11 +63,11 @@ static int find_in_topics(msg_mongo_session *s, msg_mongo_use *u,
     if (msg_texts_add(&keys, m->key) != MSG_OK || msg_mongo_ids_add(&own, &m->id) != MSG_OK)
       rc = msg_err_nomem(err);
   }
-  bson_t *filter = waiting_filter();
-  bson_t *opts = BCON_NEW("projection", "{", "topic", BCON_INT32(1), "sq.key", BCON_INT32(1), "}");
-  msg_mongo_append_texts(filter, "topic", "$in", topics->at, topics->n, false);
-  msg_mongo_append_texts(filter, "sq.key", "$in", keys.at, keys.n, false);
-  msg_mongo_append_ids(filter, "_id", "$nin", own.at, own.n);
+  msg_auto_bson *filter = MSG_BSON({...Take(waiting_filter()),
+                                    "topic": {"$in": Texts(topics->at, topics->n)},
+                                    "sq.key": {"$in": Texts(keys.at, keys.n)},
+                                    "_id": {"$nin": ObjectIds(own.at, own.n)}});
+  msg_auto_bson *opts = MSG_BSON({"projection": {"topic": 1, "sq.key": 1}});
   for (size_t i = 0; rc == MSG_OK && i < places.n; i++) {
     size_t before = out->ids.n;
     rc = msg_mongo_each(u, places.at[i]->at.messages, "send", filter, opts, note_job,
@@ -76,8 +75,6 @@ static int find_in_topics(msg_mongo_session *s, msg_mongo_use *u,
     if (rc == MSG_OK && out->ids.n > before)
       rc = msg_mongo_places_add(&out->places, places.at[i], err);
   }
-  bson_destroy(opts);
-  bson_destroy(filter);
   msg_texts_clear(&keys);
   msg_mongo_ids_clear(&own);
   msg_mongo_places_clear(&places);
@@ -101,12 +98,11 @@ static int delete_here(msg_mongo_session *s, msg_mongo_use *u, void *arg, msg_er
   for (size_t start = 0, end = 0; rc == MSG_OK && start < replaced->ids.n; start = end) {
     while (end < replaced->ids.n && replaced->keep_ms[end] == replaced->keep_ms[start])
       end++;
-    bson_t *filter = waiting_filter();
+    msg_auto_bson *filter = waiting_filter();
     msg_mongo_append_ids(filter, "_id", "$in", replaced->ids.at + start, end - start);
     msg_mongo_ending ending = {"send", filter, .error = MSG_RUN_REPLACED,
                                .keep_ms = replaced->keep_ms[start]};
     rc = msg_mongo_end(s, u, &ending, NULL, err);
-    bson_destroy(filter);
   }
   return rc;
 }

@@ -6,6 +6,7 @@
 #include "store/mongo/client/read.h"
 #include "store/mongo/client/write.h"
 #include "store/mongo/format/change.h"
+#include "store/mongo/format/template.h"
 #include "store/mongo/lifecycle/steps.h"
 #include "store/mongo/producer/put_keys.h"
 
@@ -61,24 +62,17 @@ static bson_t *new_sought_filter(const delivery *d) {
   for (size_t i = 0; i < d->n; i++)
     if (d->at[i].state == SOUGHT)
       ids[n++] = d->at[i].signal.step.id;
-  bson_t *filter = n > 0 ? bson_new() : NULL;
-  if (filter)
-    msg_mongo_append_ids(filter, "_id", "$in", ids, n);
-  return filter;
+  return n > 0 ? MSG_BSON({"_id": {"$in": ObjectIds(ids, n)}}) : NULL;
 }
 
 static int find_at(msg_mongo_session *at, msg_mongo_use *u, void *arg, msg_err *err) {
   delivery *d = arg;
-  bson_t *filter = new_sought_filter(d);
+  msg_auto_bson *filter = new_sought_filter(d);
   if (!filter)
     return MSG_OK;
-  bson_t *opts =
-      BCON_NEW("projection", "{", "timestamp", BCON_INT32(1), "sq.sent", BCON_INT32(1), "}");
+  msg_auto_bson *opts = MSG_BSON({"projection": {"timestamp": 1, "sq.sent": 1}});
   d->searched = at->place;
-  int rc = msg_mongo_each(u, at->names.messages, WHAT, filter, opts, note_job, d, err);
-  bson_destroy(opts);
-  bson_destroy(filter);
-  return rc;
+  return msg_mongo_each(u, at->names.messages, WHAT, filter, opts, note_job, d, err);
 }
 
 static int find_jobs(delivery *d, msg_err *err) {
@@ -141,11 +135,8 @@ static int redirect(delivery *d, const msg_unit *unit, msg_err *err) {
   if (rc != MSG_OK || !d->s->queue->layout->topics)
     return rc;
   /* The repeated job may have other recipients, in whose collections the layout multi keeps it. */
-  bson_t *filter = new_sought_filter(d);
-  if (filter)
-    rc = msg_mongo_wherever(d->s, d->u, filter, find_at, d, err);
-  bson_destroy(filter);
-  return rc;
+  msg_auto_bson *filter = new_sought_filter(d);
+  return filter ? msg_mongo_wherever(d->s, d->u, filter, find_at, d, err) : MSG_OK;
 }
 
 /* --- writing --------------------------------------------------------------------------------- */
@@ -156,11 +147,9 @@ static int wake_at(msg_mongo_session *at, msg_mongo_use *u, void *arg, msg_err *
   for (const target *to = d->at; to < d->at + d->n; to++) {
     if (to->place != at->place)
       continue;
-    bson_t filter = BSON_INITIALIZER, *change = msg_mongo_change_signal(to->signal.step.name);
-    msg_mongo_append_oid(&filter, "_id", &to->signal.step.id);
-    msg_mongo_bulk_add(&bulk, &filter, change, MSG_MONGO_WRITE_MANY);
-    bson_destroy(change);
-    bson_destroy(&filter);
+    msg_auto_bson *filter = MSG_BSON({"_id": ObjectId(&to->signal.step.id)});
+    msg_auto_bson *change = msg_mongo_change_signal(to->signal.step.name);
+    msg_mongo_bulk_add(&bulk, filter, change, MSG_MONGO_WRITE_MANY);
   }
   return msg_mongo_bulk_finish(&bulk, err);
 }

@@ -12,6 +12,7 @@
 #include "store/mongo/client/clock.h"
 #include "store/mongo/client/read.h"
 #include "store/mongo/format/document_json.h"
+#include "store/mongo/format/template.h"
 #include "store/mongo/producer/subscriptions.h"
 
 #define WHAT "copy events"
@@ -75,14 +76,12 @@ static int find_places(msg_mongo_session *s, const msg_texts *topics, msg_mongo_
 }
 
 /* A delayed broadcast has a placeholder in `recipients`, so it is copied when it falls due. */
-static bson_t *filter_of(const msg_texts *topics, const char *only) {
-  bson_t *filter = BCON_NEW("sq.fanout", BCON_NULL, "recipients", BCON_NULL, "in_answer_to",
-                            BCON_NULL, "exclusive", "{", "$in", "[", BCON_BOOL(false), BCON_NULL,
-                            "]", "}", "_id", "{", "$type", "objectId", "}");
+static bson_t *filter_of(const msg_texts *topics, const char *only, int64_t before_ms) {
+  bson_t *filter = MSG_BSON({"sq.fanout": null, "recipients": null, "in_answer_to": null,
+                             "exclusive": {"$in": [false, null]}, "_id": {"$type": "objectId"}});
   msg_mongo_append_topics(filter, topics->at, topics->n);
-  if (only)
-    BCON_APPEND(filter, "sq.subscribers", "{", "$ne", BCON_UTF8(only), "}");
-  return filter;
+  return MSG_BSON_APPEND(filter, {If(only) "sq.subscribers": {"$ne": Text(only)},
+                                  If(before_ms) "timestamp": {"$lt": Long(before_ms)}});
 }
 
 /* --- reading --------------------------------------------------------------------------------- */
@@ -129,14 +128,12 @@ static int read_event(void *arg, const bson_t *doc, msg_err *err) {
 
 static int query(msg_mongo_session *at, msg_mongo_use *u, reading *r, bool hints, msg_err *err) {
   const int32_t order = r->out->newest ? -1 : 1;
-  bson_t *opts = BCON_NEW("sort", "{", "timestamp", BCON_INT32(order), "_id", BCON_INT32(order),
-                          "}", "allowDiskUse", BCON_BOOL(true));
+  msg_auto_bson *opts =
+      MSG_BSON({"sort": {"timestamp": Int32(order), "_id": Int32(order)}, "allowDiskUse": true});
   msg_mongo_append_limit(opts, r->out->is_sample ? 1 : READ_ROWS);
   if (hints)
     BSON_APPEND_UTF8(opts, "hint", "sq_event");
-  int rc = msg_mongo_each(u, at->names.messages, WHAT, r->filter, opts, read_event, r, err);
-  bson_destroy(opts);
-  return rc;
+  return msg_mongo_each(u, at->names.messages, WHAT, r->filter, opts, read_event, r, err);
 }
 
 static int read_place(msg_mongo_session *at, msg_mongo_use *u, void *arg, msg_err *err) {
@@ -176,9 +173,7 @@ int msg_mongo_unflagged_read(msg_mongo_session *s, msg_mongo_use *u, const msg_s
       (rc = find_places(s, &topics, &all, err)) != MSG_OK ||
       (!out->is_sample && (rc = create_indexes(s, u, &all, err)) != MSG_OK))
     goto done;
-  r.filter = filter_of(&topics, only);
-  if (out->before_ms)
-    BCON_APPEND(r.filter, "timestamp", "{", "$lt", BCON_INT64(out->before_ms), "}");
+  r.filter = filter_of(&topics, only, out->before_ms);
   if (all.n > 1 &&
       (rc = msg_mongo_places_matching(u, WHAT, &all, r.filter, &matching, err)) != MSG_OK)
     goto done;

@@ -18,16 +18,12 @@ static int write_reservations(msg_mongo_session *s, msg_mongo_use *u, const msg_
                               msg_err *err) {
   int64_t until_ms = msg_mongo_now_ms(s->store) + RESERVATION_MS;
   /* An update that changed nothing would not conflict, hence the counter. */
-  bson_t *change = BCON_NEW("$set", "{", "until", BCON_DATE_TIME(until_ms), "}", "$inc", "{",
-                            "sends", BCON_INT32(1), "}");
+  msg_auto_bson *change = MSG_BSON({"$set": {"until": Date(until_ms)}, "$inc": {"sends": 1}});
   msg_mongo_bulk bulk = msg_mongo_bulk_begin(u, s->names.keys, "send");
   for (size_t i = 0; i < ids->n; i++) {
-    bson_t filter = BSON_INITIALIZER;
-    msg_mongo_append_oid(&filter, "_id", &ids->at[i]);
-    msg_mongo_bulk_add(&bulk, &filter, change, MSG_MONGO_UPSERT);
-    bson_destroy(&filter);
+    msg_auto_bson *filter = MSG_BSON({"_id": ObjectId(&ids->at[i])});
+    msg_mongo_bulk_add(&bulk, filter, change, MSG_MONGO_UPSERT);
   }
-  bson_destroy(change);
   int rc = msg_mongo_bulk_finish(&bulk, err);
   u->attempt.again = u->attempt.again || rc == MSG_EXISTS;
   return rc;
@@ -52,13 +48,10 @@ int msg_mongo_reserve_ids(msg_mongo_session *s, msg_mongo_use *u, const msg_mong
   if (rc == MSG_OK && ids.n > 0)
     rc = write_reservations(s, u, &ids, err);
   if (rc == MSG_OK && ids.n > 0) {
-    bson_t filter = BSON_INITIALIZER;
-    bson_t *opts = BCON_NEW("projection", "{", "_id", BCON_INT32(1), "}", "limit", BCON_INT64(1));
-    msg_mongo_append_ids(&filter, "_id", "$in", ids.at, ids.n);
-    rc = msg_mongo_each(u, route->place->at.messages, "send", &filter, opts, refuse_existing, NULL,
+    msg_auto_bson *filter = MSG_BSON({"_id": {"$in": ObjectIds(ids.at, ids.n)}});
+    msg_auto_bson *opts = MSG_BSON({"projection": {"_id": 1}, "limit": Long(1)});
+    rc = msg_mongo_each(u, route->place->at.messages, "send", filter, opts, refuse_existing, NULL,
                         err);
-    bson_destroy(opts);
-    bson_destroy(&filter);
   }
   msg_mongo_ids_clear(&ids);
   return rc;
