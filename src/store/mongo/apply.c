@@ -5,17 +5,13 @@
 #include "base/clock.h"
 #include "store/mongo/admin/records.h"
 #include "store/mongo/apply.h"
-#include "store/mongo/catalog/group_presence.h"
-#include "store/mongo/catalog/set_catalog.h"
 #include "store/mongo/catalog/settle_split.h"
 #include "store/mongo/client/events.h"
 #include "store/mongo/client/fail.h"
 #include "store/mongo/client/pool.h"
-#include "store/mongo/consumer/settle_unit.h"
+#include "store/mongo/consumer/settle.h"
 #include "store/mongo/lifecycle/compensation.h"
 #include "store/mongo/lifecycle/ending.h"
-#include "store/mongo/lifecycle/group.h"
-#include "store/mongo/lifecycle/sets.h"
 #include "store/mongo/lifecycle/steps.h"
 #include "store/mongo/lifecycle/timers.h"
 #include "store/mongo/lifecycle/transaction.h"
@@ -68,32 +64,6 @@ static int work(msg_mongo_session *s, msg_mongo_use *u, void *arg, msg_err *err)
     rc = msg_mongo_outbox_receipt_write(s, u, receipt, err);
   a->worked = a->worked || rc == MSG_OK; /* An earlier run may have committed. */
   return rc;
-}
-
-/* --- groups and sets ----------------------------------------------------------------------- */
-
-/* The next of a group is called when its head is done, and a first one that came while it went. The
- * sweeper does it too, and decides about sets: no failure is worth telling. */
-static void follow_up(msg_mongo_session *s, msg_mongo_use *u, const struct applying *a) {
-  /* This process may not have met the groups and sets of the jobs that others have settled. */
-  const bool is_shared = a->unit->receipt && a->unit->receipt->next;
-  if (is_shared && a->settled.n > 0)
-    (void)msg_mongo_sets_detect(s, u, NULL);
-  msg_mongo_put_groups(s, u, &a->routes);
-  msg_mongo_sets_after_put(s, u, a->unit->puts, a->unit->put_count);
-  for (size_t i = 0; i < a->settled.n; i++) {
-    const msg_mongo_piece *piece = &a->settled.at[i];
-    msg_mongo_session at = msg_mongo_session_at(s, piece->place);
-    msg_mongo_ids ids = {0};
-    for (size_t n = 0; n < piece->n; n++)
-      msg_mongo_ids_add(&ids, &piece->items[n].id);
-    if (is_shared)
-      (void)msg_mongo_look_followers(&at, u, NULL);
-    if (msg_mongo_is_grouped(&at))
-      msg_mongo_groups_after(&at, u, ids.at, ids.n, NULL);
-    msg_mongo_sets_after_ending(&at, u, ids.at, ids.n);
-    msg_mongo_ids_clear(&ids);
-  }
 }
 
 /* One message alone needs no transaction. */
@@ -176,7 +146,8 @@ static int write_unit(msg_mongo_session *s, const msg_actor *actor, msg_unit *un
   }
   if (rc == MSG_OK) {
     msg_mongo_compensations_forget(s, unit);
-    follow_up(s, &u, &a);
+    msg_mongo_put_follow_up(s, &u, &a.routes, unit->puts, unit->put_count);
+    msg_mongo_settle_follow_up(s, &u, unit, &a.settled);
     msg_mongo_note_applied(s, unit);
   }
   msg_mongo_split_clear(&a.settled);
@@ -209,8 +180,6 @@ int msg_mongo_apply(msg_session *base, const msg_actor *actor, msg_unit *unit, m
   }
   if (rc == MSG_OK)
     msg_mongo_note_puts_due(s, unit->puts, unit->put_count);
-  for (size_t i = 0; rc == MSG_OK && i < unit->settle_count; i++)
-    msg_mongo_note_settle_due(s, &unit->settles[i].how);
   return rc;
 }
 

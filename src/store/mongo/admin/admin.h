@@ -15,10 +15,10 @@ int msg_mongo_change(msg_session *, const msg_actor *, const msg_oid *, const ms
 int msg_mongo_remove(msg_session *, const msg_actor *, const msg_oid *, enum msg_expect, msg_err *);
 int msg_mongo_purge(msg_session *, const msg_actor *, const msg_pattern *, int64_t *, msg_err *);
 int msg_mongo_redrive(msg_session *, const msg_actor *, const msg_pattern *, int64_t *, msg_err *);
-/** Redrives the dead letters of the session's collection that match `filter`, which this extends.
+/** Redrives the dead letters of the session's collection that match `filter`.
  *  Their number is added to *count. */
-int msg_mongo_redrive_matching(msg_mongo_session *, msg_mongo_use *, bson_t *filter, int64_t *count,
-                               msg_err *);
+int msg_mongo_redrive_matching(msg_mongo_session *, msg_mongo_use *, const bson_t *filter,
+                               int64_t *count, msg_err *);
 int msg_mongo_topics(msg_session *, const char *topic, msg_count_fn, void *, msg_err *);
 int msg_mongo_queues(msg_session *, msg_count_fn, void *, msg_err *);
 int msg_mongo_describe(msg_session *, msg_describe_fn, void *, msg_err *);

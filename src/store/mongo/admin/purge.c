@@ -12,10 +12,9 @@
 #include "store/mongo/format/change.h"
 #include "store/mongo/format/query.h"
 #include "store/mongo/lifecycle/ending.h"
-#include "store/mongo/lifecycle/group.h"
+#include "store/mongo/lifecycle/follow_up.h"
 #include "store/mongo/lifecycle/lease.h"
 #include "store/mongo/lifecycle/locks.h"
-#include "store/mongo/lifecycle/sets.h"
 
 /* ---- purge ---- */
 
@@ -79,20 +78,19 @@ static int purge(msg_mongo_session *s, msg_mongo_use *u, const msg_actor *actor,
 
 /* ---- redrive ---- */
 
-int msg_mongo_redrive_matching(msg_mongo_session *s, msg_mongo_use *u, bson_t *filter,
+int msg_mongo_redrive_matching(msg_mongo_session *s, msg_mongo_use *u, const bson_t *filter,
                                int64_t *count, msg_err *err) {
-  msg_mongo_groups groups = {0};
+  msg_mongo_affected revived = {.revives = true};
+  msg_auto_bson *dead = MSG_BSON({...Doc(filter), "sq.state": "dead"});
+  msg_auto_bson *change = msg_mongo_change_redrive(s->place->kind == MSG_MONGO_APART);
   int64_t matched = 0;
-  bson_t *change = msg_mongo_change_redrive(s->place->kind == MSG_MONGO_APART);
-  BSON_APPEND_UTF8(filter, "sq.state", "dead");
-  int rc = msg_mongo_groups_find(s, u, filter, &groups, err);
+  int rc = msg_mongo_groups_find(s, u, dead, &revived.groups, err);
   if (rc == MSG_OK)
-    rc = msg_mongo_update(u, s->names.messages, "redrive", filter, change, &matched, err);
+    rc = msg_mongo_update(u, s->names.messages, "redrive", dead, change, &matched, err);
   *count += matched;
   if (rc == MSG_OK)
-    rc = msg_mongo_groups_reorder(s, u, &groups, err);
-  msg_mongo_groups_clear(&groups);
-  bson_destroy(change);
+    return msg_mongo_follow_up(s, u, &revived, err);
+  msg_mongo_groups_clear(&revived.groups);
   return rc;
 }
 
@@ -102,10 +100,8 @@ static int redrive(msg_mongo_session *s, msg_mongo_use *u, const msg_actor *acto
   int rc = MSG_OK;
   for (size_t i = 0; rc == MSG_OK && i < topics->n; i += MSG_MONGO_TOPICS_MAX) {
     size_t n = topics->n - i < MSG_MONGO_TOPICS_MAX ? topics->n - i : MSG_MONGO_TOPICS_MAX;
-    bson_t filter = BSON_INITIALIZER;
-    msg_mongo_append_texts(&filter, "topic", "$in", topics->at + i, n, false);
-    rc = msg_mongo_redrive_matching(s, u, &filter, count, err);
-    bson_destroy(&filter);
+    msg_auto_bson *filter = MSG_BSON({"topic": {"$in": Texts(topics->at + i, n)}});
+    rc = msg_mongo_redrive_matching(s, u, filter, count, err);
   }
   return rc;
 }
@@ -120,7 +116,7 @@ struct acting {
   const msg_pattern *pattern;
   on_topics act;
   int64_t n;
-  msg_texts sets; /* They are decided at the end, when every topic has been changed. */
+  msg_mongo_affected affected; /* Sets are decided at the end, when every topic has changed. */
 };
 
 static int act_at(msg_mongo_session *at, msg_mongo_use *u, void *arg, msg_err *err) {
@@ -128,10 +124,8 @@ static int act_at(msg_mongo_session *at, msg_mongo_use *u, void *arg, msg_err *e
   msg_texts topics = {0};
   int rc = msg_mongo_topics_of(at, u, w->pattern, NULL, 0, &topics, err);
   if (rc == MSG_OK && topics.n) {
-    bson_t filter = BSON_INITIALIZER;
-    msg_mongo_append_texts(&filter, "topic", "$in", topics.at, topics.n, false);
-    msg_mongo_sets_find(at, u, &filter, &w->sets);
-    bson_destroy(&filter);
+    msg_auto_bson *filter = MSG_BSON({"topic": {"$in": Texts(topics.at, topics.n)}});
+    msg_mongo_sets_find(at, u, filter, &w->affected.sets);
     rc = w->act(at, u, w->actor, &topics, &w->n, err);
   }
   msg_texts_clear(&topics);
@@ -149,7 +143,7 @@ static int run(msg_session *base, const msg_actor *actor, const char *what,
   rc = msg_mongo_sets_detect(s, &u, err);
   if (rc == MSG_OK)
     rc = msg_mongo_everywhere(s, &u, act_at, &w, err);
-  msg_mongo_sets_decide(s, &u, &w.sets);
+  (void)msg_mongo_follow_up(s, &u, &w.affected, NULL);
   msg_mongo_give(&u);
   if (rc == MSG_OK)
     *count = w.n;

@@ -10,11 +10,10 @@
 #include "store/mongo/format/change.h"
 #include "store/mongo/format/query.h"
 #include "store/mongo/lifecycle/ending.h"
-#include "store/mongo/lifecycle/group.h"
+#include "store/mongo/lifecycle/follow_up.h"
 #include "store/mongo/lifecycle/lease.h"
 #include "store/mongo/lifecycle/lease_acked.h"
 #include "store/mongo/lifecycle/locks.h"
-#include "store/mongo/lifecycle/sets.h"
 #include "store/mongo/lifecycle/sweep.h"
 #include "store/mongo/lifecycle/timers.h"
 #include "store/mongo/lifecycle/transaction.h"
@@ -204,13 +203,11 @@ static int change(struct changing *w, int64_t *matched, msg_err *err) {
 }
 
 static int redrive(const struct changing *w, int64_t *count, msg_err *err) {
-  bson_t filter = BSON_INITIALIZER;
-  msg_mongo_append_oid(&filter, "_id", w->id);
-  msg_texts sets = {0};
-  msg_mongo_sets_find(w->s, w->u, &filter, &sets);
-  int rc = msg_mongo_redrive_matching(w->s, w->u, &filter, count, err);
-  msg_mongo_sets_decide(w->s, w->u, &sets);
-  bson_destroy(&filter);
+  msg_auto_bson *filter = MSG_BSON({"_id": ObjectId(w->id)});
+  msg_mongo_affected affected = {0};
+  msg_mongo_sets_find(w->s, w->u, filter, &affected.sets);
+  const int rc = msg_mongo_redrive_matching(w->s, w->u, filter, count, err);
+  (void)msg_mongo_follow_up(w->s, w->u, &affected, NULL);
   return rc;
 }
 
@@ -272,8 +269,7 @@ struct removing {
   struct changing read;
   enum msg_expect expect;
   const msg_policies *policies;
-  msg_mongo_groups groups;
-  msg_texts sets;
+  msg_mongo_affected affected;
 };
 
 static bson_t *removable(const msg_oid *id) {
@@ -315,7 +311,7 @@ static int remove_work(msg_mongo_session *s, msg_mongo_use *u, void *arg, msg_er
   msg_auto_bson *filter = removable(w->read.id);
   append_expected(w, filter);
   msg_mongo_ending ending = {"delete", filter, .policies = w->policies};
-  rc = u->attempt.session ? msg_mongo_end(s, u, &ending, &deleted, err)
+  rc = u->attempt.session ? msg_mongo_end(s, u, &ending, 1, &deleted, err)
                           : msg_mongo_end_all(s, u, &ending, 0, &deleted, err);
   return rc == MSG_OK && deleted == 0 ? MSG_NOTFOUND : rc;
 }
@@ -323,8 +319,8 @@ static int remove_work(msg_mongo_session *s, msg_mongo_use *u, void *arg, msg_er
 /* Notes the set and the group in which other jobs may wait for this one. */
 static int note_followers(struct removing *w, msg_err *err) {
   const msg_message *m = &w->read.m;
-  if ((m->part_of && msg_texts_note(&w->sets, m->part_of) != MSG_OK) ||
-      (m->topic && m->group && !msg_mongo_groups_add(&w->groups, m->topic, m->group)))
+  if ((m->part_of && msg_texts_note(&w->affected.sets, m->part_of) != MSG_OK) ||
+      (m->topic && m->group && !msg_mongo_groups_add(&w->affected.groups, m->topic, m->group)))
     return msg_err_nomem(err);
   return MSG_OK;
 }
@@ -340,7 +336,7 @@ static int remove_unread_work(msg_mongo_session *s, msg_mongo_use *u, void *arg,
   msg_mongo_ending ending = {"delete", filter, .policies = w->policies, .on_deleted = note,
                              .arg = read};
   read->there = false;
-  int rc = msg_mongo_end(s, u, &ending, NULL, err);
+  int rc = msg_mongo_end(s, u, &ending, 1, NULL, err);
   if (rc == MSG_OK && (!read->there || msg_expect_of(&read->m) != w->expect))
     rc = MSG_NOTFOUND;
   if (rc == MSG_OK)
@@ -385,10 +381,9 @@ static int remove_at(msg_mongo_session *s, msg_mongo_use *u, void *arg, msg_err 
   bool again = rc == MSG_NOTFOUND;
   for (int i = 0; i < TRIES && again; i++)
     rc = try_remove(&w, &again, err);
-  if (rc == MSG_OK) /* The removal stands whatever happens here, and the sweep promotes too. */
-    msg_mongo_groups_promote(s, u, &w.groups, NULL);
-  msg_mongo_groups_clear(&w.groups);
-  msg_mongo_sets_decide(s, u, &w.sets);
+  if (rc != MSG_OK)
+    msg_mongo_groups_clear(&w.affected.groups);
+  (void)msg_mongo_follow_up(s, u, &w.affected, NULL);
   return rc;
 }
 

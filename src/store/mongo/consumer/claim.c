@@ -27,7 +27,7 @@
 #include "store/mongo/lifecycle/compensation.h"
 #include "store/mongo/lifecycle/ending.h"
 #include "store/mongo/lifecycle/finished.h"
-#include "store/mongo/lifecycle/group.h"
+#include "store/mongo/lifecycle/follow_up.h"
 #include "store/mongo/lifecycle/sets.h"
 #include "store/mongo/lifecycle/sweep.h"
 #include "store/mongo/lifecycle/timers.h"
@@ -119,11 +119,8 @@ static int bury(msg_mongo_claiming *c, msg_err *err) {
   bson_destroy(change);
   bson_destroy(&filter);
   msg_mongo_note_returned(c->s, &c->dying);
-  if (rc == MSG_OK)
-    msg_mongo_sets_after_ending(c->s, c->u, c->dying.at, c->dying.n);
-  if (rc == MSG_OK && msg_mongo_is_grouped(c->s))
-    rc = msg_mongo_groups_after(c->s, c->u, c->dying.at, c->dying.n, err);
-  return rc;
+  msg_mongo_affected buried = {.ids = c->dying.at, .n = c->dying.n};
+  return rc == MSG_OK ? msg_mongo_follow_up(c->s, c->u, &buried, err) : rc;
 }
 
 static int hand_over(msg_list *from, msg_list *out, msg_err *err) {

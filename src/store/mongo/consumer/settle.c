@@ -1,23 +1,36 @@
-/* settle.c - what an owner does with a claim. Nothing is deleted: what is done keeps its token and
- * goes by delete_at. Each call leaves its mark, which tells the outcome of each item. A second run
- * leaves alone what the first one did: that may be another's by then. */
+/* settle.c - acknowledges, releases, rejects, extends and frees claims.
+ *
+ * A direct call is handled as a unit with one settlement. Both take the same steps:
+ *   1. The items are divided by collection (settle_split.h), and then by token.
+ *   2. A bulk write changes the jobs whose claims still hold.
+ *   3. If some jobs have not matched, their batch leases are broken and the write is repeated.
+ *   4. A direct call finds out which items are done. A unit holds as a whole, or fails.
+ *   5. The follow-up lets groups and sets go on.
+ *
+ * Nothing is deleted here. Each write leaves a mark in its jobs, by which a repeated call finds
+ * them. That call leaves them alone, because they may have another claim by then. */
 #include "store/mongo/consumer/settle.h"
 
+#include <stdlib.h>
+#include <string.h>
+
+#include "base/clock.h"
 #include "base/mem.h"
-#include "store/mongo/catalog/settle_split.h"
+#include "store/mongo/catalog/group_presence.h"
+#include "store/mongo/catalog/set_catalog.h"
 #include "store/mongo/client/events.h"
-#include "store/mongo/client/pool.h"
-#include "store/mongo/client/read.h"
-#include "store/mongo/client/write.h"
 #include "store/mongo/consumer/consumer.h"
 #include "store/mongo/consumer/lapsed.h"
+#include "store/mongo/format/change.h"
 #include "store/mongo/format/query.h"
-#include "store/mongo/lifecycle/group.h"
+#include "store/mongo/lifecycle/ending.h"
+#include "store/mongo/lifecycle/follow_up.h"
 #include "store/mongo/lifecycle/lease.h"
 #include "store/mongo/lifecycle/locks.h"
-#include "store/mongo/lifecycle/sets.h"
 #include "store/mongo/lifecycle/timers.h"
 #include "store/mongo/lifecycle/transaction.h"
+
+#define RECLAIM_MS 10000 /* A late acknowledgement is applied under a lease of this length. */
 
 static const char *const WHAT[] = {[MSG_SETTLE_ACK] = "ack",
                                    [MSG_SETTLE_RELEASE] = "release",
@@ -25,210 +38,400 @@ static const char *const WHAT[] = {[MSG_SETTLE_ACK] = "ack",
                                    [MSG_SETTLE_REJECT] = "reject",
                                    [MSG_SETTLE_FREE] = "free"};
 
-struct settling {
-  msg_mongo_session *s;
-  msg_mongo_use *u;
-  const msg_actor *actor;
-  const msg_settle *how;
-  msg_mongo_parts parts;
-  bson_t *change;
-  int64_t matched; /* by the last run */
+typedef struct settling {
+  const msg_unit *unit;
+  const msg_actor *caller; /* This is NULL unless the call is direct. */
+  const char *what;
   char mark[MSG_OID_HEX + 1];
-};
+} settling;
 
-/* ---- the update ---- */
+/* The jobs of one settlement that have the same token and collection, sorted by id. */
+typedef struct claim {
+  const struct msg_unit_settle *settle;
+  const char *token; /* NULL stands for any claim of the settlement's node. */
+  msg_settle_item **items;
+  msg_oid *ids;
+  size_t n;
+} claim;
 
-/* All parts by one command. */
-static int run(msg_mongo_session *s, msg_mongo_use *u, void *arg, msg_err *err) {
-  struct settling *w = arg;
-  msg_mongo_bulk bulk = msg_mongo_bulk_begin(u, s->names.messages, WHAT[w->how->verb]);
-  for (size_t i = 0; i < w->parts.n; i++) {
-    bson_t filter = BSON_INITIALIZER;
-    msg_mongo_append_theirs(&filter, &w->parts, &w->parts.at[i], w->actor->node, w->how->verb);
-    msg_mongo_bulk_add(&bulk, &filter, w->change, MSG_MONGO_WRITE_MANY);
-    bson_destroy(&filter);
+/* Consecutive claims that share their commands. Each has the ending with the same index. */
+typedef struct batch {
+  const settling *w;
+  const claim *claims;
+  msg_mongo_ending *endings;
+  size_t count;
+  msg_mongo_ids jobs; /* These are the ids of all the claims. The list is borrowed. */
+  int64_t matched;
+  bool has_unleased; /* Some of the jobs are claimed, and have no batch lease any more. */
+} batch;
+
+/* --- the write ------------------------------------------------------------------------------- */
+
+/* With `ignores_lease`, the filter matches the jobs that have the token, however old it is. */
+static bson_t *filter_of(const claim *c, bool ignores_lease) {
+  const bool checks = !ignores_lease && c->settle->how.verb != MSG_SETTLE_FREE;
+  return MSG_BSON({"_id": {"$in": ObjectIds(c->ids, c->n)}, "sq.state": "claimed",
+                   If(checks && c->token) "sq.token": Text(c->token),
+                   If(checks && !c->token) "sq.owner": Text(c->settle->node),
+                   If(checks) "$expr": {"$gt": ["$sq.until", Now(0)]},
+                   "sq.lease": {"$ne": true},
+                   If(ignores_lease) "sq.token": Text(c->token)});
+}
+
+static bson_t *change_of(const struct msg_unit_settle *settle, const char *mark) {
+  const msg_settle *how = &settle->how;
+  switch (how->verb) {
+  case MSG_SETTLE_ACK: return msg_mongo_change_ack(mark);
+  case MSG_SETTLE_RELEASE:
+    return msg_mongo_change_release(mark, how, settle->node, settle->max_attempts);
+  case MSG_SETTLE_EXTEND: return msg_mongo_change_extend(mark, how);
+  case MSG_SETTLE_REJECT: return msg_mongo_change_bury(mark, how->reason);
+  case MSG_SETTLE_FREE: break;
   }
-  int rc = msg_mongo_bulk_finish(&bulk, err);
-  w->matched = bulk.matched;
-  return rc;
+  return msg_mongo_change_free(mark);
 }
 
-static int update_with_history(struct settling *w, msg_err *err) {
-  const msg_mongo_parts *p = &w->parts;
-  msg_mongo_ending *endings = msg_alloc(p->n * sizeof *endings);
-  if (!endings)
-    return msg_err_nomem(err);
-  for (size_t i = 0; i < p->n; i++) {
-    bson_t *filter = bson_new();
-    msg_mongo_append_theirs(filter, p, &p->at[i], w->actor->node, w->how->verb);
-    endings[i] = msg_mongo_ending_of(p, &p->at[i], w->how);
-    endings[i].what = WHAT[w->how->verb];
-    endings[i].filter = filter;
-    endings[i].change = w->change;
-    endings[i].mark = w->mark;
-    endings[i].policies = w->actor->policies;
-  }
-  int rc = msg_mongo_end_each(w->s, w->u, endings, p->n, &w->matched, err);
-  for (size_t i = 0; i < p->n; i++)
-    bson_destroy((bson_t *)endings[i].filter);
-  msg_free(endings);
-  return rc;
+static bool keeps_history(const settling *w) {
+  return w->unit->settles->how.verb != MSG_SETTLE_EXTEND &&
+         msg_policies_keep_history(w->caller->policies);
 }
 
-static int update(struct settling *w, msg_err *err) {
-  const char *what = WHAT[w->how->verb];
-  w->change =
-      msg_mongo_change_of(w->how, w->mark, w->actor->node, w->actor->settings->max_attempts);
-  int rc = w->how->verb != MSG_SETTLE_EXTEND && msg_policies_keep_history(w->actor->policies)
-               ? update_with_history(w, err)
-               : msg_mongo_write_batch(w->s, w->u, what, w->parts.item_count, run, w, err);
-  bson_destroy(w->change);
-  return rc;
+/* Describes a claim's ending, apart from its filter and change. */
+static msg_mongo_ending ending_of(const settling *w, const claim *c) {
+  const msg_settle *how = &c->settle->how;
+  /* A unit marks an acknowledgement or a rejection with its token, by which it can be undone. */
+  const bool can_be_undone =
+      !w->caller && (how->verb == MSG_SETTLE_ACK || how->verb == MSG_SETTLE_REJECT);
+  msg_mongo_ending e = {.what = w->what, .mark = can_be_undone ? c->token : w->mark, .how = how};
+  if (w->caller && !keeps_history(w))
+    return e;
+  e.error = how->verb == MSG_SETTLE_FREE ? MSG_RUN_FREED : NULL;
+  e.items = c->items;
+  e.item_count = c->n;
+  e.policies = w->caller ? w->caller->policies : NULL;
+  return e;
 }
 
-/* ---- leases ---- */
+static int end_claims(msg_mongo_session *s, msg_mongo_use *u, void *arg, msg_err *err) {
+  batch *b = arg;
+  return msg_mongo_end(s, u, b->endings, b->count, &b->matched, err);
+}
 
-struct breaking {
-  const struct settling *w;
-  bool plain;
-};
+/* A unit is in its transaction already. A direct call starts those that it needs. */
+static int write_claims(msg_mongo_session *s, msg_mongo_use *u, batch *b, msg_err *err) {
+  if (!b->w->caller)
+    return end_claims(s, u, b, err);
+  return keeps_history(b->w)
+             ? msg_mongo_end_each(s, u, b->endings, b->count, &b->matched, err)
+             : msg_mongo_write_batch(s, u, b->w->what, b->jobs.n, end_claims, b, err);
+}
 
 static int break_leases(msg_mongo_session *s, msg_mongo_use *u, void *arg, msg_err *err) {
-  struct breaking *b = arg;
-  const msg_mongo_parts *p = &b->w->parts;
-  return msg_mongo_leases_break_ids(s, u, WHAT[b->w->how->verb], p->ids, p->item_count, &b->plain,
-                                    err);
+  batch *b = arg;
+  return msg_mongo_leases_break_ids(s, u, b->w->what, b->jobs.at, b->jobs.n, &b->has_unleased, err);
 }
 
-/* Those that are left out because they are of a lease that goes on; others may break it, too. */
-static int update_leased(struct settling *w, msg_err *err) {
-  struct breaking b = {.w = w};
-  int rc = msg_mongo_alone(w->s, w->u, break_leases, &b, err);
-  return rc == MSG_OK && b.plain ? update(w, err) : rc;
-}
-
-/* ---- whose was done ---- */
-
-static int note_done(void *arg, const bson_t *doc, msg_err *err) {
-  struct settling *w = arg;
-  msg_oid id;
-  (void)err;
-  if (!msg_mongo_get_oid(doc, "_id", &id))
-    return MSG_OK;
-  for (size_t i = 0; i < w->parts.item_count; i++) {
-    msg_settle_item *item = w->parts.items[i];
-    if (msg_oid_cmp(&item->id, &id) != 0)
-      continue;
-    item->done = true;
-    break;
-  }
-  return MSG_OK;
-}
-
-static int find_done(struct settling *w, msg_err *err) {
-  bson_t filter = BSON_INITIALIZER;
-  bson_t *opts = BCON_NEW("projection", "{", "_id", BCON_INT32(1), "}");
-  msg_mongo_append_ids(&filter, "_id", "$in", w->parts.ids, w->parts.item_count);
-  BSON_APPEND_UTF8(&filter, "sq.mark", w->mark);
-  int rc = msg_mongo_each(w->u, w->s->names.messages, WHAT[w->how->verb], &filter, opts, note_done,
-                          w, err);
-  bson_destroy(opts);
-  bson_destroy(&filter);
+static int write_batch(msg_mongo_session *s, msg_mongo_use *u, batch *b, msg_err *err) {
+  int rc = write_claims(s, u, b, err);
+  if (rc != MSG_OK || b->matched >= (int64_t)b->jobs.n)
+    return rc;
+  rc = b->w->caller ? msg_mongo_alone(s, u, break_leases, b, err) : break_leases(s, u, b, err);
+  if (rc != MSG_OK || !b->has_unleased)
+    return rc;
+  /* A direct call may extend, and its jobs then match twice. A job of a unit matches only once. */
+  const int64_t before = b->w->caller ? 0 : b->matched;
+  rc = write_claims(s, u, b, err);
+  b->matched += before;
   return rc;
 }
 
-static bool any_done(const struct settling *w) {
-  size_t i = 0;
-  while (i < w->parts.item_count && !w->parts.items[i]->done)
-    i++;
-  return i < w->parts.item_count;
-}
-
-/* ---- an operator frees what a Java node holds ---- */
+/* --- the locks of Java nodes ----------------------------------------------------------------- */
 
 struct freeing {
+  const char *what;
   msg_mongo_ids ids, freed;
 };
 
-static int free_work(msg_mongo_session *s, msg_mongo_use *u, void *arg, msg_err *err) {
+static int free_locks(msg_mongo_session *s, msg_mongo_use *u, void *arg, msg_err *err) {
   struct freeing *f = arg;
-  return msg_mongo_locks_free(s, u, WHAT[MSG_SETTLE_FREE], &f->ids, &f->freed, err);
+  return msg_mongo_locks_free(s, u, f->what, &f->ids, &f->freed, err);
 }
 
-static int free_locks(struct settling *w, msg_err *err) {
-  struct freeing f = {0};
+/* A unit knows which of its claims are such locks. It does not matter if they are gone. */
+static bool is_lock(const settling *w, const claim *c) {
+  return !w->caller && !c->token[0];
+}
+
+static int free_known_locks(msg_mongo_session *s, msg_mongo_use *u, const settling *w,
+                            const claim *c, msg_err *err) {
+  struct freeing f = {w->what, {.at = c->ids, .n = c->n}, {0}};
+  const int rc = free_locks(s, u, &f, err);
+  msg_mongo_ids_clear(&f.freed);
+  return rc;
+}
+
+/* A direct call looks for a lock on each job that it has not freed otherwise. */
+static int free_other_locks(msg_mongo_session *s, msg_mongo_use *u, const batch *b, msg_err *err) {
+  msg_settle_item *const *items = b->claims->items;
+  struct freeing f = {.what = b->w->what};
   int rc = MSG_OK;
-  for (size_t i = 0; rc == MSG_OK && i < w->parts.item_count; i++)
-    if (!w->parts.items[i]->done && msg_mongo_ids_add(&f.ids, &w->parts.items[i]->id) != MSG_OK)
+  for (size_t i = 0; rc == MSG_OK && i < b->jobs.n; i++)
+    if (!items[i]->done && msg_mongo_ids_add(&f.ids, &items[i]->id) != MSG_OK)
       rc = msg_err_nomem(err);
-  if (rc == MSG_OK && f.ids.n)
-    rc = msg_mongo_transact(w->s, w->u, WHAT[MSG_SETTLE_FREE], free_work, &f, err);
-  for (size_t i = 0; rc == MSG_OK && i < w->parts.item_count; i++)
-    if (msg_mongo_ids_have(&f.freed, &w->parts.items[i]->id))
-      w->parts.items[i]->done = true;
+  if (rc == MSG_OK && f.ids.n > 0)
+    rc = msg_mongo_transact(s, u, f.what, free_locks, &f, err);
+  for (size_t i = 0; rc == MSG_OK && i < b->jobs.n; i++)
+    items[i]->done = items[i]->done || msg_mongo_ids_have(&f.freed, &items[i]->id);
   msg_mongo_ids_clear(&f.freed);
   msg_mongo_ids_clear(&f.ids);
   return rc;
 }
 
-/* ---- the verb ---- */
+/* --- the outcome of a direct call ------------------------------------------------------------ */
 
-static int settle(struct settling *w, msg_err *err) {
-  int rc = update(w, err);
-  if (rc == MSG_OK && w->matched < (int64_t)w->parts.item_count)
-    rc = update_leased(w, err);
-  if (rc != MSG_OK)
-    return rc;
-  bool all = w->matched == (int64_t)w->parts.item_count;
-  for (size_t i = 0; all && i < w->parts.item_count; i++)
-    w->parts.items[i]->done = true;
-  if (!all)
-    rc = find_done(w, err);
-  if (rc == MSG_OK && !all && w->how->verb == MSG_SETTLE_FREE)
-    rc = free_locks(w, err);
-  if (rc == MSG_OK && !all && w->how->verb == MSG_SETTLE_EXTEND && w->how->allow_lapsed)
-    rc = msg_mongo_lapsed_extend(w->s, w->u, w->actor, w->how, w->mark, w->parts.items,
-                                 w->parts.item_count, err);
-  /* They are settled, whatever comes of this: the sweeper promotes too. */
-  if (rc == MSG_OK && any_done(w) && w->how->verb != MSG_SETTLE_EXTEND &&
-      msg_mongo_is_grouped(w->s))
-    msg_mongo_groups_after(w->s, w->u, w->parts.ids, w->parts.item_count, NULL);
-  if (rc == MSG_OK && any_done(w) && w->how->verb != MSG_SETTLE_EXTEND)
-    msg_mongo_sets_after_ending(w->s, w->u, w->parts.ids, w->parts.item_count);
+static int note_done(void *arg, const bson_t *doc, msg_err *err) {
+  const batch *b = arg;
+  msg_oid id;
+  (void)err;
+  const size_t i =
+      msg_mongo_get_oid(doc, "_id", &id) ? msg_oid_index(b->jobs.at, b->jobs.n, &id) : b->jobs.n;
+  if (i < b->jobs.n)
+    b->claims->items[i]->done = true;
+  return MSG_OK;
+}
+
+static int report_items(msg_mongo_session *s, msg_mongo_use *u, batch *b, msg_err *err) {
+  const settling *w = b->w;
+  const msg_settle *how = &b->claims->settle->how;
+  if (b->matched == (int64_t)b->jobs.n) {
+    for (size_t i = 0; i < b->jobs.n; i++)
+      b->claims->items[i]->done = true;
+    return MSG_OK;
+  }
+  msg_auto_bson *marked =
+      MSG_BSON({"_id": {"$in": ObjectIds(b->jobs.at, b->jobs.n)}, "sq.mark": Text(w->mark)});
+  msg_auto_bson *opts = MSG_BSON({"projection": {"_id": 1}});
+  const int rc = msg_mongo_each(u, s->names.messages, w->what, marked, opts, note_done, b, err);
+  if (rc == MSG_OK && how->verb == MSG_SETTLE_FREE)
+    return free_other_locks(s, u, b, err);
+  if (rc == MSG_OK && how->verb == MSG_SETTLE_EXTEND && how->allow_lapsed)
+    return msg_mongo_lapsed_extend(s, u, w->caller, how, w->mark, b->claims->items, b->jobs.n, err);
   return rc;
 }
 
-static int settle_at(msg_mongo_session *at, msg_mongo_use *u, const msg_actor *actor,
-                     const msg_settle *how, msg_mongo_piece *piece, msg_err *err) {
-  struct settling w = {.s = at, .u = u, .actor = actor, .how = how};
-  msg_oid mark = msg_oid_new();
-  msg_oid_hex(&mark, w.mark);
-  int rc = msg_mongo_parts_of(piece->items, piece->n, &w.parts, err);
-  if (rc == MSG_OK)
-    rc = settle(&w, err);
-  msg_mongo_parts_clear(&w.parts);
+/* --- the claims of a unit that have ended ---------------------------------------------------- */
+
+static int refuse_ended(const batch *b, msg_err *err) {
+  char hex[MSG_OID_HEX + 1], which[128] = "";
+  msg_oid_hex(b->jobs.at, hex);
+  if (b->count == 1) /* The reply to a bulk write does not say which statement has not matched. */
+    bson_snprintf(which, sizeof which, " of token '%s', such as message %s,", b->claims->token,
+                  hex);
+  return msg_err_set(err, MSG_LOCKED,
+                     "commit: %zu of %zu claims%s have ended since they were settled in this "
+                     "transaction: claim again, with a longer lease",
+                     b->jobs.n - (size_t)b->matched, b->jobs.n, which);
+}
+
+/* Takes the jobs back under their old token, whoever has them now, unless they are done. A message
+ * that was sent later than they were merely reuses an id, and is left alone. The time of the ack
+ * cannot tell that, because a sender's clock may be ahead. */
+static void add_reclaim(msg_mongo_bulk *bulk, const claim *c) {
+  int64_t later_ms = msg_clock_add(c->settle->last_sent_ms, 1); /* A stored time may be a double. */
+  msg_auto_bson *filter =
+      MSG_BSON({
+    "exclusive": true, "sq.state": {"$ne": "done"},
+    "$or": [{"sq.sent": {"$lt": Long(later_ms)}},
+            {"sq.sent": null, "timestamp": {"$lt": Long(later_ms)}}],
+    "_id": {"$in": ObjectIds(c->ids, c->n)}});
+  msg_auto_bson *change =
+      msg_mongo_change_claim(c->settle->node, c->token, RECLAIM_MS, c->settle->max_attempts, true);
+  msg_mongo_bulk_add(bulk, filter, change, MSG_MONGO_WRITE_MANY);
+}
+
+/* The host has committed the work, so an ack from the outbox holds even after its lease has ended.
+ * On a slow link, the new lease too can end while the jobs are read for their runs. */
+static int acknowledge_late(msg_mongo_session *s, msg_mongo_use *u, const batch *b, msg_err *err) {
+  msg_mongo_ending acks[MSG_MONGO_BULK_ENDINGS];
+  msg_mongo_bulk bulk = msg_mongo_bulk_begin(u, s->names.messages, "relay");
+  size_t count = 0;
+  for (size_t i = 0; i < b->count; i++) {
+    if (b->endings[i].how->verb != MSG_SETTLE_ACK)
+      continue;
+    add_reclaim(&bulk, &b->claims[i]);
+    bson_destroy((bson_t *)b->endings[i].filter);
+    b->endings[i].filter = filter_of(&b->claims[i], true);
+    acks[count++] = b->endings[i];
+  }
+  const int rc = msg_mongo_bulk_finish(&bulk, err);
+  return rc == MSG_OK && count > 0 ? msg_mongo_end(s, u, acks, count, NULL, err) : rc;
+}
+
+/* --- one collection -------------------------------------------------------------------------- */
+
+/* Settles as many of the *count claims as can share their commands, and sets *count to that. */
+static int settle_batch(msg_mongo_session *s, msg_mongo_use *u, const settling *w,
+                        const claim *claims, size_t *count, msg_err *err) {
+  const size_t most = w->caller ? *count : BSON_MIN(*count, MSG_MONGO_BULK_ENDINGS);
+  batch b = {w, claims, msg_alloc(most * sizeof *b.endings), .jobs.at = claims->ids};
+  if (!b.endings)
+    return msg_err_nomem(err);
+  for (; b.count < most && !is_lock(w, &claims[b.count]); b.count++)
+    b.endings[b.count] = ending_of(w, &claims[b.count]);
+  if (!w->caller)
+    b.count = msg_mongo_bulk_length(b.endings, b.count);
+  for (size_t i = 0; i < b.count; i++) {
+    const claim *c = &claims[i];
+    msg_mongo_ending *e = &b.endings[i];
+    /* When a row of the outbox frees a job, it spares a later claim. */
+    e->filter = filter_of(c, w->unit->receipt && e->how->verb == MSG_SETTLE_FREE);
+    e->change = i > 0 && w->caller ? bson_copy(e[-1].change) : change_of(c->settle, e->mark);
+    b.jobs.n += c->n;
+  }
+  int rc = write_batch(s, u, &b, err);
+  if (rc == MSG_OK && w->caller)
+    rc = report_items(s, u, &b, err);
+  else if (rc == MSG_OK && b.matched < (int64_t)b.jobs.n)
+    rc = w->unit->receipt ? acknowledge_late(s, u, &b, err) : refuse_ended(&b, err);
+  for (size_t i = 0; i < b.count; i++) {
+    bson_destroy((bson_t *)b.endings[i].filter);
+    bson_destroy((bson_t *)b.endings[i].change);
+  }
+  msg_free(b.endings);
+  *count = b.count;
   return rc;
+}
+
+static int compare_tokens(const char *a, const char *b) {
+  return a && b ? strcmp(a, b) : (a != NULL) - (b != NULL);
+}
+
+static int by_token(const void *pa, const void *pb) {
+  const msg_settle_item *a = *(msg_settle_item *const *)pa, *b = *(msg_settle_item *const *)pb;
+  const int order = compare_tokens(a->token, b->token);
+  return order ? order : msg_oid_cmp(&a->id, &b->id);
+}
+
+/* Fills the arrays, and returns the number of claims. They keep the order of the settlements. */
+static size_t find_claims(const msg_mongo_piece *piece, msg_settle_item **items, msg_oid *ids,
+                          claim *claims) {
+  size_t count = 0;
+  for (size_t first = 0, end = 0; first < piece->n; first = end) {
+    const struct msg_unit_settle *settle = piece->from[first].settle;
+    for (; end < piece->n && piece->from[end].settle == settle; end++)
+      items[end] = &piece->items[end];
+    qsort(items + first, end - first, sizeof *items, by_token);
+    for (size_t i = first; i < end; i++) {
+      if (i == first || compare_tokens(items[i - 1]->token, items[i]->token) != 0)
+        claims[count++] = (claim){settle, items[i]->token, items + i, ids + i, 0};
+      claims[count - 1].n++;
+      ids[i] = items[i]->id;
+    }
+  }
+  return count;
+}
+
+static int settle_piece(msg_mongo_session *s, msg_mongo_use *u, const settling *w,
+                        const msg_mongo_piece *piece, msg_err *err) {
+  msg_mongo_session at = msg_mongo_session_at(s, piece->place);
+  msg_settle_item **items = msg_alloc(piece->n * sizeof *items);
+  msg_oid *ids = msg_alloc(piece->n * sizeof *ids);
+  claim *claims = msg_alloc(piece->n * sizeof *claims);
+  const size_t count = items && ids && claims ? find_claims(piece, items, ids, claims) : 0;
+  int rc = items && ids && claims ? MSG_OK : msg_err_nomem(err);
+  for (size_t first = 0, n; rc == MSG_OK && first < count; first += n) {
+    n = is_lock(w, &claims[first]) ? 1 : count - first;
+    rc = is_lock(w, &claims[first]) ? free_known_locks(&at, u, w, &claims[first], err)
+                                    : settle_batch(&at, u, w, &claims[first], &n, err);
+  }
+  msg_free(claims);
+  msg_free(ids);
+  msg_free(items);
+  return rc;
+}
+
+/* --- the two entries ------------------------------------------------------------------------- */
+
+static settling new_settling(const msg_unit *unit, const msg_actor *caller, const char *what) {
+  settling w = {unit, caller, what, ""};
+  const msg_oid mark = msg_oid_new();
+  msg_oid_hex(&mark, w.mark);
+  return w;
+}
+
+static void follow_up(msg_mongo_session *s, msg_mongo_use *u, const msg_mongo_piece *piece,
+                      bool is_shared) {
+  msg_mongo_session at = msg_mongo_session_at(s, piece->place);
+  msg_mongo_ids ids = {0};
+  for (size_t i = 0; i < piece->n; i++)
+    (void)msg_mongo_ids_add(&ids, &piece->items[i].id);
+  if (is_shared)
+    (void)msg_mongo_look_followers(&at, u, NULL);
+  (void)msg_mongo_follow_up(&at, u, &(msg_mongo_affected){.ids = ids.at, .n = ids.n}, NULL);
+  msg_mongo_ids_clear(&ids);
+}
+
+int msg_mongo_settle_unit(msg_mongo_session *s, msg_mongo_use *u, const msg_unit *unit,
+                          const msg_mongo_split *split, msg_err *err) {
+  const settling w = new_settling(unit, NULL, "commit");
+  int rc = MSG_OK;
+  for (size_t i = 0; rc == MSG_OK && i < split->n; i++)
+    rc = settle_piece(s, u, &w, &split->at[i], err);
+  for (size_t i = 0; rc == MSG_OK && !unit->receipt && i < unit->settle_count; i++) {
+    const struct msg_unit_settle *one = &unit->settles[i];
+    if (split->found[i] < one->n && one->how.verb != MSG_SETTLE_FREE)
+      rc = msg_err_set(err, MSG_LOCKED,
+                       "commit: %zu of %zu messages that were settled in this transaction are gone",
+                       one->n - split->found[i], one->n);
+  }
+  return rc;
+}
+
+void msg_mongo_settle_follow_up(msg_mongo_session *s, msg_mongo_use *u, const msg_unit *unit,
+                                const msg_mongo_split *split) {
+  /* This process may not have met the groups and sets of the jobs that others have settled. */
+  const bool is_shared = unit->receipt && unit->receipt->next;
+  if (is_shared && split->n > 0)
+    (void)msg_mongo_sets_detect(s, u, NULL);
+  for (size_t i = 0; i < split->n; i++)
+    follow_up(s, u, &split->at[i], is_shared);
+  for (size_t i = 0; i < unit->settle_count; i++)
+    msg_mongo_note_settle_due(s, &unit->settles[i].how);
+}
+
+/* Copies `done` to the caller's items, and tells whether any is set. */
+static bool report_piece(const msg_mongo_piece *piece) {
+  bool any = false;
+  for (size_t i = 0; i < piece->n; i++)
+    if (piece->items[i].done)
+      any = piece->from[i].item->done = true;
+  return any;
 }
 
 int msg_mongo_settle(msg_session *base, const msg_actor *actor, const msg_settle *how,
                      msg_settle_item *items, size_t n, msg_err *err) {
   msg_mongo_session *s = (msg_mongo_session *)base;
-  msg_mongo_split split = {0};
+  struct msg_unit_settle only = {*how, items, n, actor->node, actor->settings->max_attempts, 0};
+  const msg_unit unit = {.settles = &only, .settle_count = 1};
+  const settling w = new_settling(&unit, actor, WHAT[how->verb]);
+  msg_mongo_split split;
   msg_mongo_use u;
-  int rc = msg_mongo_take_bounded(s, WHAT[how->verb], &u, err);
+  int rc = msg_mongo_take_bounded(s, w.what, &u, err);
   if (rc != MSG_OK)
     return rc;
-  rc = msg_mongo_split_of(s, &u, items, n, &split, err);
+  for (size_t i = 0; i < n; i++)
+    items[i].done = false;
+  rc = msg_mongo_split_unit(s, &u, &unit, &split, err);
   for (size_t i = 0; rc == MSG_OK && i < split.n; i++) {
-    msg_mongo_session at = msg_mongo_session_at(s, split.at[i].place);
-    rc = settle_at(&at, &u, actor, how, &split.at[i], err);
+    rc = settle_piece(s, &u, &w, &split.at[i], err);
+    if (report_piece(&split.at[i]) && rc == MSG_OK && how->verb != MSG_SETTLE_EXTEND)
+      follow_up(s, &u, &split.at[i], false);
   }
   msg_mongo_give(&u);
-  msg_mongo_split_done(&split, items, n);
-  if (rc == MSG_OK)
-    msg_mongo_note_settled(s, how->verb, items, n);
   msg_mongo_split_clear(&split);
-  if (rc == MSG_OK)
-    msg_mongo_note_settle_due(s, how);
-  return rc;
+  if (rc != MSG_OK)
+    return rc;
+  msg_mongo_note_settled(s, how->verb, items, n);
+  msg_mongo_note_settle_due(s, how);
+  return MSG_OK;
 }

@@ -430,14 +430,6 @@ static int end_with_runs(msg_mongo_session *s, msg_mongo_use *u, const msg_mongo
   return rc;
 }
 
-int msg_mongo_end(msg_mongo_session *s, msg_mongo_use *u, const msg_mongo_ending *e,
-                  int64_t *matched, msg_err *err) {
-  if (!may_have_runs(e) && !e->on_deleted)
-    return msg_mongo_update(u, s->names.messages, e->what, e->filter, e->change, matched, err);
-  int64_t ignored;
-  return end_with_runs(s, u, e, 1, NULL, matched ? matched : &ignored, err);
-}
-
 size_t msg_mongo_bulk_length(const msg_mongo_ending *endings, size_t count) {
   size_t n = 1;
   for (; n < count && n < MSG_MONGO_BULK_ENDINGS; n++)
@@ -448,13 +440,13 @@ size_t msg_mongo_bulk_length(const msg_mongo_ending *endings, size_t count) {
   return n;
 }
 
-int msg_mongo_end_bulk(msg_mongo_session *s, msg_mongo_use *u, const msg_mongo_ending *endings,
-                       size_t count, int64_t *matched, msg_err *err) {
+int msg_mongo_end(msg_mongo_session *s, msg_mongo_use *u, const msg_mongo_ending *endings,
+                  size_t count, int64_t *matched, msg_err *err) {
   msg_mongo_ending with_runs[MSG_MONGO_BULK_ENDINGS];
   size_t n = 0;
   msg_mongo_bulk bulk = msg_mongo_bulk_begin(u, s->names.messages, endings->what);
   for (const msg_mongo_ending *e = endings; e < endings + count; e++) {
-    if (may_have_runs(e))
+    if (may_have_runs(e) || e->on_deleted)
       with_runs[n++] = *e;
     else
       msg_mongo_bulk_add(&bulk, e->filter, e->change, MSG_MONGO_WRITE_MANY);
@@ -463,7 +455,8 @@ int msg_mongo_end_bulk(msg_mongo_session *s, msg_mongo_use *u, const msg_mongo_e
   int rc = msg_mongo_bulk_finish(&bulk, err);
   if (rc == MSG_OK && n > 0)
     rc = end_with_runs(s, u, with_runs, n, NULL, &recorded, err);
-  *matched += bulk.matched + recorded;
+  if (matched)
+    *matched = bulk.matched + recorded;
   return rc;
 }
 

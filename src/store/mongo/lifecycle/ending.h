@@ -29,15 +29,14 @@ typedef struct msg_mongo_ending {
   void *arg;
 } msg_mongo_ending;
 
-/** Write the ending to the collection of s, as a part of a work. `matched` may be NULL. */
-int msg_mongo_end(msg_mongo_session *s, msg_mongo_use *u, const msg_mongo_ending *ending,
-                  int64_t *matched, msg_err *err);
+/** Write endings to the session's collection, as a part of a work. `matched` may be NULL. If they
+ *  have runs, `count` must not exceed msg_mongo_bulk_length. */
+int msg_mongo_end(msg_mongo_session *s, msg_mongo_use *u, const msg_mongo_ending *endings,
+                  size_t count, int64_t *matched, msg_err *err);
 /** Return how many of the first endings can share their commands. A bulk write is unordered, so it
  *  stops before the second ending of a job. Each of several endings needs items and a change. */
 size_t msg_mongo_bulk_length(const msg_mongo_ending *endings, size_t count);
-/** msg_mongo_end for at most that many endings. This adds the jobs that have ended to *matched. */
-int msg_mongo_end_bulk(msg_mongo_session *s, msg_mongo_use *u, const msg_mongo_ending *endings,
-                       size_t count, int64_t *matched, msg_err *err);
+
 /** Write an ending in transactions of its own, each of a limited size. Without history this is
  *  msg_mongo_write_batch for `n` documents, or msg_mongo_update if n is 0. *matched is also set
  *  after an error, and `matched` may be NULL. */

@@ -235,7 +235,7 @@ static int bury(msg_mongo_session *s, msg_mongo_use *u, struct decision *d, cons
     ...Take(msg_mongo_change_bury("set", NULL)),
     {"$set": {"sq.reason": {"$switch": {"branches": [...Doc(reasons)], "default": ""}}}}]);
   msg_mongo_ending ending = {WHAT, filter, change, "set", .policies = d->policies};
-  return rc == MSG_OK ? msg_mongo_end(s, u, &ending, NULL, err) : rc;
+  return rc == MSG_OK ? msg_mongo_end(s, u, &ending, 1, NULL, err) : rc;
 }
 
 static int move_waiting(msg_mongo_session *s, msg_mongo_use *u, struct decision *d,
@@ -390,18 +390,6 @@ void msg_mongo_sets_find(msg_mongo_session *at, msg_mongo_use *u, const bson_t *
     {"$unwind": "$set"},
     {"$group": {"_id": "$set"}}]);
   msg_mongo_each(u, at->names.messages, WHAT, pipeline, NULL, note_set, sets, NULL);
-}
-
-void msg_mongo_sets_after_ending(msg_mongo_session *at, msg_mongo_use *u, const msg_oid *ids,
-                                 size_t n) {
-  if (!msg_mongo_sets_in_use(at, u))
-    return;
-  msg_texts sets = {0};
-  bson_t filter = BSON_INITIALIZER;
-  msg_mongo_append_ids(&filter, "_id", "$in", ids, n);
-  msg_mongo_sets_find(at, u, &filter, &sets);
-  bson_destroy(&filter);
-  decide(at, u, &sets, false);
 }
 
 void msg_mongo_sets_after_put(msg_mongo_session *s, msg_mongo_use *u, const msg_put *items,

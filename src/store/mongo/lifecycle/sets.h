@@ -14,9 +14,7 @@ void msg_mongo_sets_find(msg_mongo_session *at, msg_mongo_use *u, const bson_t *
                          msg_texts *sets);
 /** Decides about the sets, and about those to which a death spreads. It clears the list. */
 void msg_mongo_sets_decide(msg_mongo_session *s, msg_mongo_use *u, msg_texts *sets);
-/** Does both for messages that may have ended. */
-void msg_mongo_sets_after_ending(msg_mongo_session *at, msg_mongo_use *u, const msg_oid *ids,
-                                 size_t n);
+/** Guards the sets that the sends have joined, and decides about those for which they wait. */
 void msg_mongo_sets_after_put(msg_mongo_session *s, msg_mongo_use *u, const msg_put *items,
                               size_t n);
 /** Decides about some sets that have waiting jobs, if the last such turn was long enough ago.

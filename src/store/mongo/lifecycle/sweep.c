@@ -15,9 +15,9 @@
 #include "store/mongo/format/query.h"
 #include "store/mongo/lifecycle/ending.h"
 #include "store/mongo/lifecycle/finished.h"
+#include "store/mongo/lifecycle/follow_up.h"
 #include "store/mongo/lifecycle/group.h"
 #include "store/mongo/lifecycle/lease.h"
-#include "store/mongo/lifecycle/sets.h"
 #include "store/mongo/lifecycle/skipped.h"
 #include "store/mongo/lifecycle/sweep.h"
 #include "store/mongo/lifecycle/sweep_apart.h"
@@ -45,7 +45,7 @@ struct due {
   msg_texts acked;             /* tokens of leases that are done, */
   msg_texts just_acked;        /* of which these not long ago */
   msg_mongo_documents expired; /* The envelopes of `over`, for the counters. */
-  msg_mongo_groups groups;
+  msg_mongo_affected affected;
   int64_t now_ms;
   bool head_expires; /* A head outlived its ttl while it was claimed, and expires as it returns. */
   bool ends_claims, expires_jobs; /* Only these have runs, and need the policies. */
@@ -62,14 +62,14 @@ static void due_clear(struct due *d) {
   msg_mongo_ids_clear(&d->leased);
   msg_texts_clear(&d->acked);
   msg_texts_clear(&d->just_acked);
-  msg_mongo_groups_clear(&d->groups);
+  msg_mongo_groups_clear(&d->affected.groups);
 }
 
 static int add(struct due *d, msg_mongo_ids *to, const msg_oid *id, const bson_t *doc,
                msg_err *err) {
   if (msg_mongo_ids_add(to, id) != MSG_OK)
     return msg_err_nomem(err);
-  return msg_mongo_groups_add_of(&d->groups, doc, err);
+  return msg_mongo_groups_add_of(&d->affected.groups, doc, err);
 }
 
 static int note(void *arg, const bson_t *doc, msg_err *err) {
@@ -252,12 +252,12 @@ static int move(msg_mongo_session *s, msg_mongo_use *u, struct due *d, msg_err *
   int rc = d->leased.n ? end_leases(s, u, d, err) : MSG_OK;
   if (rc == MSG_OK && d->back.n)
     rc = bring_back(s, u, d, err);
-  if (rc == MSG_OK && d->ends_claims) /* A member may have died. */
-    msg_mongo_sets_after_ending(s, u, d->back.at, d->back.n);
   if (rc == MSG_OK && d->heads.n)
     rc = demote_heads(s, u, &d->heads, err);
-  if (rc == MSG_OK && d->groups.n)
-    rc = msg_mongo_groups_promote(s, u, &d->groups, err);
+  d->affected.ids = d->back.at;
+  d->affected.n = d->ends_claims ? d->back.n : 0; /* A member may have died. */
+  if (rc == MSG_OK)
+    rc = msg_mongo_follow_up(s, u, &d->affected, err);
   if (rc == MSG_OK && d->settled.n)
     rc = note_settled(s, u, &d->settled, err);
   return rc;
@@ -423,15 +423,16 @@ static int remove_or_yield(msg_mongo_session *s, msg_mongo_use *u, sweep_timers 
 /* Adds the number of due messages to *n. Sets *again if moving them makes another one due. */
 static int move_due(msg_mongo_session *s, msg_mongo_use *u, sweep_timers *timers, size_t *n,
                     bool *again, msg_err *err) {
-  struct due d = {.now_ms = msg_mongo_now_ms(s->store)};
+  struct due d = {.now_ms = msg_mongo_now_ms(s->store), .affected.knows_groups = true};
   int rc = look(s, u, &d, err);
   skip_running_claims(s, &d.back);
+  const bool has_groups = d.affected.groups.n > 0;
   size_t count = d.back.n + d.settled.n + d.leased.n;
   if (rc == MSG_OK)
     rc = move(s, u, &d, err);
   if (rc == MSG_OK)
     rc = remove_or_yield(s, u, timers, &d, &count, err);
-  if (rc == MSG_OK && d.groups.n)
+  if (rc == MSG_OK && has_groups)
     msg_mongo_note_grouped(s);
   *n += count;
   *again = d.head_expires;

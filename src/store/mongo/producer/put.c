@@ -13,6 +13,7 @@
 #include "store/mongo/client/fail.h"
 #include "store/mongo/client/pool.h"
 #include "store/mongo/client/write.h"
+#include "store/mongo/lifecycle/follow_up.h"
 #include "store/mongo/lifecycle/group.h"
 #include "store/mongo/lifecycle/sets.h"
 #include "store/mongo/lifecycle/timers.h"
@@ -312,28 +313,23 @@ bool msg_mongo_is_plain(const msg_message *m) {
   return !m->key && !m->group && !m->copied && !msg_message_uses_sets(m);
 }
 
-/* A follower that came while its head went: nobody else would call it. */
-static int groups_at(msg_mongo_session *s, msg_mongo_use *u, const msg_mongo_route *route,
-                     msg_err *err) {
+static int follow_up_at(msg_mongo_session *s, msg_mongo_use *u, const msg_mongo_route *route) {
   msg_mongo_session at = msg_mongo_session_at(s, route->place);
-  msg_mongo_groups g = {0};
-  int rc = MSG_OK;
+  msg_mongo_affected affected = {0};
   for (size_t i = 0; i < route->n; i++) {
     const msg_message *m = route->items[i]->message;
-    if (m->group && m->exclusive && !route->items[i]->existed &&
-        !msg_mongo_groups_add(&g, m->topic, m->group))
-      rc = msg_err_nomem(err);
+    if (m->group && m->exclusive && !route->items[i]->existed)
+      (void)msg_mongo_groups_add(&affected.groups, m->topic, m->group);
   }
-  if (rc == MSG_OK && g.n)
-    rc = msg_mongo_groups_promote(&at, u, &g, err);
-  msg_mongo_groups_clear(&g);
-  return rc;
+  return msg_mongo_follow_up(&at, u, &affected, NULL);
 }
 
-void msg_mongo_put_groups(msg_mongo_session *s, msg_mongo_use *u, const msg_mongo_routes *r) {
+void msg_mongo_put_follow_up(msg_mongo_session *s, msg_mongo_use *u, const msg_mongo_routes *r,
+                             const msg_put *items, size_t n) {
   int rc = MSG_OK;
   for (size_t i = 0; rc == MSG_OK && i < r->n; i++)
-    rc = groups_at(s, u, &r->at[i], NULL);
+    rc = follow_up_at(s, u, &r->at[i]);
+  msg_mongo_sets_after_put(s, u, items, n);
 }
 
 void msg_mongo_note_jobs(msg_mongo_session *s, const msg_fanout *jobs) {
@@ -349,10 +345,8 @@ static int put_many(msg_mongo_session *s, msg_mongo_use *u, msg_mongo_putting *p
     rc = msg_mongo_routes_ready(s, u, p->routes, err);
   if (rc == MSG_OK)
     rc = msg_mongo_transact(s, u, "send", msg_mongo_put_work, p, err);
-  if (rc == MSG_OK) /* they are sent, whatever comes of this: the sweeper repairs groups too */
-    msg_mongo_put_groups(s, u, p->routes);
   if (rc == MSG_OK)
-    msg_mongo_sets_after_put(s, u, p->items, p->n);
+    msg_mongo_put_follow_up(s, u, p->routes, p->items, p->n);
   return rc;
 }
 

@@ -23,8 +23,10 @@ int msg_mongo_put_unit(msg_mongo_session *s, const msg_actor *actor, msg_unit *u
 /** A work: adds all of them. */
 int msg_mongo_put_work(msg_mongo_session *s, msg_mongo_use *u, void *putting, msg_err *err);
 
-/** After the transaction: a group whose head went meanwhile gets another. */
-void msg_mongo_put_groups(msg_mongo_session *s, msg_mongo_use *u, const msg_mongo_routes *r);
+/** Call this after the transaction. A group whose head has gone meanwhile gets another, and a job
+ *  whose set is complete stops waiting. The sweep repeats both, so no error is reported. */
+void msg_mongo_put_follow_up(msg_mongo_session *s, msg_mongo_use *u, const msg_mongo_routes *r,
+                             const msg_put *items, size_t n);
 /** After the transaction, this counts the jobs that were added and notes when they fall due. */
 void msg_mongo_note_jobs(msg_mongo_session *s, const msg_fanout *jobs);
 /** `now_ms` in place of when the call was made; a given delivery time stays. Borrows from m. */

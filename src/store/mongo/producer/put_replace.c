@@ -102,7 +102,7 @@ static int delete_here(msg_mongo_session *s, msg_mongo_use *u, void *arg, msg_er
     msg_mongo_append_ids(filter, "_id", "$in", replaced->ids.at + start, end - start);
     msg_mongo_ending ending = {"send", filter, .error = MSG_RUN_REPLACED,
                                .keep_ms = replaced->keep_ms[start]};
-    rc = msg_mongo_end(s, u, &ending, NULL, err);
+    rc = msg_mongo_end(s, u, &ending, 1, NULL, err);
   }
   return rc;
 }
