@@ -1,7 +1,7 @@
 """What was handed out is marked behind it: what comes again, and what does not."""
 import json
 
-from harness import OwnServer, main, support, until
+from harness import OwnServer, clock, home, main, support, until
 
 ALL = "SELECT value FROM msg_await('news', ?, 1000)"
 
@@ -92,6 +92,31 @@ class Seen(OwnServer):
             until(lambda: self.processed_by() == [["n"]])
             self.assertIsNone(n.wait("news", 500))
             self.admin.delete(self.database, "msg", {})
+
+    def test_a_steady_stream_does_not_hold_up_the_marks_of_other_collections(self):
+        topics = ["quiet1", "busy", "quiet2"]
+        sender = self.db("multi-sender", {"layout": "multi"})
+        link = self.link()
+        reader = self.db("reader", {"layout": "multi"})
+
+        def hand_out(topic, value):
+            sender.send(topic, value, ttl_ms=600000)
+            self.assertEqual(reader.wait(topic, 10000)["value"], value)
+
+        def stream_during_each_write(command):
+            if command.name == "update" and command.collection in [home(t, "multi") for t in topics]:
+                hand_out("busy", "more")
+
+        for topic in topics:
+            reader.one("SELECT msg_listen(?)", topic)
+        with clock.paused():  # No pause of the marker ends by itself.
+            for topic in topics:
+                hand_out(topic, "watched")
+            link.note = stream_during_each_write
+            clock.shared.elapse(2000)
+            marked = {"value": "watched", "processed_by": "reader"}
+            until(lambda: all(self.find(marked, home(topic, "multi")) for topic in topics))
+            del link.note
 
     def test_so_many_without_a_mark_that_a_look_waits(self):
         count = 6500

@@ -36,6 +36,7 @@ typedef struct msg_mongo_place {
   struct msg_mongo_send_queue *send_queue;     /* producer/put_combine.c */
   struct msg_mongo_sweep_timers *sweep_timers; /* lifecycle/sweep.c */
   struct msg_mongo_seer *seers;                /* lifecycle/seen_marks.c */
+  int seen_refusals;                           /* lifecycle/seen_marker.c */
   msg_mongo_ids claiming;                      /* consumer/claim_hold.c; sorted ids being claimed */
   struct msg_mongo_finished_list {             /* lifecycle/finished.c */
     struct msg_mongo_finished *at;

@@ -93,9 +93,9 @@ typedef struct msg_mongo_receipts {
   uint64_t awaited; /* A flush waits for the receipts up to this number. */
   int64_t first_ms; /* when the oldest unwritten receipt was added */
   int64_t due_ms;   /* the worker collects receipts until then */
-  bool behind;      /* the last batch was full, so the next one does not wait */
+  bool behind;      /* A batch was full or a flush waits, so the next pass begins at once. */
   bool failed;      /* the last write failed */
-  int refusals;     /* writes that the server refused since the last success */
+  struct msg_mongo_place *next_place; /* The pass goes on here. This is NULL between passes. */
 } msg_mongo_receipts;
 
 typedef struct msg_mongo_store {

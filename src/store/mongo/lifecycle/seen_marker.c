@@ -117,22 +117,28 @@ static int mark_seen(msg_mongo_use *u, const msg_mongo_seen_list *l) {
 
 /* ---- the worker's task ---- */
 
+/* A pass writes one batch for each collection. Only then does the worker pause to collect more, so
+ * that a steady stream on one collection does not hold up the others. */
 bool msg_mongo_marks_try_locked(msg_mongo_store *store, int64_t *next_ms) {
   msg_mongo_receipts *r = &store->receipts;
-  if (!r->behind && r->due_ms > msg_clock_mono_ms() && !store->worker.stop) {
-    if (r->due_ms < *next_ms)
-      *next_ms = r->due_ms;
-    return false;
+  const bool is_within_pass = r->next_place != NULL;
+  if (!is_within_pass) {
+    if (!r->behind && r->due_ms > msg_clock_mono_ms() && !store->worker.stop) {
+      *next_ms = BSON_MIN(*next_ms, r->due_ms);
+      return false;
+    }
+    r->due_ms = r->first_ms = 0;
+    r->behind = false;
   }
   msg_mongo_seen_list l;
-  r->due_ms = r->first_ms = 0;
-  msg_mongo_marks_gather_locked(store, BATCH, &l, &r->behind);
+  bool full;
+  msg_mongo_marks_gather_locked(store, BATCH, &l, &full);
+  r->behind = r->behind || full;
   if (!l.place) {
     if (r->due_ms && r->due_ms < *next_ms)
       *next_ms = r->due_ms;
-    return false;
+    return is_within_pass; /* The collections at its beginning may have more by now. */
   }
-
   /* A few receipts are a plain write, which waits behind an orphaned transaction. This thread
    * ends those for the whole process, so its first try is short. */
   bool brief = store->replicated && !r->failed && count_of(&l) < MSG_MONGO_BATCH_MIN;
@@ -150,8 +156,8 @@ bool msg_mongo_marks_try_locked(msg_mongo_store *store, int64_t *next_ms) {
 
   /* Receipts are kept while the server is unreachable, and dropped if it keeps refusing them. */
   r->failed = rc != MSG_OK;
-  r->refusals = rc == MSG_OK ? 0 : r->refusals + (rc != MSG_UNAVAILABLE);
-  msg_mongo_marks_written_locked(&l, rc == MSG_OK || r->refusals > FORGET_TRIES);
+  l.place->seen_refusals = rc == MSG_OK ? 0 : l.place->seen_refusals + (rc != MSG_UNAVAILABLE);
+  msg_mongo_marks_written_locked(&l, rc == MSG_OK || l.place->seen_refusals > FORGET_TRIES);
   msg_cond_broadcast(store->worker.changed);
   msg_mongo_seen_list_clear(&l);
   if (rc != MSG_OK)

@@ -153,7 +153,7 @@ void msg_mongo_seen_flush_within(msg_mongo_session *s, int64_t timeout_ms) {
   msg_mutex_lock(s->store->mtx);
   const uint64_t upto = s->store->receipts.handed;
   if (any_handed_locked(s, upto)) { /* now */
-    s->store->receipts.due_ms = 0;
+    s->store->receipts.behind = true;
     s->store->receipts.awaited = upto;
     msg_cond_broadcast(s->store->worker.changed);
   }
@@ -241,16 +241,18 @@ void msg_mongo_marks_gather_locked(msg_mongo_store *store, size_t max, msg_mongo
   gathering g = {.store = store, .now_ms = msg_clock_mono_ms()};
   *out = (msg_mongo_seen_list){0};
   *full = false;
-  for (msg_mongo_place *p = store->places; p && out->n == 0; p = p->next) {
+  msg_mongo_place *p = store->receipts.next_place ? store->receipts.next_place : store->places;
+  for (; p && out->n == 0; p = p->next) {
     for (msg_mongo_seer *seer = p->seers; seer; seer = seer->next) {
       gather_of(&g, seer, false, max, out, full);
       gather_of(&g, seer, true, max, out, full);
     }
     out->place = p;
   }
+  store->receipts.next_place = p;
   if (out->n == 0)
     out->place = NULL;
-  if (out->n == 0 && g.left_young)
+  if (g.left_young)
     linger_locked(store);
 }
 

@@ -50,8 +50,9 @@ typedef struct msg_mongo_seen_list {
   size_t n, cap;
 } msg_mongo_seen_list;
 
-/** The marks of one place to write next, at most `max` of a node; nodes that have seen the same are
- *  one. *full: there are more. Holds: the store's mtx. */
+/** Returns the marks of the next collection that has some to write, at most `max` of a node. Nodes
+ *  that have seen the same share an entry. *full says that there are more. A pass over the
+ *  collections ends when receipts.next_place becomes NULL. The caller holds the store's mtx. */
 void msg_mongo_marks_gather_locked(msg_mongo_store *store, size_t max, msg_mongo_seen_list *out,
                                    bool *full);
 /** They are written; or not, and wait again. Holds: the store's mtx. */

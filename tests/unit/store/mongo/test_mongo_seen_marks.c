@@ -159,6 +159,24 @@ static void a_young_receipt_waits_unless_a_flush_asks_for_it(void **state) {
   assert_true(r->store.receipts.due_ms > 0);
 }
 
+static void a_pass_visits_each_collection_once(void **state) {
+  struct rig *r = *state;
+  msg_mongo_place quiet = {.queue = &r->queue};
+  msg_mongo_seen_list l;
+  r->place.next = r->session.place = &quiet;
+  take(r, "quiet", "1", true);
+  r->session.place = &r->place;
+  take(r, "busy", "2", true);
+  assert_string_equal(gather(r, 9, &l), "busy:2");
+  take(r, "busy", "3", true);
+  written(r, &l, true);
+  assert_string_equal(gather(r, 9, &l), "quiet:1");
+  written(r, &l, true);
+  assert_null(r->store.receipts.next_place);
+  assert_string_equal(gather(r, 9, &l), "busy:3");
+  written(r, &l, true);
+}
+
 int main(void) {
 #define TEST(t) cmocka_unit_test_setup_teardown(t, setup, teardown)
   const struct CMUnitTest tests[] = {
@@ -167,6 +185,7 @@ int main(void) {
       TEST(a_young_receipt_waits_unless_a_flush_asks_for_it),
       TEST(what_is_written_goes_and_what_is_not_stays),
       TEST(who_has_seen_the_same_is_one),
+      TEST(a_pass_visits_each_collection_once),
   };
   return cmocka_run_group_tests(tests, NULL, NULL);
 }
