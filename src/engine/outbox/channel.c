@@ -1,83 +1,8 @@
-/* channel.c - opening a channel, and keeping up with the host's files. */
+/* channel.c - opening and closing a channel. */
 #include "engine/outbox/channel.h"
-
-#include <string.h>
 
 #include "base/mem.h"
 #include "base/str.h"
-
-/* Stops the relays of detached files, once they have delivered everything. */
-static void release_detached(msg_channel *channel) {
-  const msg_txn *txn = channel->txn;
-  for (msg_channel_file **link = &channel->files; *link;) {
-    msg_channel_file *f = *link;
-    bool needed = msg_relay_get_status(f->relay).count > 0 || txn->recorded ||
-                  txn->ops->is_attached(txn->host, &msg_relay_backlog(f->relay)->file);
-    for (size_t i = 0; !needed && i < txn->buffer.n; i++)
-      needed = txn->buffer.at[i]->discard_file == f;
-    if (needed) {
-      link = &f->next;
-      continue;
-    }
-    *link = f->next;
-    msg_relay_release(f->relay);
-    msg_free(f);
-  }
-}
-
-int msg_channel_attach(msg_channel *channel, const msg_outbox_file *file, msg_channel_file **out,
-                       msg_err *err) {
-  msg_outbox_file wanted = *file;
-  wanted.read_only = file->read_only || channel->read_only;
-  release_detached(channel);
-  msg_channel_file **link = &channel->files;
-  for (; *link; link = &(*link)->next) {
-    const msg_outbox_file *known = &msg_relay_backlog((*link)->relay)->file;
-    if (known->read_only == wanted.read_only && strcmp(known->path, wanted.path) == 0 &&
-        channel->txn->ops->is_attached(channel->txn->host, known))
-      break;
-  }
-  if (!*link) {
-    msg_channel_file *f = msg_zalloc(sizeof *f);
-    if (!f) {
-      msg_err_nomem(err);
-      return MSG_NOMEM;
-    }
-    int rc = msg_relay_acquire(channel->store, &channel->settings, channel->txn->ops, &wanted,
-                               channel->destination, &f->relay, err);
-    if (rc != MSG_OK) {
-      msg_free(f);
-      return rc;
-    }
-    *link = f;
-  }
-  *out = *link;
-  return MSG_OK;
-}
-
-int msg_channel_refresh(msg_channel *channel, enum msg_refresh what, msg_err *err) {
-  const msg_txn *txn = channel->txn;
-  msg_outbox_file file;
-  int result = MSG_NOTFOUND;
-  /* After a busy COMMIT the host would show rows that are not committed. */
-  if (txn->recorded)
-    return MSG_OK;
-  release_detached(channel);
-  for (int i = 0; txn->ops->file(txn->host, i, &file); i++) {
-    msg_channel_file *f;
-    if (!file.path[0])
-      continue;
-    int rc = msg_channel_attach(channel, &file, &f, err);
-    if (rc == MSG_OK)
-      rc = msg_backlog_refresh(msg_relay_backlog(f->relay), txn->host, what,
-                               channel->settings.busy_timeout_ms, err);
-    if (rc == MSG_OK)
-      result = MSG_OK;
-    else if (rc != MSG_NOTFOUND)
-      return rc;
-  }
-  return result;
-}
 
 /* A file that cannot be read now does not stop the node: the relay reads it later. */
 static int catch_up(msg_channel *channel, enum msg_relay_wait how, int64_t timeout_ms,
@@ -90,15 +15,6 @@ static int catch_up(msg_channel *channel, enum msg_relay_wait how, int64_t timeo
   for (const msg_channel_file *f = channel->files; rc == MSG_OK && f; f = f->next)
     rc = msg_relay_wait(f->relay, how, timeout_ms, call ? call : &channel->own_call, err);
   return rc;
-}
-
-bool msg_channel_holds_write_lock(const void *channel) {
-  const msg_channel *c = channel;
-  msg_outbox_file file;
-  for (int i = 0; c->txn->ops->file(c->txn->host, i, &file); i++)
-    if (file.path[0] && file.written)
-      return true;
-  return c->main_lock != NULL;
 }
 
 bool msg_channel_offline(const msg_channel *channel) {

@@ -69,16 +69,23 @@ void msg_channel_finish(msg_channel *channel);
 void msg_channel_close(msg_channel *channel);
 /** Does the open transaction still need the channel? NULL is allowed. */
 bool msg_channel_is_busy(const msg_channel *channel);
+/** Is the setting `offline` on, or is the store known to be unreachable? */
+bool msg_channel_offline(const msg_channel *channel);
+/** Waits until the store has everything that was committed to the host's files. */
+int msg_channel_drain(msg_channel *channel, const msg_call *call, msg_err *err);
+
+/* ---- files.c ---- */
+
 int msg_channel_attach(msg_channel *channel, const msg_outbox_file *file, msg_channel_file **out,
                        msg_err *err);
 /** Catches up with every file of the host. Returns MSG_NOTFOUND if none has an outbox table. */
 int msg_channel_refresh(msg_channel *channel, enum msg_refresh what, msg_err *err);
 /** Tells whether the host or the channel holds the write lock of one of the host's files. */
 bool msg_channel_holds_write_lock(const void *channel);
-/** Is the setting `offline` on, or is the store known to be unreachable? */
-bool msg_channel_offline(const msg_channel *channel);
-/** Waits until the store has everything that was committed to the host's files. */
-int msg_channel_drain(msg_channel *channel, const msg_call *call, msg_err *err);
+/** Holds the write lock of main, so that no settlement commits there. This does nothing if the host
+ *  has that lock itself, or if it cannot be had. Errors: MSG_BUSY, MSG_NOMEM. */
+int msg_channel_lock_main(msg_channel *channel, msg_err *err);
+void msg_channel_unlock_main(msg_channel *channel);
 
 /* ---- writes.c ---- */
 
@@ -130,10 +137,6 @@ int msg_channel_check_steps(msg_channel *channel, const msg_unit *unit, msg_err 
 
 /* ---- order.c ---- */
 
-/** Holds the write lock of main, so that no settlement commits there. This does nothing if the host
- *  has that lock itself, or if it cannot be had. Errors: MSG_BUSY, MSG_NOMEM. */
-int msg_channel_lock_main(msg_channel *channel, msg_err *err);
-void msg_channel_unlock_main(msg_channel *channel);
 /** Waits for the delivery of what the host's files hold about the job. If `job` is NULL, this waits
  *  for every settlement. Errors: MSG_NOTFOUND if the open transaction has ended the job, or if its
  *  acknowledgement is in the outbox; MSG_BUSY; those of msg_relay_wait. */

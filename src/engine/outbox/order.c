@@ -12,27 +12,6 @@ static int only_temporary(int rc) {
   return rc == MSG_BUSY || rc == MSG_NOMEM || rc == MSG_INTERRUPTED ? rc : MSG_OK;
 }
 
-int msg_channel_lock_main(msg_channel *channel, msg_err *err) {
-  const msg_txn *txn = channel->txn;
-  msg_outbox_file file;
-  msg_channel_file *attached;
-  txn->ops->file(txn->host, 0, &file);
-  if (!channel->settings.outbox || !file.path[0] || file.written || file.read_only)
-    return MSG_OK;
-  int rc = msg_channel_attach(channel, &file, &attached, err);
-  if (rc != MSG_OK)
-    return rc;
-  const msg_backlog *b = msg_relay_backlog(attached->relay);
-  return only_temporary(b->ops->open(txn->host, &b->file, b->destination, MSG_OUTBOX_LOCK,
-                                     channel->settings.busy_timeout_ms, &channel->main_lock, err));
-}
-
-void msg_channel_unlock_main(msg_channel *channel) {
-  if (channel->main_lock)
-    channel->txn->ops->close(channel->main_lock);
-  channel->main_lock = NULL;
-}
-
 /* What waits in one file's outbox, in rising order of importance. */
 enum waiting { NOTHING, WRITE, ACKNOWLEDGEMENT };
 
