@@ -87,6 +87,15 @@ bool msg_channel_holds_write_lock(const void *channel);
 int msg_channel_lock_main(msg_channel *channel, msg_err *err);
 void msg_channel_unlock_main(msg_channel *channel);
 
+/* ---- lookup.c ---- */
+
+/** Reads the items' messages that are in one of `states`, without their values, sorted by id.
+ *  Java's locks cost a second query, which a caller that needs a claim's token can spare. */
+int msg_channel_read_messages(msg_channel *channel, const msg_settle_item *items, size_t n,
+                              unsigned states, bool locks, msg_list *out, msg_err *err);
+/** Searches a result of msg_channel_read_messages. Returns NULL if the message is not in it. */
+const msg_message *msg_channel_find_message(const msg_list *sorted, const msg_oid *id);
+
 /* ---- writes.c ---- */
 
 /** Buffers the unit, which takes effect when the transaction commits. */

@@ -1,10 +1,8 @@
 /* writes.c - buffering units of writes, and asking the store whose a claim is. */
-#include <stdlib.h>
 #include <string.h>
 
 #include "base/mem.h"
 #include "base/process.h"
-#include "base/sort.h"
 #include "base/str.h"
 #include "engine/outbox/channel.h"
 #include "model/subscription.h"
@@ -141,60 +139,16 @@ int msg_channel_discard(msg_channel *channel, int64_t file, int64_t seq, int64_t
 
 enum { CLAIMED = 1U << MSG_STATE_CLAIMED };
 
-static int compare_ids(const void *a, const void *b) {
-  return msg_oid_cmp(&((const msg_message *)a)->id, &((const msg_message *)b)->id);
-}
-
-/* Reads the items' messages that are in one of `states`, without their values, sorted by id.
- * Java's locks cost a second query, which a caller that needs a claim's token can spare. */
-static int read_messages(msg_channel *channel, const msg_settle_item *items, size_t n,
-                         unsigned states, bool locks, msg_list *out, msg_err *err) {
-  msg_filter filter;
-  msg_find *find = NULL;
-  msg_filter_init(&filter);
-  filter.states = states;
-  filter.bare = true;
-  filter.ignores_locks = !locks;
-  filter.unused = MSG_FIELDS_PAYLOAD;
-  int rc = MSG_OK;
-  for (size_t i = 0; rc == MSG_OK && i < n; i++)
-    rc = msg_filter_add_id(&filter, &items[i].id);
-  rc = rc == MSG_OK ? channel->session->ops->admin.find(channel->session, &filter, &find, err)
-                    : msg_err_nomem(err);
-  msg_filter_clear(&filter);
-  if (!find)
-    return rc;
-  msg_message m;
-  while (rc == MSG_OK && (rc = find->ops->find_next(find, &m, err)) == MSG_OK) {
-    bool wanted = (states & 1U << m.state) != 0;
-    msg_message *slot = wanted ? msg_list_add(out) : NULL;
-    if (slot) {
-      *slot = m;
-      continue;
-    }
-    rc = wanted ? msg_err_nomem(err) : MSG_OK;
-    msg_message_clear(&m);
-  }
-  find->ops->find_close(find);
-  msg_sort(out->at, out->n, sizeof *out->at, compare_ids);
-  return rc == MSG_NOTFOUND ? MSG_OK : rc;
-}
-
 int msg_channel_read_claims(msg_channel *channel, const msg_settle_item *items, size_t n,
                             msg_list *out, msg_err *err) {
-  return read_messages(channel, items, n, CLAIMED, false, out, err);
-}
-
-static const msg_message *find_message(const msg_list *sorted, const msg_oid *id) {
-  msg_message key = {.id = *id};
-  return sorted->n ? bsearch(&key, sorted->at, sorted->n, sizeof key, compare_ids) : NULL;
+  return msg_channel_read_messages(channel, items, n, CLAIMED, false, out, err);
 }
 
 /* Returns the claim that `node` may settle with the item, or NULL. A claim without a token is the
  * lock of a Java node, which only an operator may free. */
 static const msg_message *find_claim(const msg_list *claims, const msg_settle_item *item,
                                      enum msg_settle_verb verb, const char *node) {
-  const msg_message *m = find_message(claims, &item->id);
+  const msg_message *m = msg_channel_find_message(claims, &item->id);
   if (!m || verb == MSG_SETTLE_FREE)
     return m;
   bool matches =
@@ -258,7 +212,7 @@ int msg_channel_await_members(msg_channel *channel, const msg_call *call,
   if (!members_wait)
     return MSG_OK;
   msg_list claims = MSG_LIST_INIT;
-  int rc = read_messages(channel, items, n, CLAIMED, true, &claims, err);
+  int rc = msg_channel_read_messages(channel, items, n, CLAIMED, true, &claims, err);
   for (size_t i = 0; i < claims.n; i++)
     settles_member = settles_member || claims.at[i].part_of;
   msg_list_clear(&claims);
@@ -343,7 +297,8 @@ static int buffer_settles(msg_channel *channel, const msg_actor *actor, const ms
     reads = reads || !items[i].claim;
   int rc = msg_channel_await_settles(channel, items, n, err);
   if (rc == MSG_OK && reads)
-    rc = read_messages(channel, items, n, CLAIMED, how->verb == MSG_SETTLE_FREE, &claims, err);
+    rc = msg_channel_read_messages(channel, items, n, CLAIMED, how->verb == MSG_SETTLE_FREE,
+                                   &claims, err);
   for (size_t i = 0; rc == MSG_OK && i < n; i++) {
     const msg_message *claim =
         reads ? find_claim(&claims, &items[i], how->verb, actor->node) : items[i].claim;
@@ -458,7 +413,7 @@ static bool is_deliverable(void *arg, size_t i, const msg_message *m) {
   const struct redelivery *r = arg;
   if (i < r->from || m->attempts <= 1)
     return true;
-  const msg_message *now = find_message(&r->stored, &m->id);
+  const msg_message *now = msg_channel_find_message(&r->stored, &m->id);
   if (!now && r->undoes)
     r->undoes->ops->transaction.undo_claim(r->undoes, m);
   return now && (now->state != MSG_STATE_CLAIMED || strcmp(now->token, m->token) == 0);
@@ -491,7 +446,7 @@ int msg_channel_drop_acked(msg_channel *channel, const msg_call *call, msg_list 
     rc =
         msg_relay_wait(f->relay, MSG_RELAY_PROGRESS, channel->settings.write_timeout_ms, call, err);
   if (rc == MSG_OK)
-    rc = read_messages(channel, items, n, UNACKED, true, &r.stored, err);
+    rc = msg_channel_read_messages(channel, items, n, UNACKED, true, &r.stored, err);
   r.undoes = rc == MSG_OK ? NULL : channel->session;
   msg_list_keep(claimed, is_deliverable, &r);
   msg_list_clear(&r.stored);

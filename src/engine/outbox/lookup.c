@@ -1,0 +1,47 @@
+/* lookup.c - asking the store for the state of the jobs that a call settles or has claimed. */
+#include <stdlib.h>
+
+#include "base/sort.h"
+#include "engine/outbox/channel.h"
+
+static int compare_ids(const void *a, const void *b) {
+  return msg_oid_cmp(&((const msg_message *)a)->id, &((const msg_message *)b)->id);
+}
+
+int msg_channel_read_messages(msg_channel *channel, const msg_settle_item *items, size_t n,
+                              unsigned states, bool locks, msg_list *out, msg_err *err) {
+  msg_filter filter;
+  msg_find *find = NULL;
+  msg_filter_init(&filter);
+  filter.states = states;
+  filter.bare = true;
+  filter.ignores_locks = !locks;
+  filter.unused = MSG_FIELDS_PAYLOAD;
+  int rc = MSG_OK;
+  for (size_t i = 0; rc == MSG_OK && i < n; i++)
+    rc = msg_filter_add_id(&filter, &items[i].id);
+  rc = rc == MSG_OK ? channel->session->ops->admin.find(channel->session, &filter, &find, err)
+                    : msg_err_nomem(err);
+  msg_filter_clear(&filter);
+  if (!find)
+    return rc;
+  msg_message m;
+  while (rc == MSG_OK && (rc = find->ops->find_next(find, &m, err)) == MSG_OK) {
+    bool wanted = (states & 1U << m.state) != 0;
+    msg_message *slot = wanted ? msg_list_add(out) : NULL;
+    if (slot) {
+      *slot = m;
+      continue;
+    }
+    rc = wanted ? msg_err_nomem(err) : MSG_OK;
+    msg_message_clear(&m);
+  }
+  find->ops->find_close(find);
+  msg_sort(out->at, out->n, sizeof *out->at, compare_ids);
+  return rc == MSG_NOTFOUND ? MSG_OK : rc;
+}
+
+const msg_message *msg_channel_find_message(const msg_list *sorted, const msg_oid *id) {
+  msg_message key = {.id = *id};
+  return sorted->n ? bsearch(&key, sorted->at, sorted->n, sizeof key, compare_ids) : NULL;
+}
