@@ -144,7 +144,7 @@ int msg_channel_confirm_step(msg_channel *channel, const msg_step *step, int64_t
  *  Errors: MSG_EXISTS, MSG_LOCKED. */
 int msg_channel_check_steps(msg_channel *channel, const msg_unit *unit, msg_err *err);
 
-/* ---- order.c ---- */
+/* ---- barrier.c ---- */
 
 /** Waits for the delivery of what the host's files hold about the job. If `job` is NULL, this waits
  *  for every settlement. Errors: MSG_NOTFOUND if the open transaction has ended the job, or if its

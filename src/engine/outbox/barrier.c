@@ -1,4 +1,4 @@
-/* order.c - keeps a write that goes straight to the server from overtaking the outbox.
+/* barrier.c - keeps a write that goes straight to the server from overtaking the outbox.
  *
  * The server knows nothing of a settlement that has committed but is not delivered. A write about
  * the same job therefore looks at the host's files first. */
