@@ -1,88 +1,162 @@
-/* barrier.c - keeps a write that goes straight to the server from overtaking the outbox.
- *
- * The server knows nothing of a settlement that has committed but is not delivered. A write about
- * the same job therefore looks at the host's files first. */
-#include "engine/outbox/channel.h"
+#include "engine/outbox/barrier.h"
 
 /* A row of another process may be delivered already, which the relay finds out within this time. */
 enum { RECEIPTS_MS = 100 };
 
-/* A locked file may hold a settlement. One that this node can never read must not stop it. */
-static int only_temporary(int rc) {
-  return rc == MSG_BUSY || rc == MSG_NOMEM || rc == MSG_INTERRUPTED ? rc : MSG_OK;
+/* These are sets of the results of msg_channel_refresh. */
+enum {
+  NO_LOAD = 0,
+  BUSY = 1U << MSG_BUSY,
+  NO_TABLE = 1U << MSG_NOTFOUND,
+  ABORTED = 1U << MSG_NOMEM | 1U << MSG_INTERRUPTED
+};
+
+/* This says what a call does at each file. */
+enum action {
+  WAIT,         /* It waits without scanning the backlog. */
+  SCAN,         /* It waits if a scan finds one of the barrier's rows. */
+  ASK_RECEIPTS, /* It does the same, but a wait of RECEIPTS_MS comes first. */
+  ASK_STORE     /* If a scan finds a row, the store tells whether the call has to wait. */
+};
+
+static const struct rule {
+  /* Loading the rows of other processes ends the call with these results. It ignores the others,
+   * because a file that this node can never read must not stop it. */
+  unsigned load_stops;
+  enum action action;
+  enum msg_relay_wait wait;
+} RULES[] = {
+    [MSG_BARRIER_ALL] = {ABORTED, WAIT, MSG_RELAY_PROGRESS},
+    [MSG_BARRIER_OPEN] = {ABORTED, WAIT, MSG_RELAY_BRIEFLY},
+    [MSG_BARRIER_REDELIVERY] = {BUSY | NO_TABLE, WAIT, MSG_RELAY_PROGRESS},
+    [MSG_BARRIER_JOB] = {BUSY | ABORTED, ASK_RECEIPTS, MSG_RELAY_PROGRESS},
+    [MSG_BARRIER_SETTLEMENTS] = {BUSY | ABORTED, ASK_RECEIPTS, MSG_RELAY_PROGRESS},
+    [MSG_BARRIER_CLAIMS] = {NO_LOAD, SCAN, MSG_RELAY_PROGRESS},
+    [MSG_BARRIER_MEMBERS] = {NO_LOAD, ASK_STORE, MSG_RELAY_PROGRESS},
+    [MSG_BARRIER_OWN_ROWS] = {NO_LOAD, SCAN, MSG_RELAY_BRIEFLY},
+};
+
+/* --- scanning a backlog -------------------------------------------------------------------- */
+
+/* A scan returns the last of these values that applies to one of the barrier's rows. */
+enum finding { NOTHING, WAITING_ROW, ACKNOWLEDGEMENT, REFUSED_STEP };
+
+static bool names_job(const msg_channel *channel, const msg_barrier *barrier, const msg_oid *id) {
+  if (barrier->kind == MSG_BARRIER_JOB)
+    return msg_oid_cmp(id, barrier->job) == 0;
+  for (size_t i = 0; i < barrier->n; i++)
+    if (msg_oid_cmp(id, &barrier->items[i].id) == 0)
+      return true;
+  return msg_buffer_find_id(&channel->txn->buffer, channel->store, id, true) != NULL;
 }
 
-/* What waits in one file's outbox, in rising order of importance. */
-enum waiting { NOTHING, WRITE, ACKNOWLEDGEMENT };
-
-static enum waiting classify(const msg_entry *entry, const msg_oid *job) {
+static bool names_row(const msg_channel *channel, const msg_barrier *barrier,
+                      const msg_outbox_row *row) {
+  const bool settles = msg_record_settles(row->body, row->size);
   msg_oid id;
-  msg_record record;
-  if (!job)
-    return msg_record_settles(entry->body, entry->row.size) ? WRITE : NOTHING;
-  if (!msg_record_id(entry->body, entry->row.size, &id) || msg_oid_cmp(&id, job) != 0)
-    return NOTHING;
-  if (!msg_record_settles(entry->body, entry->row.size) ||
-      msg_record_decode(entry->body, entry->row.size, &record, NULL) != MSG_OK)
-    return WRITE;
-  bool acknowledges = record.how.verb == MSG_SETTLE_ACK;
-  msg_record_clear(&record);
-  return acknowledges ? ACKNOWLEDGEMENT : WRITE;
+  switch (barrier->kind) {
+  case MSG_BARRIER_SETTLEMENTS: return settles;
+  case MSG_BARRIER_JOB:
+    return msg_record_id(row->body, row->size, &id) && names_job(channel, barrier, &id);
+  case MSG_BARRIER_CLAIMS:
+    return (settles ? msg_record_id : msg_record_step_id)(row->body, row->size, &id) &&
+           names_job(channel, barrier, &id);
+  default: return true; /* The scan selects the rows of the other kinds by their serials. */
+  }
 }
 
-static enum waiting find_waiting(msg_relay *relay, const msg_oid *job) {
-  const msg_backlog *b = msg_relay_backlog(relay);
-  enum waiting found = NOTHING;
+static bool is_acknowledgement(const msg_outbox_row *row) {
+  msg_record record;
+  if (!msg_record_settles(row->body, row->size) ||
+      msg_record_decode(row->body, row->size, &record, NULL) != MSG_OK)
+    return false;
+  const bool acknowledges = record.how.verb == MSG_SETTLE_ACK;
+  msg_record_clear(&record);
+  return acknowledges;
+}
+
+static enum finding scan(const msg_channel *channel, const msg_barrier *barrier,
+                         const msg_channel_file *f) {
+  const msg_backlog *b = msg_relay_backlog(f->relay);
+  const enum msg_barrier_kind kind = barrier->kind;
+  const enum finding enough = kind == MSG_BARRIER_JOB ? ACKNOWLEDGEMENT : WAITING_ROW;
+  enum finding found = NOTHING;
   msg_mutex_lock(b->mtx);
-  for (const msg_entry *entry = b->waiting.first; entry; entry = entry->next) {
-    enum waiting next = classify(entry, job);
-    found = next > found ? next : found;
-  }
+  /* An older version refuses every step, so a refused step gets another attempt. */
+  for (const msg_entry *e = b->refused.first; kind == MSG_BARRIER_CLAIMS && e; e = e->next)
+    if (!msg_record_settles(e->row.body, e->row.size) && names_row(channel, barrier, &e->row))
+      found = REFUSED_STEP;
+  const uint64_t last_serial = kind == MSG_BARRIER_OWN_ROWS  ? f->last_serial
+                               : kind == MSG_BARRIER_MEMBERS ? b->member_serial
+                                                             : b->last_serial;
+  for (const msg_entry *e = b->waiting.first; found < enough && e && e->serial <= last_serial;
+       e = e->next)
+    if (names_row(channel, barrier, &e->row))
+      found = enough == ACKNOWLEDGEMENT && is_acknowledgement(&e->row) ? enough : WAITING_ROW;
   msg_mutex_unlock(b->mtx);
   return found;
 }
 
-int msg_channel_await_job(msg_channel *channel, const msg_call *call, const msg_oid *job,
-                          msg_err *err) {
-  const msg_write *own =
-      job ? msg_buffer_find_id(&channel->txn->buffer, channel->store, job, true) : NULL;
-  if (own && msg_record_ends_job(&own->record))
-    return MSG_NOTFOUND;
-  if (!channel->settings.outbox)
-    return MSG_OK;
-  int rc = only_temporary(msg_channel_refresh(channel, MSG_REFRESH_ADDED, err));
-  for (const msg_channel_file *f = channel->files; rc == MSG_OK && f; f = f->next) {
-    if (find_waiting(f->relay, job) == NOTHING ||
-        msg_relay_wait(f->relay, MSG_RELAY_BRIEFLY, RECEIPTS_MS, &channel->own_call, NULL) ==
-            MSG_OK)
-      continue;
-    /* An acknowledgement always takes effect, so its delivery need not be awaited. */
-    if (find_waiting(f->relay, job) == ACKNOWLEDGEMENT)
+/* --- waiting ------------------------------------------------------------------------------- */
+
+static int wait_for_file(const msg_channel *channel, const msg_call *call,
+                         const msg_barrier *barrier, const msg_channel_file *f,
+                         enum msg_relay_wait how, int64_t timeout_ms, msg_err *err) {
+  const msg_call *own_call = &channel->own_call;
+  if (RULES[barrier->kind].action == ASK_RECEIPTS) {
+    if (msg_relay_wait(f->relay, MSG_RELAY_BRIEFLY, RECEIPTS_MS, own_call, NULL) == MSG_OK)
+      return MSG_OK;
+    if (scan(channel, barrier, f) == ACKNOWLEDGEMENT)
       return MSG_NOTFOUND;
-    rc =
-        msg_relay_wait(f->relay, MSG_RELAY_PROGRESS, channel->settings.write_timeout_ms, call, err);
   }
-  return rc;
+  int rc = msg_relay_wait(f->relay, how, timeout_ms, call ? call : own_call, err);
+  if (barrier->kind != MSG_BARRIER_OWN_ROWS || rc == MSG_OK || rc == MSG_INTERRUPTED)
+    return rc;
+  /* The relay's wait also covers the later rows of other connections, which may stay behind. */
+  return scan(channel, barrier, f) == NOTHING ? MSG_OK : rc;
 }
 
-static bool has_own_rows(const msg_channel_file *f) {
-  const msg_backlog *b = msg_relay_backlog(f->relay);
-  msg_mutex_lock(b->mtx);
-  bool waiting = b->waiting.first && b->waiting.first->serial <= f->last_serial;
-  msg_mutex_unlock(b->mtx);
-  return waiting;
+static int wait_if_member(msg_channel *channel, const msg_call *call, const msg_barrier *barrier,
+                          msg_err *err) {
+  msg_list claims = MSG_LIST_INIT;
+  bool is_member = false;
+  int rc = msg_channel_read_messages(channel, barrier->items, barrier->n, 1U << MSG_STATE_CLAIMED,
+                                     true, &claims, err);
+  for (size_t i = 0; i < claims.n; i++)
+    is_member = is_member || claims.at[i].part_of;
+  msg_list_clear(&claims);
+  if (rc != MSG_OK || !is_member)
+    return rc;
+  return msg_barrier_wait(channel, call, (msg_barrier){.kind = MSG_BARRIER_ALL}, err);
 }
 
-int msg_channel_await_own(const msg_channel *channel, const msg_call *call, msg_err *err) {
-  const int64_t deadline_ms = msg_clock_mono_ms() + channel->settings.write_timeout_ms;
+int msg_barrier_wait(msg_channel *channel, const msg_call *call, msg_barrier barrier,
+                     msg_err *err) {
+  const struct rule *rule = &RULES[barrier.kind];
+  if (rule->load_stops != NO_LOAD) {
+    if (!channel->settings.outbox)
+      return MSG_OK;
+    int rc = msg_channel_refresh(channel, MSG_REFRESH_ADDED, err);
+    if (rule->load_stops & 1U << rc)
+      return rc;
+  }
+  /* A connection's own rows may be in any of its channels to the store, and share one timeout. */
+  const bool own_rows = barrier.kind == MSG_BARRIER_OWN_ROWS;
+  const int64_t timeout_ms = barrier.no_wait ? 0 : channel->settings.write_timeout_ms;
+  const int64_t began_ms = msg_clock_mono_ms();
   for (const msg_channel *c = channel->txn->channels; c; c = c->next) {
-    for (const msg_channel_file *f = c->files; f && c->store == channel->store; f = f->next) {
-      if (!has_own_rows(f))
+    if (own_rows ? c->store != channel->store : c != channel)
+      continue;
+    for (const msg_channel_file *f = c->files; f; f = f->next) {
+      const enum finding found = rule->action == WAIT ? WAITING_ROW : scan(channel, &barrier, f);
+      if (found == NOTHING)
         continue;
-      int64_t left_ms = deadline_ms - msg_clock_mono_ms();
-      int rc = msg_relay_wait(f->relay, MSG_RELAY_BRIEFLY, left_ms > 0 ? left_ms : 0,
-                              call ? call : &channel->own_call, err);
-      if (rc == MSG_INTERRUPTED || (rc != MSG_OK && has_own_rows(f)))
+      if (rule->action == ASK_STORE)
+        return wait_if_member(channel, call, &barrier, err);
+      const enum msg_relay_wait how = found == REFUSED_STEP ? MSG_RELAY_FLUSH : rule->wait;
+      const int64_t left_ms = timeout_ms - (own_rows ? msg_clock_mono_ms() - began_ms : 0);
+      int rc = wait_for_file(channel, call, &barrier, f, how, left_ms > 0 ? left_ms : 0, err);
+      if (rc != MSG_OK)
         return rc;
     }
   }

@@ -3,26 +3,10 @@
 
 #include "base/mem.h"
 #include "base/str.h"
-
-/* A file that cannot be read now does not stop the node: the relay reads it later. */
-static int catch_up(msg_channel *channel, enum msg_relay_wait how, int64_t timeout_ms,
-                    const msg_call *call, msg_err *err) {
-  if (!channel->settings.outbox)
-    return MSG_OK;
-  int rc = msg_channel_refresh(channel, MSG_REFRESH_ADDED, err);
-  if (rc != MSG_NOMEM && rc != MSG_INTERRUPTED)
-    rc = MSG_OK;
-  for (const msg_channel_file *f = channel->files; rc == MSG_OK && f; f = f->next)
-    rc = msg_relay_wait(f->relay, how, timeout_ms, call ? call : &channel->own_call, err);
-  return rc;
-}
+#include "engine/outbox/barrier.h"
 
 bool msg_channel_offline(const msg_channel *channel) {
   return channel->settings.offline || msg_health_get(channel->store) == MSG_HEALTH_DOWN;
-}
-
-int msg_channel_drain(msg_channel *channel, const msg_call *call, msg_err *err) {
-  return catch_up(channel, MSG_RELAY_PROGRESS, channel->settings.write_timeout_ms, call, err);
 }
 
 static int start(msg_channel *channel, const char *cluster, msg_err *err) {
@@ -41,8 +25,9 @@ static int start(msg_channel *channel, const char *cluster, msg_err *err) {
                        settings->outbox ? "open a file, not a database in memory"
                                         : "leave setting outbox on");
   /* Under the write lock, each new connection would hold up all others for the previous commit. */
-  const bool waits = !settings->offline && !msg_channel_holds_write_lock(channel);
-  int rc = catch_up(channel, MSG_RELAY_BRIEFLY, waits ? settings->write_timeout_ms : 0, NULL, err);
+  const bool no_wait = settings->offline || msg_channel_holds_write_lock(channel);
+  int rc =
+      msg_barrier_wait(channel, NULL, (msg_barrier){MSG_BARRIER_OPEN, .no_wait = no_wait}, err);
   return rc == MSG_UNAVAILABLE ? MSG_OK : rc;
 }
 

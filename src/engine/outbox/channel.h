@@ -71,8 +71,6 @@ void msg_channel_close(msg_channel *channel);
 bool msg_channel_is_busy(const msg_channel *channel);
 /** Is the setting `offline` on, or is the store known to be unreachable? */
 bool msg_channel_offline(const msg_channel *channel);
-/** Waits until the store has everything that was committed to the host's files. */
-int msg_channel_drain(msg_channel *channel, const msg_call *call, msg_err *err);
 
 /* ---- files.c ---- */
 
@@ -109,14 +107,6 @@ int msg_channel_buffer_change(msg_channel *channel, const msg_change *c, msg_err
 /** Removes an entry of the outbox when the transaction commits. */
 int msg_channel_discard(msg_channel *channel, int64_t file, int64_t seq, int64_t batch,
                         msg_err *err);
-/** Waits for the delivery of earlier commits that settled one of the items, or a message that the
- *  open transaction has settled, or that recorded a step of such a job. */
-int msg_channel_await_settles(const msg_channel *channel, const msg_settle_item *items, size_t n,
-                              msg_err *err);
-/** Before a direct settlement: if an item is a member, waits for the delivery of the members that
- *  earlier commits added. Its handler may have sent them, and they count for its set. */
-int msg_channel_await_members(msg_channel *channel, const msg_call *call,
-                              const msg_settle_item *items, size_t n, msg_err *err);
 /** Reads the claims that the store has on the items' messages, without values, sorted by id. */
 int msg_channel_read_claims(msg_channel *channel, const msg_settle_item *items, size_t n,
                             msg_list *out, msg_err *err);
@@ -143,17 +133,6 @@ int msg_channel_confirm_step(msg_channel *channel, const msg_step *step, int64_t
 /** Confirms that the unit's steps are new, and that their claims still hold.
  *  Errors: MSG_EXISTS, MSG_LOCKED. */
 int msg_channel_check_steps(msg_channel *channel, const msg_unit *unit, msg_err *err);
-
-/* ---- barrier.c ---- */
-
-/** Waits for the delivery of what the host's files hold about the job. If `job` is NULL, this waits
- *  for every settlement. Errors: MSG_NOTFOUND if the open transaction has ended the job, or if its
- *  acknowledgement is in the outbox; MSG_BUSY; those of msg_relay_wait. */
-int msg_channel_await_job(msg_channel *channel, const msg_call *call, const msg_oid *job,
-                          msg_err *err);
-/** Waits for at most write_timeout_ms until the rows that this connection has committed for the
- *  queue are delivered or refused. `call` may be NULL. Errors: those of msg_relay_wait. */
-int msg_channel_await_own(const msg_channel *channel, const msg_call *call, msg_err *err);
 
 /* ---- write/commit.c ---- */
 

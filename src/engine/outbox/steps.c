@@ -2,7 +2,7 @@
 #include <string.h>
 
 #include "base/clock.h"
-#include "engine/outbox/channel.h"
+#include "engine/outbox/barrier.h"
 
 static bool is_selected(const msg_step_filter *filter, const msg_step *step) {
   if (!step->name || step->is_signal != filter->signals)
@@ -89,7 +89,8 @@ int msg_channel_check_steps(msg_channel *channel, const msg_unit *unit, msg_err 
                                           .items = &item,
                                           .n = 1,
                                           .node = msg_node_id(channel->node)};
-    if ((rc = msg_channel_await_settles(channel, &item, 1, err)) != MSG_OK)
+    const msg_barrier barrier = {MSG_BARRIER_CLAIMS, .items = &item, .n = 1};
+    if ((rc = msg_barrier_wait(channel, NULL, barrier, err)) != MSG_OK)
       return rc;
     int64_t soon_ms = msg_clock_now_ms() + MSG_LEASE_MARGIN_MS, sent_ms;
     if ((rc = msg_channel_confirm_step(channel, step, soon_ms, &sent_ms, err)) == MSG_OK)

@@ -4,7 +4,7 @@
 #include "base/mem.h"
 #include "base/process.h"
 #include "base/str.h"
-#include "engine/outbox/channel.h"
+#include "engine/outbox/barrier.h"
 #include "model/subscription.h"
 #include "store/settled_items.h"
 
@@ -35,7 +35,7 @@ static int check_room(msg_channel *channel, int64_t limit, msg_err *err) {
     return MSG_OK;
   msg_channel_refresh(channel, MSG_REFRESH_ALL, NULL); /* Another process may have made room. */
   if (!channel->settings.offline && own <= (uint64_t)limit)
-    msg_channel_drain(channel, NULL, NULL);
+    msg_barrier_wait(channel, NULL, (msg_barrier){.kind = MSG_BARRIER_ALL}, NULL);
   size_t waiting = backlog_bytes(channel);
   if (own + waiting <= (uint64_t)limit)
     return MSG_OK;
@@ -63,7 +63,7 @@ int msg_channel_find_duplicate(msg_channel *channel, const msg_call *call, msg_p
   find_buffered(channel, put);
   if (put->existed || msg_channel_offline(channel))
     return MSG_OK;
-  int rc = msg_channel_drain(channel, call, err);
+  int rc = msg_barrier_wait(channel, call, (msg_barrier){.kind = MSG_BARRIER_ALL}, err);
   if (rc == MSG_OK)
     rc = channel->session->ops->find_duplicate(channel->session, put, err);
   return rc == MSG_UNAVAILABLE && call->buffered ? MSG_OK : rc; /* The send would succeed too. */
@@ -162,63 +162,6 @@ static bool is_settled(const msg_channel *channel, const msg_oid *id) {
   return msg_buffer_find_id(&channel->txn->buffer, channel->store, id, true) != NULL;
 }
 
-/* Tells whether a list has a step, or unless `only_steps` a settlement, of one of the jobs. */
-static bool has_entry_locked(const msg_channel *channel, const msg_entry *entry, bool only_steps,
-                             const msg_settle_item *items, size_t n) {
-  bool found = false;
-  for (; entry && !found; entry = entry->next) {
-    msg_oid id;
-    bool settles = !only_steps && msg_record_settles(entry->body, entry->row.size);
-    if (!(settles ? msg_record_id : msg_record_step_id)(entry->body, entry->row.size, &id))
-      continue;
-    found = is_settled(channel, &id);
-    for (size_t i = 0; i < n && !found; i++)
-      found = msg_oid_cmp(&id, &items[i].id) == 0;
-  }
-  return found;
-}
-
-/* The store still shows a claim whose settle is committed but not delivered. Waiting for that
- * delivery keeps the claim from being settled, and its work from being recorded, a second time.
- * This covers the items and every claim that the transaction has settled.
- *
- * Their steps are delivered too, because another machine may resume the job. That includes those
- * that an older process has refused. */
-int msg_channel_await_settles(const msg_channel *channel, const msg_settle_item *items, size_t n,
-                              msg_err *err) {
-  int rc = MSG_OK;
-  for (const msg_channel_file *f = channel->files; rc == MSG_OK && f; f = f->next) {
-    const msg_backlog *b = msg_relay_backlog(f->relay);
-    msg_mutex_lock(b->mtx);
-    bool refused = has_entry_locked(channel, b->refused.first, true, items, n);
-    bool found = refused || has_entry_locked(channel, b->waiting.first, false, items, n);
-    msg_mutex_unlock(b->mtx);
-    if (found)
-      rc = msg_relay_wait(f->relay, refused ? MSG_RELAY_FLUSH : MSG_RELAY_PROGRESS,
-                          channel->settings.write_timeout_ms, &channel->own_call, err);
-  }
-  return rc;
-}
-
-int msg_channel_await_members(msg_channel *channel, const msg_call *call,
-                              const msg_settle_item *items, size_t n, msg_err *err) {
-  bool members_wait = false, settles_member = false;
-  for (const msg_channel_file *f = channel->files; f && !members_wait; f = f->next) {
-    const msg_backlog *b = msg_relay_backlog(f->relay);
-    msg_mutex_lock(b->mtx);
-    members_wait = b->waiting.first && b->waiting.first->serial <= b->member_serial;
-    msg_mutex_unlock(b->mtx);
-  }
-  if (!members_wait)
-    return MSG_OK;
-  msg_list claims = MSG_LIST_INIT;
-  int rc = msg_channel_read_messages(channel, items, n, CLAIMED, true, &claims, err);
-  for (size_t i = 0; i < claims.n; i++)
-    settles_member = settles_member || claims.at[i].part_of;
-  msg_list_clear(&claims);
-  return rc == MSG_OK && settles_member ? msg_channel_drain(channel, call, err) : rc;
-}
-
 /* An extension has to protect the transaction that is still running, so it is never buffered. */
 static int extend_now(msg_channel *channel, const msg_actor *actor, const msg_settle *how,
                       msg_settle_item *items, size_t n, msg_err *err) {
@@ -295,7 +238,8 @@ static int buffer_settles(msg_channel *channel, const msg_actor *actor, const ms
   bool reads = !commit_checks_claims(channel);
   for (size_t i = 0; i < n; i++)
     reads = reads || !items[i].claim;
-  int rc = msg_channel_await_settles(channel, items, n, err);
+  const msg_barrier barrier = {MSG_BARRIER_CLAIMS, .items = items, .n = n};
+  int rc = msg_barrier_wait(channel, NULL, barrier, err);
   if (rc == MSG_OK && reads)
     rc = msg_channel_read_messages(channel, items, n, CLAIMED, how->verb == MSG_SETTLE_FREE,
                                    &claims, err);
@@ -428,12 +372,9 @@ int msg_channel_drop_acked(msg_channel *channel, const msg_call *call, msg_list 
     first++;
   if (first == claimed->n || !channel->settings.outbox)
     return MSG_OK;
-  int rc = msg_channel_refresh(channel, MSG_REFRESH_ADDED, err);
+  int rc = msg_barrier_wait(channel, call, (msg_barrier){.kind = MSG_BARRIER_REDELIVERY}, err);
   if (rc == MSG_NOTFOUND)
     return MSG_OK;
-  /* A locked file may hold an ack. A file that this node can never read must not stop its jobs. */
-  if (rc != MSG_BUSY)
-    rc = MSG_OK;
 
   struct redelivery r = {.from = from};
   size_t n = claimed->n - first;
@@ -442,9 +383,6 @@ int msg_channel_drop_acked(msg_channel *channel, const msg_call *call, msg_list 
     rc = msg_err_nomem(err);
   for (size_t i = 0; items && i < n; i++)
     items[i].id = claimed->at[first + i].id;
-  for (const msg_channel_file *f = channel->files; rc == MSG_OK && f; f = f->next)
-    rc =
-        msg_relay_wait(f->relay, MSG_RELAY_PROGRESS, channel->settings.write_timeout_ms, call, err);
   if (rc == MSG_OK)
     rc = msg_channel_read_messages(channel, items, n, UNACKED, true, &r.stored, err);
   r.undoes = rc == MSG_OK ? NULL : channel->session;

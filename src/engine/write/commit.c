@@ -4,6 +4,7 @@
 
 #include "base/mem.h"
 #include "engine/flow/admission.h"
+#include "engine/outbox/barrier.h"
 #include "engine/outbox/holds.h"
 #include "engine/write/route.h"
 #include "engine/write/take_back.h"
@@ -124,9 +125,9 @@ static int retry_lapsed(msg_channel *channel, msg_err *err) {
 static int send_directly(const plan *p, msg_err *err) {
   int rc = msg_health_check(p->channel->session, err);
   if (rc == MSG_OK && p->ordered)
-    rc = msg_channel_drain(p->channel, NULL, err);
+    rc = msg_barrier_wait(p->channel, NULL, (msg_barrier){.kind = MSG_BARRIER_ALL}, err);
   else if (rc == MSG_OK && p->follows_own_rows)
-    rc = msg_channel_await_own(p->channel, NULL, err);
+    rc = msg_barrier_wait(p->channel, NULL, (msg_barrier){.kind = MSG_BARRIER_OWN_ROWS}, err);
   if (rc == MSG_OK)
     rc = apply(p->channel, err);
   if (rc == MSG_LOCKED)
@@ -224,9 +225,9 @@ static int check(const plan *p, msg_err *err) {
     msg_relay_await_others(p->file->relay);
   /* The store can only tell that an id is taken once the earlier commits have reached it. */
   if (rc == MSG_OK && p->given_ids)
-    rc = msg_channel_drain(channel, NULL, err);
+    rc = msg_barrier_wait(channel, NULL, (msg_barrier){.kind = MSG_BARRIER_ALL}, err);
   if (rc == MSG_OK)
-    rc = msg_channel_await_settles(channel, NULL, 0, err);
+    rc = msg_barrier_wait(channel, NULL, (msg_barrier){.kind = MSG_BARRIER_CLAIMS}, err);
   if (rc != MSG_OK)
     return rc;
   msg_node_count(channel->node, MSG_STAT_STORE_CALLS, 1);

@@ -2,7 +2,7 @@
 
 #include "base/clock.h"
 #include "engine/dispatch/handoff.h"
-#include "engine/outbox/channel.h"
+#include "engine/outbox/barrier.h"
 
 enum { MAJORITY_PAUSE_MS = 10 };
 
@@ -55,12 +55,23 @@ static int call_store(msg_use *u, msg_session *s, const edit *e, msg_err *err) {
   }
 }
 
+/* Returns MSG_NOTFOUND if the open transaction ends the job, or the outbox acknowledges it. */
+static int await_outbox(const msg_call *call, const msg_oid *id, msg_err *err) {
+  msg_channel *channel = call->channel;
+  if (!id)
+    return msg_barrier_wait(channel, call, (msg_barrier){.kind = MSG_BARRIER_SETTLEMENTS}, err);
+  const msg_write *own = msg_buffer_find_id(&channel->txn->buffer, channel->store, id, true);
+  if (own && msg_record_ends_job(&own->record))
+    return MSG_NOTFOUND;
+  return msg_barrier_wait(channel, call, (msg_barrier){MSG_BARRIER_JOB, .job = id}, err);
+}
+
 static int store_in_order(msg_use *u, const msg_call *call, const edit *e, msg_err *err) {
   msg_policies *policies = NULL;
   /* An edit needs the server, so even an offline node reads the policies. */
   msg_call online = *call;
   online.offline = false;
-  int rc = call->channel ? msg_channel_await_job(call->channel, call, e->id, err) : MSG_OK;
+  int rc = call->channel ? await_outbox(call, e->id, err) : MSG_OK;
   if (rc == MSG_OK && e->records)
     rc = msg_policies_acquire(u->node, &online, &policies, err);
   if (rc != MSG_OK)

@@ -6,6 +6,7 @@
 #include "engine/dispatch/producer.h"
 #include "engine/flow/admission.h"
 #include "engine/flow/level.h"
+#include "engine/outbox/barrier.h"
 #include "engine/write/answer_batch.h"
 #include "engine/write/take_back.h"
 
@@ -109,13 +110,16 @@ static int defer_send(msg_use *u, const msg_call *call, const msg_unit *unit, bo
 static int await_outbox(const msg_call *call, const struct msg_unit_settle *s, msg_err *err) {
   if (s->how.verb == MSG_SETTLE_EXTEND)
     return MSG_OK;
-  int rc = MSG_OK;
+  const msg_barrier claims = {MSG_BARRIER_CLAIMS, .items = s->items, .n = s->n};
+  const msg_barrier members = {MSG_BARRIER_MEMBERS, .items = s->items, .n = s->n};
   if (call->channel->settings.outbox &&
       (s->how.verb == MSG_SETTLE_RELEASE || s->how.verb == MSG_SETTLE_REJECT)) {
     msg_channel_refresh(call->channel, MSG_REFRESH_ADDED, NULL);
-    rc = msg_channel_await_settles(call->channel, s->items, s->n, err);
+    int rc = msg_barrier_wait(call->channel, NULL, claims, err);
+    if (rc != MSG_OK)
+      return rc;
   }
-  return rc == MSG_OK ? msg_channel_await_members(call->channel, call, s->items, s->n, err) : rc;
+  return msg_barrier_wait(call->channel, call, members, err);
 }
 
 static bool awaits_own_rows(const msg_call *call, const msg_unit *unit) {
@@ -137,7 +141,7 @@ static int dispatch_or_drain(msg_use *u, const msg_call *call, const msg_unit *u
       rc = await_outbox(call, s, err);
   }
   if (rc == MSG_OK && awaits_own_rows(call, unit))
-    rc = msg_channel_await_own(call->channel, call, err);
+    rc = msg_barrier_wait(call->channel, call, (msg_barrier){.kind = MSG_BARRIER_OWN_ROWS}, err);
   if (rc == MSG_OK && !call->holds_file)
     rc = defer_send(u, call, unit, taken, err);
   if (rc != MSG_OK || *taken || unit->put_count == 0)
@@ -145,7 +149,7 @@ static int dispatch_or_drain(msg_use *u, const msg_call *call, const msg_unit *u
   rc = msg_producer_bypass(call, err);
   for (size_t i = 0; rc == MSG_OK && call->channel && !call->buffered && i < unit->put_count; i++)
     if (msg_route_is_ordered(unit->puts[i].message))
-      return msg_channel_drain(call->channel, call, err);
+      return msg_barrier_wait(call->channel, call, (msg_barrier){.kind = MSG_BARRIER_ALL}, err);
   return rc;
 }
 
@@ -206,10 +210,11 @@ static int write_restamped(msg_use *u, const msg_call *call, msg_session *sessio
 
 /* The batch bypasses flow control and the outbox, so it refuses an answer that needs either. */
 static bool batch_answer(msg_use *u, const msg_call *call, const msg_message *answer) {
+  const msg_barrier own_rows = {.kind = MSG_BARRIER_OWN_ROWS};
   msg_err ignored = MSG_ERR_INIT;
   bool limited;
   return has_high_water(u, call, answer, &limited, &ignored) == MSG_OK && !limited &&
-         msg_channel_await_own(call->channel, call, &ignored) == MSG_OK &&
+         msg_barrier_wait(call->channel, call, own_rows, &ignored) == MSG_OK &&
          msg_answer_batch_add(call->answer_batch, answer);
 }
 

@@ -4,6 +4,7 @@
 #include <string.h>
 
 #include "engine/dispatch/handoff.h"
+#include "engine/outbox/barrier.h"
 #include "engine/write/route.h"
 #include "store/in_transit.h"
 
@@ -103,7 +104,7 @@ static int read_job(msg_use *u, const msg_call *call, const msg_oid *id, msg_mes
     return MSG_NOTFOUND;
   int rc = msg_handoff_store(u->node, call, id, err);
   if (rc == MSG_OK && !own)
-    rc = channel ? msg_channel_await_job(channel, call, id, err)
+    rc = channel ? msg_barrier_wait(channel, call, (msg_barrier){MSG_BARRIER_JOB, .job = id}, err)
                  : msg_session_lock(call->session, err);
   if (rc == MSG_OK)
     rc = msg_use_get_header(u, call->session, id, job, err);
@@ -132,7 +133,7 @@ static int find_own_send(msg_use *u, const msg_call *call, msg_signal *signal, m
   msg_put put = {.message = &own->record.message};
   int rc = MSG_OK;
   if (put.message->key && !put.message->replaces &&
-      (rc = msg_channel_drain(channel, call, err)) == MSG_OK)
+      (rc = msg_barrier_wait(channel, call, (msg_barrier){.kind = MSG_BARRIER_ALL}, err)) == MSG_OK)
     rc = MSG_STORE(u, call->session, find_duplicate, &put, err);
   if (put.existed)
     signal->step.id = put.id;

@@ -5,6 +5,7 @@
 #include "base/mem.h"
 #include "base/sort.h"
 #include "engine/dispatch/handoff.h"
+#include "engine/outbox/barrier.h"
 #include "engine/write/route.h"
 
 /* Reads the job if it is in one of `states`. *out is empty after an error. */
@@ -167,7 +168,8 @@ static int check_in_store(msg_use *u, const msg_call *call, msg_step *step, msg_
     return rc;
   if (channel && msg_buffer_find_id(&channel->txn->buffer, channel->store, &step->id, true))
     return MSG_NOTFOUND;
-  if (channel && (rc = msg_channel_await_settles(channel, &claim, 1, err)) != MSG_OK)
+  const msg_barrier barrier = {MSG_BARRIER_CLAIMS, .items = &claim, .n = 1};
+  if (channel && (rc = msg_barrier_wait(channel, NULL, barrier, err)) != MSG_OK)
     return rc;
   step->recorded_ms = call->session->ops->records.now_ms(call->session);
   if (channel && (rc = confirm_on_server(channel, step, err)) != MSG_NOTFOUND)
