@@ -131,7 +131,8 @@ static int read_all(msg_mongo_session *s, msg_mongo_use *u, struct reading *r, b
   msg_auto_bson *filter = MSG_BSON({If(refusals) "$or": [...Doc(terms)],
                                     If(!refusals) "_id": {"$in": [...Doc(terms)]}});
   /* Only a writer's first refusal matters. */
-  msg_auto_bson *opts = MSG_BSON({If(!r->asked->next) ...{"sort": {"_id": 1}, "limit": Long(1)}});
+  const bool is_alone = bson_count_keys(terms) == 1;
+  msg_auto_bson *opts = MSG_BSON({If(is_alone) ...{"sort": {"_id": 1}, "limit": Long(1)}});
   /* Rows are deleted on the strength of this answer, so a failover must not be able to undo it. */
   msg_mongo_append_majority(s->store, opts);
   return msg_mongo_each(u, s->names.keys, "relay", filter, opts, note, r, err);
