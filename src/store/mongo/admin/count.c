@@ -1,5 +1,4 @@
 /* count.c - how much there is: topics, queues. */
-#include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
 
@@ -14,137 +13,93 @@
 #include "store/mongo/client/fail.h"
 #include "store/mongo/client/pool.h"
 #include "store/mongo/client/read.h"
+#include "store/mongo/format/change.h"
 #include "store/mongo/format/query.h"
-#include "store/mongo/lifecycle/lease_acked.h"
 #include "store/mongo/lifecycle/seen_marks.h"
 #include "store/mongo/membership/membership.h"
 #include "store/mongo/membership/presence_people.h"
 
 /* ---- counting by the server ---- */
 
-/* {$sum: {$cond: [{$eq: ["$_id.st", state]}, weight, 0]}}; one message in several lanes is one. */
-static void append_sum(bson_t *group, const char *key, const char *state) {
-  BCON_APPEND(group, key, "{", "$sum", "{", "$cond", "[", "{", "$eq", "[", BCON_UTF8("$_id.st"),
-              BCON_UTF8(state), "]", "}", "{", "$cond", "[", "{", "$eq", "[", BCON_UTF8("$_id.id"),
-              BCON_NULL, "]", "}", BCON_UTF8("$n"), BCON_INT32(1), "]", "}", BCON_INT32(0), "]",
-              "}", "}");
+static bson_t *array_or_empty(const char *path) {
+  return MSG_BSON({"$cond": [{"$isArray": Name(path)}, Name(path), []]});
 }
 
-/* {$and: [whom has somebody, every one of whom is marked]}; what is hidden until its time keeps
- * whom it is for in sq.to. */
-static void append_all_took(bson_t *out, const bson_t *marked) {
-  bson_t to = BSON_INITIALIZER;
-  BCON_APPEND(&to, "$cond", "[", "{", "$isArray", BCON_UTF8("$$to"), "}", BCON_UTF8("$$to"), "[",
-              "]", "]");
-  BCON_APPEND(out, "$let", "{", "vars", "{", "to", "{", "$cond", "[", "{", "$eq", "[", "{", "$type",
-              BCON_UTF8("$sq.to"), "}", BCON_UTF8("missing"), "]", "}", BCON_UTF8("$recipients"),
-              BCON_UTF8("$sq.to"), "]", "}", "}", "in", "{", "$and", "[", "{", "$gt", "[", "{",
-              "$size", BCON_DOCUMENT(&to), "}", BCON_INT32(0), "]", "}", "{", "$setIsSubset", "[",
-              BCON_DOCUMENT(&to), BCON_DOCUMENT(marked), "]", "}", "]", "}", "}");
-  bson_destroy(&to);
+/* A job or a copy in a lane is processed once it has any mark, unless that belongs to one of our
+ * states. A direct message needs the mark of every recipient. */
+static bson_t *is_processed(void) {
+  msg_auto_bson *marks = array_or_empty("$processed_by");
+  msg_auto_bson *to = array_or_empty("$$to");
+  return MSG_BSON({"$cond": [
+    {"$or": ["$exclusive", "$lane"]},
+    {"$and": [{"$gt": [{"$size": Doc(marks)}, 0]}, {"$lte": ["$sq.state", null]}]},
+    {"$let": {"vars": {"to": Take(msg_mongo_real_recipients())},
+              "in": {"$and": [{"$gt": [{"$size": Doc(to)}, 0]},
+                              {"$setIsSubset": [Doc(to), Doc(marks)]}]}}}]});
 }
 
-/* "st" of each document: as msg_mongo_message tells it, less what takes a look elsewhere. */
-void msg_mongo_count_append_state(bson_t *set) {
-  bson_t now, pending = BSON_INITIALIZER, marked = BSON_INITIALIZER, taken = BSON_INITIALIZER,
-              all = BSON_INITIALIZER;
-  msg_mongo_now_expr(&now, 0);
-  BCON_APPEND(&pending, "$gt", "[", BCON_UTF8("$sq.until"), BCON_DOCUMENT(&now), "]");
-  BCON_APPEND(&marked, "$cond", "[", "{", "$isArray", BCON_UTF8("$processed_by"), "}",
-              BCON_UTF8("$processed_by"), "[", "]", "]");
-  append_all_took(&all, &marked);
-  bson_t *later = BCON_NEW("$cond", "[", "{", "$gt", "[", "$sq.deliver_at", BCON_NULL, "]", "}",
-                           "blocked", "delayed", "]");
-  /* exclusive: anybody's mark but of a claim that is over; direct: every recipient's */
-  BCON_APPEND(&taken, "$cond", "[", "{", "$or", "[", BCON_UTF8("$exclusive"),
-              BCON_UTF8(MSG_MONGO_PIPE_LANE), "]", "}", "{", "$and", "[", "{", "$gt", "[", "{",
-              "$size", BCON_DOCUMENT(&marked), "}", BCON_INT32(0), "]", "}", "{", "$lte", "[",
-              BCON_UTF8("$sq.state"), BCON_NULL, "]", "}", "]", "}", BCON_DOCUMENT(&all), "]");
-  BCON_APPEND(set, "st", "{", "$switch", "{", "branches", "[", "{", "case", "{", "$eq", "[",
-              BCON_UTF8("$sq.state"), BCON_UTF8("dead"), "]", "}", "then", BCON_UTF8("dead"), "}",
-              "{", "case", "{", "$and", "[", "{", "$eq", "[", BCON_UTF8("$sq.state"),
-              BCON_UTF8("claimed"), "]", "}", BCON_DOCUMENT(&pending), "]", "}", "then",
-              BCON_UTF8("claimed"), "}", "{", "case", "{", "$and", "[", "{", "$gt", "[",
-              BCON_UTF8("$delete_at"), BCON_NULL, "]", "}", "{", "$lte", "[", "{", "$ifNull", "[",
-              BCON_UTF8("$sq.life"), BCON_UTF8("$delete_at"), "]", "}", BCON_DOCUMENT(&now), "]",
-              "}", "]", "}", "then", BCON_UTF8("expired"), "}", "{", "case", "{", "$and", "[", "{",
-              "$eq", "[", BCON_UTF8("$sq.state"), BCON_UTF8("delayed"), "]", "}",
-              BCON_DOCUMENT(&pending), "]", "}", "then", BCON_DOCUMENT(later), "}", "{", "case",
-              "{", "$eq", "[", BCON_UTF8("$sq.state"), BCON_UTF8("blocked"), "]", "}", "then",
-              BCON_UTF8("blocked"), "}", "{", "case", BCON_DOCUMENT(&taken), "then",
-              BCON_UTF8("processed"), "}", "{", "case", BCON_UTF8("$exclusive"), "then",
-              BCON_UTF8("ready"), "}", "]", "default", BCON_UTF8("broadcast"), "}", "}");
-  bson_destroy(later);
-  bson_destroy(&all);
-  bson_destroy(&taken);
-  bson_destroy(&marked);
-  bson_destroy(&pending);
-  bson_destroy(&now);
+bson_t *msg_mongo_state_expr(void) {
+  return MSG_BSON({"$switch": {
+    "branches": [
+      {"case": {"$eq": ["$sq.state", "dead"]}, "then": "dead"},
+      {"case": {"$and": [{"$eq": ["$sq.state", "claimed"]}, {"$gt": ["$sq.until", Now(0)]}]},
+       "then": "claimed"},
+      {"case": {"$and": [{"$gt": ["$delete_at", null]},
+                         {"$lte": [{"$ifNull": ["$sq.life", "$delete_at"]}, Now(0)]}]},
+       "then": "expired"},
+      {"case": {"$and": [{"$eq": ["$sq.state", "delayed"]}, {"$gt": ["$sq.until", Now(0)]}]},
+       "then": {"$cond": [{"$gt": ["$sq.deliver_at", null]}, "blocked", "delayed"]}},
+      {"case": {"$eq": ["$sq.state", "blocked"]}, "then": "blocked"},
+      {"case": Take(is_processed()), "then": "processed"},
+      {"case": "$exclusive", "then": "ready"}],
+    "default": "broadcast"}});
 }
 
-/* Replaces "st" for the jobs that msg_mongo_locks_apply shows as claimed. Such a job is "marked" if
- * it would otherwise count as finished, and else "locked". */
-static void add_lock_stage(const msg_mongo_session *s, msg_mongo_pipe *pipe,
-                           const msg_mongo_locks *locks) {
-  bson_t ids = BSON_INITIALIZER;
-  char key[24];
-  for (size_t i = 0; i < locks->n; i++) {
-    snprintf(key, sizeof key, "%zu", i);
-    msg_mongo_append_oid(&ids, key, &locks->at[i].id);
-  }
+/* This stage replaces "st" for the jobs that msg_mongo_locks_apply shows as claimed. Such a job is
+ * "marked" if it would otherwise count as finished, and else "locked". */
+static bson_t *lock_stage(const msg_mongo_session *s, const msg_mongo_locks *locks) {
+  msg_auto_bson *ids = msg_mongo_lock_ids(locks);
   /* MongoDB hashes the list for $indexOfArray, but would search it for $in. */
-  bson_t *has_lock = s->store->plain
-                         ? BCON_NEW("$in", "[", "$_id", BCON_ARRAY(&ids), "]")
-                         : BCON_NEW("$gte", "[", "{", "$indexOfArray", "[", BCON_ARRAY(&ids),
-                                    "$_id", "]", "}", BCON_INT32(0), "]");
-  bson_t *applies =
-      BCON_NEW("$and", "[", "$exclusive", BCON_DOCUMENT(has_lock), "{", "$ne", "[", "$st",
-               "claimed", "]", "}", "{", "$ne", "[", "$st", "dead", "]", "}", "]");
-  bson_t *set = BCON_NEW("st", "{", "$cond", "[", BCON_DOCUMENT(applies), "{", "$cond", "[", "{",
-                         "$in", "[", "$st", "[", "processed", "expired", "]", "]", "}", "marked",
-                         "locked", "]", "}", "$st", "]", "}");
-  msg_mongo_pipe_add(pipe, "$addFields", set);
-  bson_destroy(set);
-  bson_destroy(applies);
-  bson_destroy(has_lock);
-  bson_destroy(&ids);
+  return MSG_BSON({"$addFields": {"st": {"$cond": [
+    {"$and": ["$exclusive",
+              If(s->store->plain) {"$in": ["$_id", [...Doc(ids)]]},
+              If(!s->store->plain) {"$gte": [{"$indexOfArray": [[...Doc(ids)], "$_id"]}, 0]},
+              {"$ne": ["$st", "claimed"]},
+              {"$ne": ["$st", "dead"]}]},
+    {"$cond": [{"$in": ["$st", ["processed", "expired"]]}, "marked", "locked"]},
+    "$st"]}}});
 }
 
-/* The token of the lease that it is claimed by, or null. */
-static void append_lease(bson_t *out) {
-  BCON_APPEND(out, "$cond", "[", "{", "$and", "[", "{", "$eq", "[", BCON_UTF8("$sq.state"),
-              BCON_UTF8("claimed"), "]", "}", BCON_UTF8("$sq.lease"), "{", "$ne", "[",
-              BCON_UTF8("$processed_by"), "[", "]", "]", "}", "]", "}", BCON_UTF8("$sq.token"),
-              BCON_NULL, "]");
+/* This stage groups by key, state and the token of a batch lease. A message that may be in several
+ * lanes gets a group of its own, so that it counts once. */
+static bson_t *first_group_stage(const bson_t *key) {
+  return MSG_BSON({"$group": {
+    "_id": {
+      "k": Doc(key),
+      "st": "$st",
+      "lease": {"$cond": [
+        {"$and": [{"$eq": ["$sq.state", "claimed"]}, "$sq.lease", {"$ne": ["$processed_by", []]}]},
+        "$sq.token", null]},
+      "id": {"$cond": [
+        {"$and": ["$lane", {"$ne": [{"$size": Take(array_or_empty("$recipients"))}, 1]}]},
+        "$_id", null]}},
+    "n": {"$sum": 1},
+    "oldest": {"$min": {"$cond": [{"$in": ["$st", ["dead", "expired", "processed"]]},
+                                  null, Take(msg_mongo_waiting_since_expr())]}},
+    "claimed_since": {"$min": {"$cond": [{"$eq": ["$st", "claimed"]}, "$sq.since", null]}}}});
 }
 
-/* By name, state and lease, and one by one those that may be in several lanes. */
-static void append_rough(bson_t *group, const bson_t *key) {
-  bson_t lease = BSON_INITIALIZER, *since = msg_mongo_waiting_since_expr();
-  append_lease(&lease);
-  BCON_APPEND(group, "_id", "{", "k", BCON_DOCUMENT(key), "st", BCON_UTF8("$st"), "lease",
-              BCON_DOCUMENT(&lease), "id", "{", "$cond", "[", "{", "$and", "[",
-              BCON_UTF8(MSG_MONGO_PIPE_LANE), "{", "$ne", "[", "{", "$size", "{", "$cond", "[", "{",
-              "$isArray", BCON_UTF8("$recipients"), "}", BCON_UTF8("$recipients"), "[", "]", "]",
-              "}", "}", BCON_INT32(1), "]", "}", "]", "}", BCON_UTF8("$_id"), BCON_NULL, "]", "}",
-              "}", "n", "{", "$sum", BCON_INT32(1), "}", "oldest", "{", "$min", "{", "$cond", "[",
-              "{", "$in", "[", BCON_UTF8("$st"), "[", BCON_UTF8("dead"), BCON_UTF8("expired"),
-              BCON_UTF8("processed"), "]", "]", "}", BCON_NULL, BCON_DOCUMENT(since), "]", "}",
-              "}");
-  BCON_APPEND(group, "claimed_since", "{", "$min", "{", "$cond", "[", "{", "$eq", "[",
-              BCON_UTF8("$st"), BCON_UTF8("claimed"), "]", "}", BCON_UTF8("$sq.since"), BCON_NULL,
-              "]", "}", "}");
-  bson_destroy(since);
-  bson_destroy(&lease);
-}
-
-static void append_group(bson_t *group) {
-  static const char *const states[] = {"ready",   "broadcast", "delayed", "claimed",
+/* These fields add up the groups of that stage for each state. */
+static bson_t *sums_by_state(void) {
+  static const char *const STATES[] = {"ready",   "broadcast", "delayed", "claimed",
                                        "blocked", "dead",      "locked",  "marked"};
-  BCON_APPEND(group, "_id", BCON_UTF8("$_id.k"), "oldest", "{", "$min", BCON_UTF8("$oldest"), "}",
-              "claimed_since", "{", "$min", BCON_UTF8("$claimed_since"), "}");
-  for (size_t i = 0; i < sizeof states / sizeof states[0]; i++)
-    append_sum(group, states[i], states[i]);
+  bson_t *sums = bson_new();
+  for (size_t i = 0; i < sizeof STATES / sizeof *STATES; i++)
+    MSG_BSON_APPEND(sums, {Name(STATES[i]): {"$sum": {"$cond": [
+      {"$eq": ["$_id.st", Name(STATES[i])]},
+      {"$cond": [{"$eq": ["$_id.id", null]}, "$n", 1]},
+      0]}}});
+  return sums;
 }
 
 int msg_mongo_count_by(msg_mongo_session *s, msg_mongo_use *u, const msg_mongo_places *places,
@@ -152,57 +107,40 @@ int msg_mongo_count_by(msg_mongo_session *s, msg_mongo_use *u, const msg_mongo_p
                        msg_mongo_row_fn row, void *arg, msg_err *err) {
   if (places->n == 0)
     return MSG_OK;
-  bson_t there = BSON_INITIALIZER;
-  bson_t *sort = BCON_NEW("_id", BCON_INT32(1));
-  bson_t set = BSON_INITIALIZER, rough = BSON_INITIALIZER, group = BSON_INITIALIZER;
-  bson_t lookup = BSON_INITIALIZER, unacked = BSON_INITIALIZER;
-  msg_mongo_pipe pipe;
-  if (filter)
-    bson_concat(&there, filter);
-  msg_mongo_append_there(&there);
-  msg_mongo_count_append_state(&set);
-  append_rough(&rough, key);
-  append_group(&group);
-  msg_mongo_append_unacked(&lookup, &unacked, s, "_id.lease");
-  msg_mongo_pipe_begin(&pipe, places, &there, NULL);
-  msg_mongo_pipe_add(&pipe, "$addFields", &set);
-  if (locks && locks->n > 0)
-    add_lock_stage(s, &pipe, locks);
-  msg_mongo_pipe_add(&pipe, "$group", &rough);
-  msg_mongo_pipe_add(&pipe, "$lookup", &lookup);
-  msg_mongo_pipe_add(&pipe, "$match", &unacked);
-  msg_mongo_pipe_add(&pipe, "$group", &group);
-  msg_mongo_pipe_add(&pipe, "$sort", sort);
-  int rc = msg_mongo_pipe_each(&pipe, u, "count", row, arg, err);
-  bson_destroy(&unacked);
-  bson_destroy(&lookup);
-  bson_destroy(&group);
-  bson_destroy(&rough);
-  bson_destroy(&set);
-  bson_destroy(sort);
-  bson_destroy(&there);
-  return rc;
+  msg_auto_bson *match = MSG_BSON({...Doc(filter)});
+  msg_mongo_append_there(match);
+  msg_auto_bson *apply_locks = locks && locks->n > 0 ? lock_stage(s, locks) : NULL;
+  msg_auto_bson *stages = MSG_BSON([
+    {"$addFields": {"st": Take(msg_mongo_state_expr())}},
+    If(apply_locks) Doc(apply_locks),
+    Take(first_group_stage(key)),
+    /* The jobs of a lease that is done have been acknowledged (lease.h). */
+    {"$lookup": {"from": Name(s->queue->names.leases), "localField": "_id.lease",
+                 "foreignField": "_id", "as": "lease"}},
+    {"$match": {"lease.done": {"$ne": true}}},
+    {"$group": {"_id": "$_id.k", "oldest": {"$min": "$oldest"},
+                "claimed_since": {"$min": "$claimed_since"}, ...Take(sums_by_state())}},
+    {"$sort": {"_id": 1}}]);
+  const msg_mongo_pipe pipe = {places, .match = match, .stages = stages};
+  return msg_mongo_pipe_each(&pipe, u, "count", row, arg, err);
 }
 
 static int run_count(msg_mongo_session *s, msg_mongo_use *u, const msg_mongo_places *places,
                      bool by_topic, const char *topic, msg_mongo_row_fn row, void *arg,
                      msg_err *err) {
-  bson_t name = BSON_INITIALIZER, filter = BSON_INITIALIZER;
+  msg_auto_bson *key =
+      MSG_BSON({If(by_topic) "$ifNull": ["$topic", "$name"],
+                                 If(!by_topic) "$literal": null});
+  msg_auto_bson *filter = bson_new();
   if (topic)
-    msg_mongo_append_topics(&filter, (char *const *)&topic, 1);
-  if (by_topic)
-    BCON_APPEND(&name, "$ifNull", "[", BCON_UTF8("$topic"), BCON_UTF8("$name"), "]");
-  else
-    BCON_APPEND(&name, "$literal", BCON_NULL);
+    msg_mongo_append_topics(filter, (char *const *)&topic, 1);
   msg_mongo_locks locks = {0};
   int rc = places->n
                ? msg_mongo_locks_read(u, places, NULL, msg_mongo_now_ms(s->store), &locks, err)
                : MSG_OK;
   if (rc == MSG_OK || rc == MSG_AUTH) /* A user who may not read the locks still gets the counts. */
-    rc = msg_mongo_count_by(s, u, places, &filter, &locks, &name, row, arg, err);
+    rc = msg_mongo_count_by(s, u, places, filter, &locks, key, row, arg, err);
   msg_mongo_locks_clear(&locks);
-  bson_destroy(&filter);
-  bson_destroy(&name);
   return rc;
 }
 

@@ -13,8 +13,9 @@ int msg_mongo_count_by(msg_mongo_session *s, msg_mongo_use *u, const msg_mongo_p
                        msg_mongo_row_fn row, void *arg, msg_err *err);
 /** Read the numbers of such a row. */
 void msg_mongo_count_read(const bson_t *doc, msg_count *out);
-/** Append the computed field "st", the message's state, to the document of an $addFields. */
-void msg_mongo_count_append_state(bson_t *set);
+/** Returns an expression for a message's state, as msg_mongo_message tells it, but without the
+ *  locks and leases. The caller destroys it. */
+bson_t *msg_mongo_state_expr(void);
 /** Lists the lanes without a live owner. The caller clears *out, also after a failure. */
 int msg_mongo_orphaned_lanes(msg_mongo_session *s, msg_mongo_use *u, msg_mongo_places *out);
 

@@ -66,30 +66,23 @@ static int count_some(msg_mongo_use *u, const msg_mongo_places *places, msg_mong
   msg_mongo_ids *ids = &events->settled[outcome];
   size_t n = ids->n < IDS_PER_QUERY ? ids->n : IDS_PER_QUERY;
   lookup l = {.outcome = outcome};
-  msg_mongo_pipe pipe;
-  bson_t match = BSON_INITIALIZER;
-  bson_t *key =
-      BCON_NEW("topic", "{", "$ifNull", "[", BCON_UTF8("$topic"), BCON_UTF8("$name"), "]", "}");
-  msg_mongo_append_ids(&match, "_id", "$in", &ids->at[ids->n - n], n);
-  if (outcome == MSG_MONGO_RETURNED) {
-    BCON_APPEND(&match, "sq.state", BCON_UTF8("dead"), "$or", "[", "{", "sq.reason",
-                BCON_UTF8("max_attempts"), "}", "{", "sq.reason",
-                BCON_UTF8(MSG_RUN_LAST_LOST MSG_RUN_LEASE_ENDED), "}", "{", "$expr", "{", "$eq",
-                "[", BCON_UTF8("$sq.retry"), BCON_UTF8("$sq.mark"), "]", "}", "}", "]");
-    BSON_APPEND_UTF8(key, "mark", "$sq.mark");
-  }
-  bson_t *group = BCON_NEW("_id", BCON_DOCUMENT(key), "n", "{", "$sum", BCON_INT32(1), "}");
-  msg_mongo_pipe_begin(&pipe, places, &match, NULL);
-  msg_mongo_pipe_add(&pipe, "$group", group);
+  const bool returned = outcome == MSG_MONGO_RETURNED;
+  msg_auto_bson *match = MSG_BSON({
+    "_id": {"$in": ObjectIds(&ids->at[ids->n - n], n)},
+    If(returned) ...{"sq.state": "dead",
+                     "$or": [{"sq.reason": "max_attempts"},
+                             {"sq.reason": Name(MSG_RUN_LAST_LOST MSG_RUN_LEASE_ENDED)},
+                             {"$expr": {"$eq": ["$sq.retry", "$sq.mark"]}}]}});
+  msg_auto_bson *stages = MSG_BSON([{"$group": {
+    "_id": {"topic": {"$ifNull": ["$topic", "$name"]}, If(returned) "mark": "$sq.mark"},
+    "n": {"$sum": 1}}}]);
+  const msg_mongo_pipe pipe = {places, .match = match, .stages = stages};
   int rc = msg_mongo_pipe_each(&pipe, u, KIND, count_group, &l, err);
   if (rc == MSG_OK) {
     msg_tally_merge(&events->tally, &l.found);
     ids->n -= n;
   }
   msg_tally_clear(&l.found);
-  bson_destroy(group);
-  bson_destroy(key);
-  bson_destroy(&match);
   return rc;
 }
 

@@ -16,9 +16,7 @@ static unsigned bit(enum msg_state s) {
 static bson_t *or_locked(bson_t *query, const msg_mongo_locks *locks) {
   if (!query || locks->n == 0)
     return query;
-  bson_t *locked = bson_new();
-  msg_mongo_append_locked(locked, locks);
-  return msg_mongo_join("$or", query, locked);
+  return MSG_BSON({"$or": [Take(query), {"_id": {"$in": [...Take(msg_mongo_lock_ids(locks))]}}]});
 }
 
 static bson_t *may_have_state(enum msg_state state, const msg_mongo_locks *locks, int64_t now_ms) {

@@ -2,7 +2,6 @@
  * correct here. Every measurement counts the topic's documents instead. */
 #include "store/mongo/admin/flow.h"
 
-#include <stdio.h>
 #include <string.h>
 
 #include "store/mongo/admin/count.h"
@@ -170,26 +169,15 @@ static int add_id(void *arg, const bson_t *doc, msg_err *err) {
 }
 
 static int find_oldest(scope *c, id_list *out, msg_err *err) {
-  bson_t *fields = BCON_NEW("sent", "{", "$ifNull", "[", BCON_UTF8("$sq.sent"),
-                            BCON_UTF8("$timestamp"), "]", "}");
-  bson_t *waiting =
-      BCON_NEW("st", "{", "$nin", "[", BCON_UTF8("expired"), BCON_UTF8("processed"), "]", "}");
-  bson_t *order = BCON_NEW("sent", BCON_INT32(1), "_id", BCON_INT32(1));
-  msg_mongo_pipe pipe;
-  char stage[16];
-  msg_mongo_count_append_state(fields);
-  msg_mongo_pipe_begin(&pipe, &c->places, c->filter, NULL);
-  msg_mongo_pipe_add(&pipe, "$addFields", fields);
-  msg_mongo_pipe_add(&pipe, "$match", waiting);
-  msg_mongo_pipe_add(&pipe, "$project", order);
-  msg_mongo_pipe_add(&pipe, "$sort", order);
-  snprintf(stage, sizeof stage, "%u", pipe.n++);
-  BCON_APPEND(&pipe.stages, stage, "{", "$limit", BCON_INT64((int64_t)out->max), "}");
-  int rc = msg_mongo_pipe_each(&pipe, &c->u, "drop", add_id, out, err);
-  bson_destroy(order);
-  bson_destroy(waiting);
-  bson_destroy(fields);
-  return rc;
+  msg_auto_bson *stages = MSG_BSON([
+    {"$addFields": {"sent": {"$ifNull": ["$sq.sent", "$timestamp"]},
+                    "st": Take(msg_mongo_state_expr())}},
+    {"$match": {"st": {"$nin": ["expired", "processed"]}}},
+    {"$project": {"sent": 1, "_id": 1}},
+    {"$sort": {"sent": 1, "_id": 1}},
+    {"$limit": Long((int64_t)out->max)}]);
+  const msg_mongo_pipe pipe = {&c->places, .match = c->filter, .stages = stages};
+  return msg_mongo_pipe_each(&pipe, &c->u, "drop", add_id, out, err);
 }
 
 int msg_mongo_flow_oldest(msg_session *base, const char *topic, const char *sender, msg_oid *ids,

@@ -203,39 +203,30 @@ static int add_matching(void *arg, const bson_t *doc, msg_err *err) {
 static int add_untaken(msg_mongo_session *s, msg_mongo_use *u, subscription *one,
                        const msg_matches *matches, bool backlog, msg_err *err) {
   msg_mongo_places places = {0};
-  msg_mongo_pipe pipe;
   int64_t now_ms = msg_mongo_now_ms(s->store);
   const char *node = one->lag.node;
-  bson_t *match =
-      BCON_NEW("exclusive", "{", "$ne", BCON_BOOL(true), "}", "recipients", BCON_NULL, "sender",
-               "{", "$ne", BCON_UTF8(node), "}", "processed_by", "{", "$ne", BCON_UTF8(node), "}",
-               "$expr", "{", "$gt", "[", "{", "$ifNull", "[", BCON_UTF8("$sq.sent"),
-               BCON_UTF8("$timestamp"), "]", "}", BCON_INT64(one->start_ms), "]", "}");
-  bson_t *group =
-      BCON_NEW("_id", "{", "topic", BCON_UTF8("$topic"), "once",
-               BCON_UTF8("$delete_after_processing"), "alive", "{", "$gt", "[", "{", "$ifNull", "[",
-               BCON_UTF8("$delete_at"), BCON_DATE_TIME(now_ms + 1), "]", "}",
-               BCON_DATE_TIME(now_ms), "]", "}", "}", "n", "{", "$sum", BCON_INT32(1), "}");
+  msg_auto_bson *match = MSG_BSON({
+    "exclusive": {"$ne": true}, "recipients": null,
+    "sender": {"$ne": Text(node)}, "processed_by": {"$ne": Text(node)},
+    "$expr": {"$gt": [{"$ifNull": ["$sq.sent", "$timestamp"]}, Long(one->start_ms)]}});
   if (msg_pattern_kind_of(one->pattern) == MSG_PATTERN_EXACT)
     BSON_APPEND_UTF8(match, "topic", one->lag.pattern);
   else
     msg_mongo_append_any_topic(match);
   if (!backlog)
-    BCON_APPEND(match, "delete_at", "{", "$lte", BCON_DATE_TIME(now_ms), "}");
+    MSG_BSON_APPEND(match, {"delete_at": {"$lte": Date(now_ms)}});
+  msg_auto_bson *grouped = MSG_BSON([{"$group": {
+    "_id": {"topic": "$topic", "once": "$delete_after_processing",
+            "alive": {"$gt": [{"$ifNull": ["$delete_at", Date(now_ms + 1)]}, Date(now_ms)]}},
+    "n": {"$sum": 1}}}]);
   int rc = msg_mongo_places_of(s, u, one->pattern, NULL, &places, err);
   if (rc == MSG_OK && places.n > 0) {
-    msg_mongo_pipe_begin(&pipe, &places, match, NULL);
     filtered f = {one, matches, msg_matches_find(matches, node, one->lag.pattern), now_ms};
-    if (f.match) {
-      rc = msg_mongo_pipe_each(&pipe, u, WHAT, add_matching, &f, err);
-    } else {
-      msg_mongo_pipe_add(&pipe, "$group", group);
-      rc = msg_mongo_pipe_each(&pipe, u, WHAT, add_group, one, err);
-    }
+    const msg_mongo_pipe pipe = {&places, .match = match, .stages = f.match ? NULL : grouped};
+    rc = f.match ? msg_mongo_pipe_each(&pipe, u, WHAT, add_matching, &f, err)
+                 : msg_mongo_pipe_each(&pipe, u, WHAT, add_group, one, err);
   }
   msg_mongo_places_clear(&places);
-  bson_destroy(group);
-  bson_destroy(match);
   return rc == MSG_INVALID ? MSG_OK : rc; /* This layout has no collection for such a topic. */
 }
 

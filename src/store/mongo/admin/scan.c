@@ -86,15 +86,12 @@ static int note_found(void *found, const bson_t *doc, msg_err *err) {
 /* A sweep moves a due job from one index to another, and a query that reads these in turn could
  * miss it in both. The ready jobs are therefore found by those indexes only while none is due. */
 static int find_due(msg_mongo_scan *scan, bool *found, msg_err *err) {
-  bson_t *due = BCON_NEW("sq.until", "{", "$lte", BCON_DATE_TIME(scan->now_ms), "}", "sq.state",
-                         "{", "$ne", "done", "}");
-  bson_t *only_id = BCON_NEW("_id", BCON_INT32(1));
-  msg_mongo_pipe pipe;
-  msg_mongo_pipe_begin_one(&pipe, &scan->places, due, only_id);
-  int rc = msg_mongo_pipe_each(&pipe, &scan->u, "find", note_found, found, err);
-  bson_destroy(only_id);
-  bson_destroy(due);
-  return rc;
+  msg_auto_bson *due =
+      MSG_BSON({"sq.until": {"$lte": Date(scan->now_ms)},
+                                 "sq.state": {"$ne": "done"}});
+  msg_auto_bson *only_id = MSG_BSON({"_id": 1});
+  const msg_mongo_pipe pipe = {&scan->places, .match = due, .one = true, .project = only_id};
+  return msg_mongo_pipe_each(&pipe, &scan->u, "find", note_found, found, err);
 }
 
 int msg_mongo_scan_begin(msg_mongo_scan *scan, msg_mongo_session *s, const msg_filter *f,
@@ -138,118 +135,92 @@ void msg_mongo_scan_end(msg_mongo_scan *scan) {
 
 /* ---- queries ---- */
 
+/* A document's timestamp is its time of delivery, unless the job waits for a set. */
+static bson_t *computed_time(const msg_mongo_scan *scan, const msg_filter *f, bool may_wait) {
+  if (f->order < MSG_ORDER_TIMESTAMP || (f->order == MSG_ORDER_DELIVERY && !may_wait))
+    return NULL;
+  const char *override = f->order == MSG_ORDER_TIMESTAMP ? "$sq.sent" : "$sq.deliver_at";
+  bson_t *stored = MSG_BSON({"$ifNull": [Name(override), "$timestamp"]});
+  if (scan->s->store->plain)
+    return stored;
+  return MSG_BSON({"$convert": {"input": Take(stored), "to": "long", "onError": 0, "onNull": 0}});
+}
+
+/* These stages keep the first documents of each topic. Each state has its own ranks, and each lock
+ * adds one, so that documents which the filter will refuse do not take the place of others. */
+static bson_t *limit_topics(const msg_mongo_scan *scan, const msg_filter *f) {
+  return MSG_BSON([
+    {"$setWindowFields": {
+      "partitionBy": {"st": Take(msg_mongo_state_expr()), "topic": {"$ifNull": ["$topic", "$name"]},
+                      "stored": "$sq.state", "waits": {"$gt": ["$sq.wait_for", null]}},
+      "sortBy": {"_id": 1},
+      "output": {"rank": {"$denseRank": {}}}}},
+    {"$match": {"rank": {"$lte": Long(f->topic_limit + (int64_t)scan->locks.n)}}}]);
+}
+
 struct query {
   bson_t *filter, *sort, *opts;
   bson_t *projection, *time; /* These may be NULL. `time` computes SORT_TIME. */
   bool limits_topics;
 };
 
-/* A document's timestamp is its time of delivery, unless the job waits for a set. */
-static bson_t *computed_time(const msg_mongo_scan *scan, const msg_filter *f, bool may_wait) {
-  if (f->order < MSG_ORDER_TIMESTAMP || (f->order == MSG_ORDER_DELIVERY && !may_wait))
-    return NULL;
-  const char *override = f->order == MSG_ORDER_TIMESTAMP ? "$sq.sent" : "$sq.deliver_at";
-  bson_t *stored = BCON_NEW("$ifNull", "[", BCON_UTF8(override), "$timestamp", "]");
-  if (scan->s->store->plain)
-    return stored;
-  bson_t *number = BCON_NEW("$convert", "{", "input", BCON_DOCUMENT(stored), "to", "long",
-                            "onError", BCON_INT32(0), "onNull", BCON_INT32(0), "}");
-  bson_destroy(stored);
-  return number;
-}
-
-static void query_one(msg_mongo_scan *scan, const struct query *q) {
-  BSON_APPEND_DOCUMENT(q->opts, "sort", q->sort);
-  if (q->projection)
-    BSON_APPEND_DOCUMENT(q->opts, "projection", q->projection);
-  if (scan->most < INT64_MAX)
-    BSON_APPEND_INT64(q->opts, "limit", scan->most);
-  msg_mongo_rows_begin(
-      &scan->rows, msg_mongo_cursor(&scan->u, scan->places.at[0]->at.messages, q->filter, q->opts));
-}
-
-/* Keeps the first documents of each topic. Each state has its own ranks, and each lock adds one, so
- * that documents which the filter will refuse do not take the place of others. */
-static void limit_topics(const msg_mongo_scan *scan, const msg_filter *f, msg_mongo_pipe *pipe) {
-  bson_t state = BSON_INITIALIZER;
-  msg_mongo_count_append_state(&state);
-  BCON_APPEND(&state, "topic", "{", "$ifNull", "[", "$topic", "$name", "]", "}", "stored",
-              "$sq.state", "waits", "{", "$gt", "[", "$sq.wait_for", BCON_NULL, "]", "}");
-  bson_t *ranks =
-      BCON_NEW("partitionBy", BCON_DOCUMENT(&state), "sortBy", "{", "_id", BCON_INT32(1), "}",
-               "output", "{", "rank", "{", "$denseRank", "{", "}", "}", "}");
-  bson_t *first =
-      BCON_NEW("rank", "{", "$lte", BCON_INT64(f->topic_limit + (int64_t)scan->locks.n), "}");
-  msg_mongo_pipe_add(pipe, "$setWindowFields", ranks);
-  msg_mongo_pipe_add(pipe, "$match", first);
-  bson_destroy(first);
-  bson_destroy(ranks);
-  bson_destroy(&state);
-}
-
-/* The limit applies at each place, so that no copy of a message in several lanes is cut off. */
+/* The limit applies at each place, so that no copy of a message in several lanes is cut off. After
+ * the last stage has sorted, the cursor reads no collection that could be dropped. */
 static int query_many(msg_mongo_scan *scan, const msg_filter *f, const struct query *q,
                       msg_err *err) {
-  bson_t each = BSON_INITIALIZER;
-  msg_mongo_pipe pipe;
+  /* A projection with "timestamp" lists what to keep, not what to omit. */
+  const bool keeps = q->projection && bson_has_field(q->projection, "timestamp");
+  msg_auto_bson *each = MSG_BSON([
+    If(q->time) {"$addFields": {Name(SORT_TIME): Doc(q->time)}},
+    If(scan->most < INT64_MAX && !f->without_step)
+      ...[{"$sort": Doc(q->sort)}, {"$limit": Long(scan->most)}],
+    If(q->projection) {"$project": {...Doc(q->projection), If(keeps) Name(SORT_TIME): 1}}]);
+  msg_auto_bson *stages = MSG_BSON([
+    ...Take(f->without_step ? msg_mongo_steps_exclude(scan->s, f->without_step) : NULL),
+    ...Take(q->limits_topics ? limit_topics(scan, f) : NULL),
+    {"$sort": Doc(q->sort)}]);
+  const msg_mongo_pipe pipe = {&scan->places, .match = q->filter, .each = each, .stages = stages};
+  msg_auto_bson *pipeline = msg_mongo_pipe_build(&pipe);
   mongoc_cursor_t *cursor;
   const bson_t *first = NULL;
-  if (q->time)
-    BCON_APPEND(&each, "$addFields", "{", SORT_TIME, BCON_DOCUMENT(q->time), "}");
-  if (scan->most < INT64_MAX && !f->without_step)
-    BCON_APPEND(&each, "$sort", BCON_DOCUMENT(q->sort), "$limit", BCON_INT64(scan->most));
-  if (q->projection) {
-    if (bson_has_field(q->projection, "timestamp")) /* It lists what to keep, not what to omit. */
-      BSON_APPEND_INT32(q->projection, SORT_TIME, 1);
-    BSON_APPEND_DOCUMENT(&each, "$project", q->projection);
-  }
-  msg_mongo_pipe_begin_each(&pipe, &scan->places, q->filter, &each);
-  if (f->without_step)
-    msg_mongo_steps_exclude(scan->s, &pipe, f->without_step);
-  if (q->limits_topics)
-    limit_topics(scan, f, &pipe);
-  msg_mongo_pipe_add(&pipe, "$sort", q->sort);
-  int rc = msg_mongo_pipe_run(&pipe, &scan->u, "find", q->opts, &cursor, &first, err);
+  int rc = msg_mongo_query(&scan->u, scan->places.at[0]->at.messages, "find", pipeline, q->opts,
+                           &cursor, &first, err);
   msg_mongo_rows_begin_merged(&scan->rows, cursor, rc == MSG_OK ? first : NULL);
-  bson_destroy(&each);
   return rc == MSG_NOTFOUND ? MSG_OK : rc;
 }
 
 int msg_mongo_scan_query(msg_mongo_scan *scan, const msg_filter *f, const msg_mongo_part *part,
                          int64_t most, msg_err *err) {
-  struct query q = {.filter = msg_mongo_join(
-                        "$and",
-                        msg_mongo_browse_query(f, &scan->locks, scan->now_ms, part->may_wait),
-                        part->query ? bson_copy(part->query) : NULL),
-                    .sort = bson_new(),
-                    .opts = BCON_NEW("allowDiskUse", BCON_BOOL(true)),
-                    .projection = scan->s->store->plain ? NULL : msg_mongo_browse_projection(f),
-                    .time = computed_time(scan, f, part->may_wait),
-                    .limits_topics = f->topic_limit > 0 && !scan->s->store->plain};
-  int direction = f->descending ? -1 : 1, rc = MSG_OK;
-  if (f->order == MSG_ORDER_DELIVERY)
-    BSON_APPEND_INT32(q.sort, "priority", direction);
-  if (f->order >= MSG_ORDER_TIMESTAMP)
-    BSON_APPEND_INT32(q.sort, q.time ? SORT_TIME : "timestamp", direction);
-  BSON_APPEND_INT32(q.sort, "_id", direction);
-  int64_t expected = most < INT64_MAX ? most : f->limit;
+  const bool plain = scan->s->store->plain, limits_topics = f->topic_limit > 0 && !plain;
+  const int direction = f->descending ? -1 : 1;
+  const int64_t expected = most < INT64_MAX ? most : f->limit;
+  msg_auto_bson *filter =
+      msg_mongo_join("$and", msg_mongo_browse_query(f, &scan->locks, scan->now_ms, part->may_wait),
+                     part->query ? bson_copy(part->query) : NULL);
+  msg_auto_bson *projection = plain ? NULL : msg_mongo_browse_projection(f);
+  msg_auto_bson *time = computed_time(scan, f, part->may_wait);
+  msg_auto_bson *sort = MSG_BSON({
+    If(f->order == MSG_ORDER_DELIVERY) "priority": Int32(direction),
+    If(f->order >= MSG_ORDER_TIMESTAMP) Name(time ? SORT_TIME : "timestamp"): Int32(direction),
+    "_id": Int32(direction)});
+  msg_auto_bson *opts = MSG_BSON({"allowDiskUse": true});
   if (f->topic_limit > 0)
-    BSON_APPEND_INT64(q.opts, "batchSize", BATCH_MAX);
+    BSON_APPEND_INT64(opts, "batchSize", BATCH_MAX);
   else if (expected > 0 && expected < BATCH_MAX)
-    BSON_APPEND_INT64(q.opts, "batchSize", expected + 1);
+    BSON_APPEND_INT64(opts, "batchSize", expected + 1);
   if (f->durable)
-    msg_mongo_append_majority(scan->s->store, q.opts);
+    msg_mongo_append_majority(scan->s->store, opts);
   msg_mongo_rows_end(&scan->rows);
   scan->read = 0;
   scan->most = most;
-  if (scan->places.n > 1 || f->without_step || q.time || q.limits_topics)
-    rc = query_many(scan, f, &q, err);
-  else
-    query_one(scan, &q);
-  bson_t *documents[] = {q.filter, q.sort, q.opts, q.projection, q.time};
-  for (size_t i = 0; i < sizeof documents / sizeof(bson_t *); i++)
-    bson_destroy(documents[i]);
-  return rc;
+  if (scan->places.n > 1 || f->without_step || time || limits_topics)
+    return query_many(scan, f, &(struct query){filter, sort, opts, projection, time, limits_topics},
+                      err);
+  MSG_BSON_APPEND(opts, {"sort": Doc(sort), If(projection) "projection": Doc(projection),
+                         If(most < INT64_MAX) "limit": Long(most)});
+  msg_mongo_rows_begin(&scan->rows,
+                       msg_mongo_cursor(&scan->u, scan->places.at[0]->at.messages, filter, opts));
+  return MSG_OK;
 }
 
 int msg_mongo_scan_next(msg_mongo_scan *scan, const msg_filter *f, msg_message *out, msg_err *err) {

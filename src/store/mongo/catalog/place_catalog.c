@@ -141,13 +141,9 @@ static int note_place(void *arg, const bson_t *doc, msg_err *err) {
 
 int msg_mongo_places_matching(msg_mongo_use *u, const char *what, const msg_mongo_places *l,
                               const bson_t *match, msg_mongo_places *out, msg_err *err) {
-  bson_t *project = BCON_NEW("_id", BCON_INT32(1));
-  struct asking a = {l, out};
-  msg_mongo_pipe pipe;
-  msg_mongo_pipe_begin_one(&pipe, l, match, project);
-  int rc = msg_mongo_pipe_each(&pipe, u, what, note_place, &a, err);
-  bson_destroy(project);
-  return rc;
+  msg_auto_bson *only_id = MSG_BSON({"_id": 1});
+  const msg_mongo_pipe pipe = {l, .match = match, .one = true, .project = only_id};
+  return msg_mongo_pipe_each(&pipe, u, what, note_place, &(struct asking){l, out}, err);
 }
 
 int msg_mongo_wherever(const msg_mongo_session *s, msg_mongo_use *u, const bson_t *match,

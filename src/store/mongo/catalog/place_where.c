@@ -55,15 +55,11 @@ static int note(void *arg, const bson_t *doc, msg_err *err) {
 
 static int look(msg_mongo_use *u, const msg_mongo_places *places, const msg_oid *ids, size_t n,
                 msg_mongo_spots *out, msg_err *err) {
-  bson_t match = BSON_INITIALIZER, *project = BCON_NEW("_id", BCON_INT32(1));
+  msg_auto_bson *match = MSG_BSON({"_id": {"$in": ObjectIds(ids, n)}});
+  msg_auto_bson *only_id = MSG_BSON({"_id": 1});
+  const msg_mongo_pipe pipe = {places, .match = match, .project = only_id};
   struct looking l = {places, out};
-  msg_mongo_pipe pipe;
-  msg_mongo_append_ids(&match, "_id", "$in", ids, n);
-  msg_mongo_pipe_begin(&pipe, places, &match, project);
-  int rc = msg_mongo_pipe_each(&pipe, u, "look for messages", note, &l, err);
-  bson_destroy(project);
-  bson_destroy(&match);
-  return rc;
+  return msg_mongo_pipe_each(&pipe, u, "look for messages", note, &l, err);
 }
 
 /* All of them, by looking. *out is the caller's, also on failure. */

@@ -69,10 +69,3 @@ void msg_mongo_acked_clear(msg_mongo_acked *acked) {
   msg_texts_clear(&acked->tokens);
   *acked = (msg_mongo_acked){0};
 }
-
-void msg_mongo_append_unacked(bson_t *lookup, bson_t *match, const msg_mongo_session *s,
-                              const char *field) {
-  BCON_APPEND(lookup, "from", BCON_UTF8(s->queue->names.leases), "localField", BCON_UTF8(field),
-              "foreignField", BCON_UTF8("_id"), "as", BCON_UTF8("lease"));
-  BCON_APPEND(match, "lease.done", "{", "$ne", BCON_BOOL(true), "}");
-}

@@ -16,9 +16,5 @@ typedef struct msg_mongo_acked {
 int msg_mongo_is_acked(const msg_mongo_session *s, msg_mongo_use *u, msg_mongo_acked *acked,
                        const bson_t *doc, bool *out, msg_err *err);
 void msg_mongo_acked_clear(msg_mongo_acked *acked);
-/** To a pipeline whose rows have the token of a lease, or null, at `field`: without those that are
- *  done. */
-void msg_mongo_append_unacked(bson_t *lookup, bson_t *match, const msg_mongo_session *s,
-                              const char *field);
 
 #endif

@@ -28,17 +28,11 @@ static int note(void *arg, const bson_t *doc, msg_err *err) {
 
 int msg_mongo_locks_read(msg_mongo_use *u, const msg_mongo_places *places, const msg_oid *id,
                          int64_t now_ms, msg_mongo_locks *out, msg_err *err) {
-  bson_t match = BSON_INITIALIZER, *sort = BCON_NEW("_id", BCON_INT32(1));
-  msg_mongo_pipe pipe;
-  if (id)
-    msg_mongo_append_oid(&match, "_id", id);
-  msg_mongo_append_alive(&match, now_ms);
-  msg_mongo_pipe_begin_locks(&pipe, places, &match);
-  msg_mongo_pipe_add(&pipe, "$sort", sort);
-  int rc = msg_mongo_pipe_each(&pipe, u, "look at locks", note, out, err);
-  bson_destroy(sort);
-  bson_destroy(&match);
-  return rc;
+  msg_auto_bson *match = MSG_BSON({If(id) "_id": ObjectId(id)});
+  msg_mongo_append_alive(match, now_ms);
+  msg_auto_bson *stages = MSG_BSON([{"$sort": {"_id": 1}}]);
+  const msg_mongo_pipe pipe = {places, .locks = true, .match = match, .stages = stages};
+  return msg_mongo_pipe_each(&pipe, u, "look at locks", note, out, err);
 }
 
 void msg_mongo_locks_clear(msg_mongo_locks *l) {
@@ -48,27 +42,18 @@ void msg_mongo_locks_clear(msg_mongo_locks *l) {
   *l = (msg_mongo_locks){0};
 }
 
-static void append_lock_ids(bson_t *filter, const char *op, const msg_mongo_locks *locks) {
-  bson_t in, array;
-  char key[16];
-  const char *k;
-  BSON_APPEND_DOCUMENT_BEGIN(filter, "_id", &in);
-  BSON_APPEND_ARRAY_BEGIN(&in, op, &array);
-  for (size_t i = 0; i < locks->n; i++) {
-    bson_uint32_to_string((uint32_t)i, &k, key, sizeof key);
-    msg_mongo_append_oid(&array, k, &locks->at[i].id);
-  }
-  bson_append_array_end(&in, &array);
-  bson_append_document_end(filter, &in);
-}
-
-void msg_mongo_append_locked(bson_t *filter, const msg_mongo_locks *locks) {
-  append_lock_ids(filter, "$in", locks);
+bson_t *msg_mongo_lock_ids(const msg_mongo_locks *locks) {
+  msg_oid *ids = bson_malloc(locks->n * sizeof *ids);
+  for (size_t i = 0; i < locks->n; i++)
+    ids[i] = locks->at[i].id;
+  bson_t *array = MSG_BSON([...ObjectIds(ids, locks->n)]);
+  bson_free(ids);
+  return array;
 }
 
 void msg_mongo_append_unlocked(bson_t *filter, const msg_mongo_locks *locks) {
   if (locks->n > 0)
-    append_lock_ids(filter, "$nin", locks);
+    MSG_BSON_APPEND(filter, {"_id": {"$nin": [...Take(msg_mongo_lock_ids(locks))]}});
 }
 
 static int by_id(const void *key, const void *lock) {

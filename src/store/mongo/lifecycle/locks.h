@@ -20,8 +20,8 @@ typedef struct msg_mongo_locks {
 int msg_mongo_locks_read(msg_mongo_use *u, const msg_mongo_places *places, const msg_oid *id,
                          int64_t now_ms, msg_mongo_locks *out, msg_err *err);
 void msg_mongo_locks_clear(msg_mongo_locks *l);
-/** Match the messages that have one of these locks. */
-void msg_mongo_append_locked(bson_t *filter, const msg_mongo_locks *locks);
+/** Returns an array with the ids of the locked messages. The caller destroys it. */
+bson_t *msg_mongo_lock_ids(const msg_mongo_locks *locks);
 /** What matches the messages that have none of these locks. */
 void msg_mongo_append_unlocked(bson_t *filter, const msg_mongo_locks *locks);
 /** Show m as claimed if there is a lock on it and it is not ours already. On MSG_NOMEM m is

@@ -40,20 +40,16 @@ static bson_t *filter_of(const msg_oid *id, int64_t sent_ms, const char *name, b
 }
 
 /* The server builds the same key as filter_of. */
-void msg_mongo_steps_exclude(const msg_mongo_session *s, msg_mongo_pipe *pipe, const char *name) {
-  bson_t *key = BCON_NEW("step", "{", "$concat", "[", "{", "$toString", "$_id", "}", "/", "{",
-                         "$toString", "{", "$convert", "{", "input", "{", "$ifNull", "[",
-                         "$sq.sent", "$timestamp", "]", "}", "to", "long", "onError", BCON_NULL,
-                         "}", "}", "}", "/", "{", "$literal", BCON_UTF8(name), "}", "]", "}");
-  bson_t *lookup = BCON_NEW("from", BCON_UTF8(s->queue->steps), "localField", "step",
-                            "foreignField", "_id", "as", "steps");
-  bson_t *none = BCON_NEW("step", "{", "$ne", BCON_NULL, "}", "steps", "[", "]");
-  msg_mongo_pipe_add(pipe, "$addFields", key);
-  msg_mongo_pipe_add(pipe, "$lookup", lookup);
-  msg_mongo_pipe_add(pipe, "$match", none);
-  bson_destroy(none);
-  bson_destroy(lookup);
-  bson_destroy(key);
+bson_t *msg_mongo_steps_exclude(const msg_mongo_session *s, const char *name) {
+  return MSG_BSON([
+    {"$addFields": {"step": {"$concat": [
+      {"$toString": "$_id"}, "/",
+      {"$toString": {"$convert": {"input": {"$ifNull": ["$sq.sent", "$timestamp"]}, "to": "long",
+                                  "onError": null}}},
+      "/", Literal(name)]}}},
+    {"$lookup": {"from": Name(s->queue->steps), "localField": "step", "foreignField": "_id",
+                 "as": "steps"}},
+    {"$match": {"step": {"$ne": null}, "steps": []}}]);
 }
 
 /* Reads the members that identify a step. Returns false if the document is no step. */

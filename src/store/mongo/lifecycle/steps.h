@@ -3,7 +3,6 @@
 #ifndef MSG_MONGO_LIFECYCLE_STEPS_H
 #define MSG_MONGO_LIFECYCLE_STEPS_H
 
-#include "store/mongo/catalog/place_pipe.h"
 #include "store/mongo/client/work.h"
 
 int msg_mongo_steps_list(msg_session *base, const msg_step_filter *filter, msg_step_fn fn,
@@ -24,7 +23,8 @@ typedef struct msg_mongo_step_sweep {
 /** If it is due, examine the next page of steps and remove those whose job has gone. This makes no
  *  call unless the process has written or read a step of the queue. */
 void msg_mongo_steps_sweep(msg_mongo_session *s, msg_mongo_step_sweep *sweep);
-/** Add stages that drop the jobs which have a step of this name, or whose time is unreadable. */
-void msg_mongo_steps_exclude(const msg_mongo_session *s, msg_mongo_pipe *pipe, const char *name);
+/** Returns stages that drop the jobs which have a step of this name, or whose time is unreadable.
+ *  The caller destroys them. */
+bson_t *msg_mongo_steps_exclude(const msg_mongo_session *s, const char *name);
 
 #endif

@@ -79,23 +79,6 @@ static msg_lane *lanes_add_of(struct lanes *l, const char *owner) {
 
 /* --- what waits ---------------------------------------------------------------------------- */
 
-/* What is addressed to somebody and neither expired, dead nor done, one row a recipient who has not
- * had it: an exclusive message waits for all of them until one settles it. */
-static void append_match(bson_t *match, const msg_mongo_session *s) {
-  bson_t now = BSON_INITIALIZER;
-  BCON_APPEND(match, "recipients.0", "{", "$exists", BCON_BOOL(true), "}");
-  if (!s->store->plain) { /* These conditions only let the server use sq_topic. */
-    msg_mongo_append_any_topic(match);
-    BCON_APPEND(match, "recipients", "{", "$gte", "", "}");
-  }
-  BCON_APPEND(match, "sq.state", "{", "$ne", "dead", "}");
-  msg_mongo_append_there(match);
-  BSON_APPEND_DATE_TIME(&now, "$gt", msg_mongo_now_ms(s->store));
-  BCON_APPEND(match, "$or", "[", "{", "delete_at", BCON_NULL, "}", "{", "delete_at",
-              BCON_DOCUMENT(&now), "}", "]");
-  bson_destroy(&now);
-}
-
 struct waiting {
   struct lanes *lanes;
   const msg_mongo_places *places;
@@ -124,38 +107,31 @@ static int add_waiting(void *arg, const bson_t *doc, msg_err *err) {
   return MSG_OK;
 }
 
+/* Counts what is addressed to somebody and neither expired, dead nor done, once for each recipient
+ * who has not had it. An exclusive message waits for all of them until one settles it. */
 static int load_waiting(struct lanes *l, msg_mongo_use *u, const msg_mongo_places *places,
                         msg_err *err) {
-  struct waiting w = {l, places};
-  bson_t match = BSON_INITIALIZER;
-  bson_t *project = BCON_NEW("recipients", BCON_INT32(1), "timestamp", BCON_INT32(1),
-                             "processed_by", BCON_INT32(1), "exclusive", BCON_INT32(1), "sq.state",
-                             BCON_INT32(1), "sq.sent", BCON_INT32(1));
-  bson_t *unwind = BCON_NEW("path", BCON_UTF8("$recipients"));
-  bson_t *waits = BCON_NEW("$expr", "{", "$or", "[", "{", "$in", "[", "$sq.state", "[", "delayed",
-                           "claimed", "blocked", "]", "]", "}", "{", "$cond", "[", "{", "$or", "[",
-                           BCON_UTF8("$exclusive"), BCON_UTF8(MSG_MONGO_PIPE_LANE), "]", "}", "{",
-                           "$eq", "[", "{", "$size", "{", "$ifNull", "[", "$processed_by", "[", "]",
-                           "]", "}", "}", BCON_INT32(0), "]", "}", "{", "$not", "[", "{", "$in",
-                           "[", "$recipients", "{", "$ifNull", "[", "$processed_by", "[", "]", "]",
-                           "}", "]", "}", "]", "}", "]", "}", "]", "}");
-  bson_t *since = msg_mongo_waiting_since_expr();
-  bson_t *group = BCON_NEW("_id", "{", "to", "$recipients", "at", "$at", "}", "n", "{", "$sum",
-                           BCON_INT32(1), "}", "oldest", "{", "$min", BCON_DOCUMENT(since), "}");
-  msg_mongo_pipe pipe;
-  append_match(&match, l->s);
-  msg_mongo_pipe_begin(&pipe, places, &match, project);
-  msg_mongo_pipe_add(&pipe, "$unwind", unwind);
-  msg_mongo_pipe_add(&pipe, "$match", waits);
-  msg_mongo_pipe_add(&pipe, "$group", group);
-  int rc = msg_mongo_pipe_each(&pipe, u, "lanes", add_waiting, &w, err);
-  bson_destroy(group);
-  bson_destroy(since);
-  bson_destroy(waits);
-  bson_destroy(unwind);
-  bson_destroy(project);
-  bson_destroy(&match);
-  return rc;
+  msg_auto_bson *match = MSG_BSON({
+    "recipients.0": {"$exists": true},
+    /* These conditions only let the server use sq_topic. */
+    If(!l->s->store->plain) ...{"topic": {"$ne": false}, "recipients": {"$gte": ""}},
+    "sq.state": {"$ne": "dead"}});
+  msg_mongo_append_there(match);
+  MSG_BSON_APPEND(match, {"$or": [{"delete_at": null},
+                                  {"delete_at": {"$gt": Date(msg_mongo_now_ms(l->s->store))}}]});
+  msg_auto_bson *project = MSG_BSON({"recipients": 1, "timestamp": 1, "processed_by": 1,
+                                     "exclusive": 1, "sq.state": 1, "sq.sent": 1});
+  msg_auto_bson *stages = MSG_BSON([
+    {"$unwind": {"path": "$recipients"}},
+    {"$match": {"$expr": {"$or": [
+      {"$in": ["$sq.state", ["delayed", "claimed", "blocked"]]},
+      {"$cond": [{"$or": ["$exclusive", "$lane"]},
+                 {"$eq": [{"$size": {"$ifNull": ["$processed_by", []]}}, 0]},
+                 {"$not": [{"$in": ["$recipients", {"$ifNull": ["$processed_by", []]}]}]}]}]}}},
+    {"$group": {"_id": {"to": "$recipients", "at": "$at"}, "n": {"$sum": 1},
+                "oldest": {"$min": Take(msg_mongo_waiting_since_expr())}}}]);
+  const msg_mongo_pipe pipe = {places, .match = match, .project = project, .stages = stages};
+  return msg_mongo_pipe_each(&pipe, u, "lanes", add_waiting, &(struct waiting){l, places}, err);
 }
 
 /* --- those that are collections ------------------------------------------------------------ */

@@ -85,14 +85,11 @@ static int find_messages(const msg_mongo_session *s, msg_mongo_use *u, const msg
   }
   msg_texts_clear(&names);
   if (rc == MSG_OK && search.places.n > 0) {
-    bson_t *unfinished = BCON_NEW("sq.state", "{", "$ne", "done", "}");
-    msg_mongo_append_alive(unfinished, msg_mongo_now_ms(s->store));
-    bson_t *project = BCON_NEW("topic", BCON_INT32(1), "name", BCON_INT32(1));
-    msg_mongo_pipe pipe;
-    msg_mongo_pipe_begin_one(&pipe, &search.places, unfinished, project);
+    msg_auto_bson *match = MSG_BSON({"sq.state": {"$ne": "done"}});
+    msg_mongo_append_alive(match, msg_mongo_now_ms(s->store));
+    msg_auto_bson *project = MSG_BSON({"topic": 1, "name": 1});
+    const msg_mongo_pipe pipe = {&search.places, .match = match, .one = true, .project = project};
     rc = msg_mongo_pipe_each(&pipe, u, "look for other layouts", note_message, &search, err);
-    bson_destroy(project);
-    bson_destroy(unfinished);
   }
   for (size_t i = 0; i < search.places.n; i++)
     msg_free(search.places.at[i]);

@@ -29,23 +29,14 @@ static int places_of(msg_mongo_session *s, msg_mongo_use *u, const char *asker,
 
 static int query(const msg_mongo_session *s, msg_mongo_use *u, const msg_mongo_places *places,
                  const msg_oid *to, msg_mongo_row_fn row, void *arg, msg_err *err) {
-  bson_t *filter = BCON_NEW("topic", BCON_UTF8(MSG_MONGO_STATUS_TOPIC));
-  bson_t *project =
-      BCON_NEW("sender", BCON_INT32(1), "timestamp", BCON_INT32(1), TOPICS, BCON_INT32(1));
-  bson_t *sort = BCON_NEW("sender", BCON_INT32(1), "timestamp", BCON_INT32(-1));
-  msg_mongo_pipe pipe;
-  if (to)
-    msg_mongo_append_oid(filter, "in_answer_to", to);
-  else
-    BCON_APPEND(filter, "in_answer_to", "{", "$ne", BCON_NULL, "}");
-  msg_mongo_append_alive(filter, msg_mongo_now_ms(s->store));
-  msg_mongo_pipe_begin(&pipe, places, filter, project);
-  msg_mongo_pipe_add(&pipe, "$sort", sort);
-  int rc = msg_mongo_pipe_each(&pipe, u, "listeners", row, arg, err);
-  bson_destroy(sort);
-  bson_destroy(project);
-  bson_destroy(filter);
-  return rc;
+  msg_auto_bson *match = MSG_BSON({"topic": Name(MSG_MONGO_STATUS_TOPIC),
+                                   If(to) "in_answer_to": ObjectId(to),
+                                   If(!to) "in_answer_to": {"$ne": null}});
+  msg_mongo_append_alive(match, msg_mongo_now_ms(s->store));
+  msg_auto_bson *project = MSG_BSON({"sender": 1, "timestamp": 1, Name(TOPICS): 1});
+  msg_auto_bson *stages = MSG_BSON([{"$sort": {"sender": 1, "timestamp": -1}}]);
+  const msg_mongo_pipe pipe = {places, .match = match, .project = project, .stages = stages};
+  return msg_mongo_pipe_each(&pipe, u, "listeners", row, arg, err);
 }
 
 /* As status.c answers. */
