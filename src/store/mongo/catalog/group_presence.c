@@ -31,12 +31,11 @@ static int look_for(msg_mongo_session *s, msg_mongo_use *u, bson_t *filter, cons
 }
 
 int msg_mongo_look_grouped(msg_mongo_session *s, msg_mongo_use *u, msg_err *err) {
-  return look_for(s, u, BCON_NEW("sq.head", BCON_BOOL(true)), "sq_head", err);
+  return look_for(s, u, MSG_BSON({"sq.head": true}), "sq_head", err);
 }
 
 int msg_mongo_look_followers(msg_mongo_session *s, msg_mongo_use *u, msg_err *err) {
-  bson_t *waits =
-      BCON_NEW("sq.group", "{", "$exists", BCON_BOOL(true), "}", "sq.state", BCON_UTF8("blocked"));
+  bson_t *waits = MSG_BSON({"sq.group": {"$exists": true}, "sq.state": "blocked"});
   int rc = look_for(s, u, waits, "sq_group", err);
   return rc == MSG_BACKEND ? MSG_OK : rc; /* the index is still being built */
 }

@@ -152,46 +152,33 @@ int msg_mongo_has_index(msg_mongo_use *u, const char *collection, const char *wh
 
 /* ---- what is missing ---- */
 
-static void append_partial(bson_t *doc, const char *field) {
-  bson_t filter, condition;
-  BSON_APPEND_DOCUMENT_BEGIN(doc, "partialFilterExpression", &filter);
-  if (strcmp(field, "sq.head") == 0) {
-    BSON_APPEND_BOOL(&filter, field, true);
-  } else if (strcmp(field, "processed_by") == 0) { /* as claims ask */
-    BSON_APPEND_BOOL(&filter, "exclusive", true);
-    msg_mongo_append_untaken(&filter);
-  } else if (strcmp(field, "exclusive") == 0) {
-    BCON_APPEND(&filter, "exclusive", "{", "$in", "[", BCON_BOOL(false), BCON_NULL, "]", "}");
-  } else {
-    BSON_APPEND_DOCUMENT_BEGIN(&filter, field, &condition);
-    if (strcmp(field, "recipients") == 0)
-      BSON_APPEND_UTF8(&condition, "$gt", ""); /* any name */
-    else if (strcmp(field, "in_answer_to") == 0)
-      msg_mongo_append_oid(&condition, "$gt", &(msg_oid){0}); /* any id */
-    else
-      BSON_APPEND_BOOL(&condition, "$exists", true);
-    bson_append_document_end(&filter, &condition);
-  }
-  bson_append_document_end(doc, &filter);
+/* The filters of sq_claim and sq_event repeat the conditions of their queries. The lower bounds
+ * admit every name and every id. */
+static bson_t *partial_filter(const char *field) {
+  static const msg_oid ZERO;
+  if (strcmp(field, "sq.head") == 0)
+    return MSG_BSON({"sq.head": true});
+  if (strcmp(field, "processed_by") == 0)
+    return MSG_BSON({"exclusive": true, "processed_by": {"$in": [null, []]}});
+  if (strcmp(field, "exclusive") == 0)
+    return MSG_BSON({"exclusive": {"$in": [false, null]}});
+  if (strcmp(field, "recipients") == 0)
+    return MSG_BSON({"recipients": {"$gt": ""}});
+  if (strcmp(field, "in_answer_to") == 0)
+    return MSG_BSON({"in_answer_to": {"$gt": ObjectId(&ZERO)}});
+  return MSG_BSON({Name(field): {"$exists": true}});
 }
 
-static void append_index(bson_t *array, const char *key, const struct index *x) {
-  bson_t doc, keys;
-  BSON_APPEND_DOCUMENT_BEGIN(array, key, &doc);
-  BSON_APPEND_DOCUMENT_BEGIN(&doc, "key", &keys);
+static bson_t *specification(const struct index *x) {
+  msg_auto_bson *keys = bson_new();
   for (size_t i = 0; i < sizeof x->keys / sizeof x->keys[0] && x->keys[i]; i++)
-    BSON_APPEND_INT32(&keys, x->keys[i], 1);
-  if (x->flags & PADDED)
-    BSON_APPEND_INT32(&keys, "sq.unused", 1);
-  bson_append_document_end(&doc, &keys);
-  BSON_APPEND_UTF8(&doc, "name", x->name);
-  if (x->flags & TTL)
-    BSON_APPEND_INT32(&doc, "expireAfterSeconds", 0);
-  if (x->flags & UNIQUE)
-    BSON_APPEND_BOOL(&doc, "unique", true);
-  if (x->partial)
-    append_partial(&doc, x->partial);
-  bson_append_document_end(array, &doc);
+    BSON_APPEND_INT32(keys, x->keys[i], 1);
+  msg_auto_bson *partial = x->partial ? partial_filter(x->partial) : NULL;
+  return MSG_BSON({"key": {...Doc(keys), If(x->flags & PADDED) "sq.unused": 1},
+                   "name": Name(x->name),
+                   If(x->flags & TTL) "expireAfterSeconds": 0,
+                   If(x->flags & UNIQUE) "unique": true,
+                   If(partial) "partialFilterExpression": Doc(partial)});
 }
 
 /* A node that is down must not hold it up: a majority of the voting ones builds, in bounded
@@ -199,25 +186,18 @@ static void append_index(bson_t *array, const char *key, const struct index *x) 
  * the way; the server then makes none of them. */
 static int create(msg_mongo_use *u, const char *collection, const struct index *want, size_t n,
                   uint64_t missing, bool *narrow, msg_err *err) {
-  bson_t cmd = BSON_INITIALIZER, array, reply;
+  msg_auto_bson *indexes = bson_new();
+  for (size_t i = 0; i < n; i++)
+    if (missing >> i & 1)
+      MSG_BSON_APPEND(indexes, [Take(specification(&want[i]))]);
+  msg_auto_bson *cmd = MSG_BSON({
+    "createIndexes": Name(collection), "indexes": [...Doc(indexes)],
+    If(u->store->replicated && !u->store->sharded) "commitQuorum": "majority",
+    "maxTimeMS": Int32(CREATE_MS)});
+  bson_t reply;
   bson_error_t error;
-  char buffer[16];
-  const char *key;
-  uint32_t k = 0;
-  BSON_APPEND_UTF8(&cmd, "createIndexes", collection);
-  BSON_APPEND_ARRAY_BEGIN(&cmd, "indexes", &array);
-  for (size_t i = 0; i < n; i++) {
-    if (!(missing >> i & 1))
-      continue;
-    bson_uint32_to_string(k++, &key, buffer, sizeof buffer);
-    append_index(&array, key, &want[i]);
-  }
-  bson_append_array_end(&cmd, &array);
-  if (u->store->replicated && !u->store->sharded)
-    BSON_APPEND_UTF8(&cmd, "commitQuorum", "majority");
-  BSON_APPEND_INT32(&cmd, "maxTimeMS", CREATE_MS);
   bool ok =
-      mongoc_client_write_command_with_opts(u->client, u->store->db, &cmd, NULL, &reply, &error);
+      mongoc_client_write_command_with_opts(u->client, u->store->db, cmd, NULL, &reply, &error);
   bool by_shard_key = !ok && error.code == 67 && strstr(error.message, "shard key");
   *narrow = ok || error.code != 67 || by_shard_key;
   int rc = MSG_OK;
@@ -227,7 +207,6 @@ static int create(msg_mongo_use *u, const char *collection, const struct index *
   else if (!ok)
     rc = msg_mongo_fail(u->store, "create indexes", &error, &reply, err);
   bson_destroy(&reply);
-  bson_destroy(&cmd);
   return rc;
 }
 
@@ -235,7 +214,7 @@ static int create(msg_mongo_use *u, const char *collection, const struct index *
  * them for each client, and then discards all builds but one. Once the collection exists, it builds
  * them once. A refusal is no error, because createIndexes can still make the collection. */
 static int create_collection(msg_mongo_use *u, const char *collection, msg_err *err) {
-  bson_t *cmd = BCON_NEW("create", BCON_UTF8(collection), "maxTimeMS", BCON_INT32(CREATE_MS));
+  msg_auto_bson *cmd = MSG_BSON({"create": Name(collection), "maxTimeMS": Int32(CREATE_MS)});
   bson_t reply;
   bson_error_t error;
   int rc = MSG_OK;
@@ -243,7 +222,6 @@ static int create_collection(msg_mongo_use *u, const char *collection, msg_err *
       error.domain != MONGOC_ERROR_SERVER)
     rc = msg_mongo_fail(u->store, "create collection", &error, &reply, err);
   bson_destroy(&reply);
-  bson_destroy(cmd);
   return rc;
 }
 

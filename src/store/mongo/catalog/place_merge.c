@@ -32,29 +32,21 @@ static bool is_same(const bson_t *a, const bson_t *b) {
          msg_oid_cmp(&x, &y) == 0;
 }
 
-static void append_names(bson_t *array, uint32_t *n, const bson_t *doc) {
-  bson_iter_t it, name;
-  char buffer[16];
-  const char *key;
-  if (!bson_iter_init_find(&it, doc, "processed_by") || !BSON_ITER_HOLDS_ARRAY(&it) ||
-      !bson_iter_recurse(&it, &name))
-    return;
-  while (bson_iter_next(&name)) {
-    bson_uint32_to_string((*n)++, &key, buffer, sizeof buffer);
-    bson_append_iter(array, key, -1, &name);
-  }
+/* Points `out` at the document's processed_by. Returns NULL if that is no array. */
+static const bson_t *marks_of(const bson_t *doc, bson_t *out) {
+  bson_iter_t it;
+  if (!bson_iter_init_find(&it, doc, "processed_by") || !BSON_ITER_HOLDS_ARRAY(&it))
+    return NULL;
+  const bson_value_t *v = bson_iter_value(&it);
+  return bson_init_static(out, v->value.v_doc.data, v->value.v_doc.data_len) ? out : NULL;
 }
 
 /* `doc`, processed by those of the copy as well. */
 static bson_t *merged(const bson_t *doc, const bson_t *copy) {
-  bson_t *out = bson_new(), array;
-  uint32_t n = 0;
+  bson_t *out = bson_new(), first, second;
   bson_copy_to_excluding_noinit(doc, out, "processed_by", NULL);
-  BSON_APPEND_ARRAY_BEGIN(out, "processed_by", &array);
-  append_names(&array, &n, doc);
-  append_names(&array, &n, copy);
-  bson_append_array_end(out, &array);
-  return out;
+  return MSG_BSON_APPEND(out, {"processed_by": [...Doc(marks_of(doc, &first)),
+                                                ...Doc(marks_of(copy, &second))]});
 }
 
 int msg_mongo_rows_next(msg_mongo_rows *r, msg_mongo_use *u, const char *what, const bson_t **doc,

@@ -23,9 +23,8 @@ bool msg_mongo_is_unnamed(msg_mongo_session *s) {
 
 int msg_mongo_look_unnamed(msg_mongo_session *s, msg_mongo_use *u, msg_err *err) {
   bool any = false;
-  bson_t *filter = BCON_NEW("topic", BCON_NULL, "name", "{", "$ne", BCON_NULL, "}");
+  msg_auto_bson *filter = MSG_BSON({"topic": null, "name": {"$ne": null}});
   int rc = msg_mongo_any(u, s->names.messages, "look for topics", filter, NULL, 0, &any, err);
-  bson_destroy(filter);
   if (any)
     note_unnamed(s);
   return rc;
@@ -39,22 +38,6 @@ static bool is_wanted(const char *topic, const msg_pattern *pattern,
     if (msg_pattern_match(paused[i], topic))
       return false;
   return !pattern || msg_pattern_match(pattern, topic);
-}
-
-/* Distinct values of a field by its index. */
-static int distinct(const msg_mongo_session *s, msg_mongo_use *u, const char *field,
-                    const bson_t *query, bson_t *reply, msg_err *err) {
-  bson_error_t error;
-  bson_t cmd = BSON_INITIALIZER;
-  BSON_APPEND_UTF8(&cmd, "distinct", s->names.messages);
-  BSON_APPEND_UTF8(&cmd, "key", field);
-  BSON_APPEND_DOCUMENT(&cmd, "query", query);
-  if (bson_has_field(query, "$and")) /* A range needs byte order, whatever the collection has. */
-    BCON_APPEND(&cmd, "collation", "{", "locale", "simple", "}");
-  bool ok = mongoc_client_read_command_with_opts(u->client, s->store->db, &cmd, NULL, NULL, reply,
-                                                 &error);
-  bson_destroy(&cmd);
-  return ok ? MSG_OK : msg_mongo_fail(s->store, "look for topics", &error, reply, err);
 }
 
 /* The result of a search for topics. */
@@ -77,57 +60,54 @@ static int note_values(void *arg, const bson_t *reply, msg_err *err) {
   return MSG_OK;
 }
 
+/* Reads the distinct values of a field from its index. A NULL query selects every document. */
 static int gather_from(const msg_mongo_session *s, msg_mongo_use *u, const char *field,
                        const bson_t *query, struct found *found, msg_err *err) {
+  msg_auto_bson *command = MSG_BSON({
+    "distinct": Name(s->names.messages), "key": Name(field), "query": {...Doc(query)},
+    /* A range needs byte order, whatever the collection has. */
+    If(query && bson_has_field(query, "$and")) "collation": {"locale": "simple"}});
+  bson_error_t error;
   bson_t reply;
-  int rc = distinct(s, u, field, query, &reply, err);
-  if (rc == MSG_OK)
-    rc = note_values(found, &reply, err);
+  int rc = mongoc_client_read_command_with_opts(u->client, s->store->db, command, NULL, NULL,
+                                                &reply, &error)
+               ? note_values(found, &reply, err)
+               : msg_mongo_fail(s->store, "look for topics", &error, &reply, err);
   bson_destroy(&reply);
   return rc;
 }
 
-/* If the cover is one prefix, appends its range. The negations also admit a missing topic. */
-static bool append_range(bson_t *query, const msg_texts *cover) {
+/* Returns the range of a cover that is one prefix, or else NULL. The negations also admit a missing
+ * topic. */
+static bson_t *range_of(const msg_texts *cover) {
   const char *text = cover->at[0];
   const size_t n = strlen(text);
   if (cover->n > 1 || n < 2 || text[n - 1] != '*' || (unsigned char)text[n - 2] >= 0x7F)
-    return false;
+    return NULL;
   char *from = bson_strndup(text, n - 1), *to = bson_strdup(from);
   to[n - 2]++;
-  BCON_APPEND(query, "$and", "[", "{", "topic", "{", "$not", "{", "$lt", BCON_UTF8(from), "}", "}",
-              "}", "{", "topic", "{", "$not", "{", "$gte", BCON_UTF8(to), "}", "}", "}", "]");
+  bson_t *range = MSG_BSON({"$and": [{"topic": {"$not": {"$lt": Text(from)}}},
+                                     {"topic": {"$not": {"$gte": Text(to)}}}]});
   bson_free(from);
   bson_free(to);
-  return true;
+  return range;
 }
 
 /* Reads one index key for each topic within the cover. Documents without a topic have their own
  * branch, because null among the prefixes would make the server read every message in them. */
 static int gather_within(const msg_mongo_session *s, msg_mongo_use *u, const msg_texts *cover,
                          struct found *found, msg_err *err) {
-  bson_t match = BSON_INITIALIZER;
-  msg_mongo_append_cover(&match, "topic", cover, false);
-  bson_t *unnamed = BCON_NEW("coll", BCON_UTF8(s->names.messages), "pipeline", "[", "{", "$match",
-                             "{", "topic", BCON_NULL, "}", "}", "{", "$limit", BCON_INT32(1), "}",
-                             "{", "$group", "{", "_id", BCON_NULL, "}", "}", "]");
-  bson_t *pipeline =
-      BCON_NEW("pipeline", "[", "{", "$match", BCON_DOCUMENT(&match), "}", "{", "$group", "{",
-               "_id", "$topic", "}", "}", "{", "$unionWith", BCON_DOCUMENT(unnamed), "}", "{",
-               "$project", "{", "_id", BCON_INT32(0), "values", "[", "$_id", "]", "}", "}", "]");
-  int rc = msg_mongo_each(u, s->names.messages, "look for topics", pipeline, NULL, note_values,
-                          found, err);
-  bson_destroy(pipeline);
-  bson_destroy(unnamed);
-  bson_destroy(&match);
-  return rc;
-}
-
-static int topics_in(const msg_mongo_session *at, msg_mongo_use *u, msg_texts *out, msg_err *err) {
-  bson_t all = BSON_INITIALIZER;
-  int rc = gather_from(at, u, "topic", &all, &(struct found){.topics = out}, err);
-  bson_destroy(&all);
-  return rc;
+  msg_auto_bson *match = bson_new();
+  msg_mongo_append_cover(match, "topic", cover, false);
+  msg_auto_bson *pipeline = MSG_BSON([
+    {"$match": Doc(match)},
+    {"$group": {"_id": "$topic"}},
+    {"$unionWith": {
+      "coll": Name(s->names.messages),
+      "pipeline": [{"$match": {"topic": null}}, {"$limit": 1}, {"$group": {"_id": null}}]}},
+    {"$project": {"_id": 0, "values": ["$_id"]}}]);
+  return msg_mongo_each(u, s->names.messages, "look for topics", pipeline, NULL, note_values, found,
+                        err);
 }
 
 /* ---- topics of a place ---- */
@@ -141,7 +121,7 @@ bool msg_mongo_place_is_of(const msg_mongo_place *p, const char *topic) {
 
 static int sample(const msg_mongo_session *at, msg_mongo_use *u, msg_err *err) {
   msg_texts topics = {0};
-  int rc = topics_in(at, u, &topics, err);
+  int rc = gather_from(at, u, "topic", NULL, &(struct found){.topics = &topics}, err);
   for (size_t i = 0; rc == MSG_OK && i < topics.n; i++)
     if (msg_mongo_place_is_of(at->place, topics.at[i]))
       msg_mongo_place_note(at->store, at->place, topics.at[i]);
@@ -220,22 +200,18 @@ int msg_mongo_topics_within(msg_mongo_session *s, msg_mongo_use *u, const msg_te
                             msg_texts *out, msg_err *err) {
   if (s->place->kind == MSG_MONGO_TOPIC) /* A topic that was never met there may be on its way. */
     return msg_mongo_place_topics(s, u, s->place, out, err);
-  bson_t query = BSON_INITIALIZER;
   struct found found = {.topics = out};
   /* For PoppyDB the client evaluates pipelines, and a shard may read every document to $group. */
   bool reads_all = s->store->plain || s->store->sharded || msg_texts_have(cover, "*");
   /* A distinct costs the server much less than a pipeline, but it can skip to only one range. */
-  int rc = reads_all || append_range(&query, cover)
-               ? gather_from(s, u, "topic", &query, &found, err)
-               : gather_within(s, u, cover, &found, err);
-  if (rc == MSG_OK && found.unnamed) { /* documents of old nodes */
-    note_unnamed(s);
-    bson_reinit(&query);
-    BSON_APPEND_NULL(&query, "topic");
-    rc = gather_from(s, u, "name", &query, &found, err);
-  }
-  bson_destroy(&query);
-  return rc;
+  msg_auto_bson *range = reads_all ? NULL : range_of(cover);
+  int rc = reads_all || range ? gather_from(s, u, "topic", range, &found, err)
+                              : gather_within(s, u, cover, &found, err);
+  if (rc != MSG_OK || !found.unnamed)
+    return rc;
+  note_unnamed(s); /* Old nodes write the topic into `name`. */
+  msg_auto_bson *unnamed = MSG_BSON({"topic": null});
+  return gather_from(s, u, "name", unnamed, &found, err);
 }
 
 int msg_mongo_topics_of(msg_mongo_session *s, msg_mongo_use *u, const msg_pattern *pattern,
@@ -263,14 +239,6 @@ int msg_mongo_topics_of(msg_mongo_session *s, msg_mongo_use *u, const msg_patter
 }
 
 void msg_mongo_append_topics(bson_t *doc, char *const *topics, size_t n) {
-  bson_t any, with, without;
-  msg_mongo_append_texts(doc, "topic", "$in", topics, n, true);
-  BSON_APPEND_ARRAY_BEGIN(doc, "$or", &any);
-  BSON_APPEND_DOCUMENT_BEGIN(&any, "0", &with);
-  BCON_APPEND(&with, "topic", "{", "$ne", BCON_NULL, "}");
-  bson_append_document_end(&any, &with);
-  BSON_APPEND_DOCUMENT_BEGIN(&any, "1", &without);
-  msg_mongo_append_texts(&without, "name", "$in", topics, n, false);
-  bson_append_document_end(&any, &without);
-  bson_append_array_end(doc, &any);
+  MSG_BSON_APPEND(doc, {"topic": {"$in": [...Texts(topics, n), null]},
+                        "$or": [{"topic": {"$ne": null}}, {"name": {"$in": Texts(topics, n)}}]});
 }

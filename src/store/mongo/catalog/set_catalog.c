@@ -3,6 +3,7 @@
 #include "store/mongo/catalog/place_catalog.h"
 #include "store/mongo/client/read.h"
 #include "store/mongo/client/write.h"
+#include "store/mongo/format/template.h"
 
 #define CATALOG_ID "sets"
 
@@ -18,15 +19,13 @@ int msg_mongo_set_places_add(msg_mongo_session *s, msg_mongo_use *u, const msg_p
     goto done;
 
   /* An update that changes nothing conflicts with no other transaction. */
-  bson_t *filter = BCON_NEW("_id", CATALOG_ID);
   msg_mongo_bulk bulk = msg_mongo_bulk_begin(u, s->names.keys, "send");
   for (size_t i = 0; i < places.n; i++) {
-    bson_t *change =
-        BCON_NEW("$addToSet", "{", "collections", BCON_UTF8(places.at[i]->at.messages), "}");
+    const char *name = places.at[i]->at.messages;
+    msg_auto_bson *filter = MSG_BSON({"_id": Name(CATALOG_ID)});
+    msg_auto_bson *change = MSG_BSON({"$addToSet": {"collections": Text(name)}});
     msg_mongo_bulk_add(&bulk, filter, change, MSG_MONGO_UPSERT);
-    bson_destroy(change);
   }
-  bson_destroy(filter);
   rc = msg_mongo_bulk_finish(&bulk, err);
   u->attempt.again = u->attempt.again || rc == MSG_EXISTS;
 done:
@@ -58,11 +57,9 @@ int msg_mongo_set_places(msg_mongo_session *s, msg_mongo_use *u, msg_mongo_place
                          msg_err *err) {
   if (s->queue->main) /* The lanes of the layout dual have no jobs. */
     return msg_mongo_places_add(out, s->queue->main, err);
-  bson_t *filter = BCON_NEW("_id", CATALOG_ID);
-  int rc = msg_mongo_each(u, s->names.keys, "look at sets", filter, NULL, read_places,
-                          &(struct reading){s, out}, err);
-  bson_destroy(filter);
-  return rc;
+  msg_auto_bson *filter = MSG_BSON({"_id": Name(CATALOG_ID)});
+  return msg_mongo_each(u, s->names.keys, "look at sets", filter, NULL, read_places,
+                        &(struct reading){s, out}, err);
 }
 
 int msg_mongo_sets_detect(msg_mongo_session *s, msg_mongo_use *u, msg_err *err) {
@@ -70,9 +67,8 @@ int msg_mongo_sets_detect(msg_mongo_session *s, msg_mongo_use *u, msg_err *err) 
     return MSG_OK;
   const unsigned announcements = s->queue->announcements;
   bool found = false;
-  bson_t *filter = BCON_NEW("_id", CATALOG_ID);
+  msg_auto_bson *filter = MSG_BSON({"_id": Name(CATALOG_ID)});
   int rc = msg_mongo_any(u, s->names.keys, "look at sets", filter, NULL, 0, &found, err);
-  bson_destroy(filter);
   if (found)
     s->queue->uses_sets = true;
   s->queue->sets_checked_at = announcements;
