@@ -129,8 +129,7 @@ static int run_count(msg_mongo_session *s, msg_mongo_use *u, const msg_mongo_pla
                      bool by_topic, const char *topic, msg_mongo_row_fn row, void *arg,
                      msg_err *err) {
   msg_auto_bson *key =
-      MSG_BSON({If(by_topic) "$ifNull": ["$topic", "$name"],
-                                 If(!by_topic) "$literal": null});
+      MSG_BSON({If(by_topic) "$ifNull": ["$topic", "$name"], If(!by_topic) "$literal": null});
   msg_auto_bson *filter = bson_new();
   if (topic)
     msg_mongo_append_topics(filter, (char *const *)&topic, 1);

@@ -196,10 +196,9 @@ int msg_mongo_counters_sweep(msg_session *base, msg_err *err) {
   if (rc != MSG_OK)
     return rc;
   int64_t now_ms = msg_mongo_now_ms(s->store);
-  bson_t *due = BCON_NEW("$or", "[", "{", "sq.until", "{", "$lte", BCON_DATE_TIME(now_ms), "}", "}",
-                         "{", "delete_at", "{", "$lte", BCON_DATE_TIME(now_ms), "}", "}", "]");
+  msg_auto_bson *due = MSG_BSON({"$or": [{"sq.until": {"$lte": Date(now_ms)}},
+                                         {"delete_at": {"$lte": Date(now_ms)}}]});
   rc = msg_mongo_wherever(s, &u, due, sweep_at, NULL, err);
-  bson_destroy(due);
   msg_mongo_give(&u);
   return rc;
 }

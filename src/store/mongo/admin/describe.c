@@ -13,6 +13,7 @@
 #include "store/mongo/client/fail.h"
 #include "store/mongo/client/pool.h"
 #include "store/mongo/client/warnings.h"
+#include "store/mongo/format/template.h"
 #include "store/mongo/lifecycle/quarantine.h"
 #include "store/mongo/membership/lane.h"
 #include "store/mongo/membership/layout_detect.h"
@@ -43,7 +44,8 @@ static int tell_failure(const struct telling *t, const char *item, const bson_er
   return report(t, item, "unknown", err.text);
 }
 
-static bool command(const struct telling *t, const bson_t *cmd, bson_t *reply, bson_error_t *e) {
+static bool command(const struct telling *t, const char *name, bson_t *reply, bson_error_t *e) {
+  msg_auto_bson *cmd = MSG_BSON({Name(name): 1});
   return mongoc_client_command_simple(t->u->client, "admin", cmd, NULL, reply, e);
 }
 
@@ -85,11 +87,9 @@ static int tell_server(const struct telling *t) {
   const msg_mongo_store *s = t->s->store;
   char text[40];
   bson_t reply;
-  bson_t *cmd = BCON_NEW("buildInfo", BCON_INT32(1));
-  const char *version = command(t, cmd, &reply, NULL) ? text_of(&reply, "version") : NULL;
+  const char *version = command(t, "buildInfo", &reply, NULL) ? text_of(&reply, "version") : NULL;
   snprintf(text, sizeof text, "%s%s", s->plain ? "PoppyDB " : "", version ? version : "unknown");
   bson_destroy(&reply);
-  bson_destroy(cmd);
   return report(
       t, "server", text,
       s->plain ? "it has messages in memory: what came after its last dump is lost with it" : NULL);
@@ -137,9 +137,7 @@ static int tell_topology(const struct telling *t) {
   bson_error_t error = {0};
   msg_str s = MSG_STR_INIT;
   const char *advice = NULL;
-  bson_t *hello = BCON_NEW("hello", BCON_INT32(1));
-  bool ok = command(t, hello, &reply, &error);
-  bson_destroy(hello);
+  bool ok = command(t, "hello", &reply, &error);
   const char *set = ok ? text_of(&reply, "setName") : NULL;
   if (set) {
     append_hosts(&s, &reply);
@@ -189,9 +187,7 @@ static int tell_concern(const struct telling *t) {
   bson_iter_t it, at;
   char text[40] = "w: 1"; /* The reply names no concern if the implicit default is w: 1. */
   bool majority = false;
-  bson_t *cmd = BCON_NEW("getDefaultRWConcern", BCON_INT32(1));
-  bool ok = command(t, cmd, &reply, &error);
-  bson_destroy(cmd);
+  bool ok = command(t, "getDefaultRWConcern", &reply, &error);
   if (ok && bson_iter_init(&it, &reply) &&
       bson_iter_find_descendant(&it, "defaultWriteConcern.w", &at)) {
     const char *w = BSON_ITER_HOLDS_UTF8(&at) ? bson_iter_utf8(&at, NULL) : NULL;

@@ -176,14 +176,13 @@ int msg_mongo_find(msg_session *base, const msg_filter *filter, msg_find **out, 
 
 static int get_at(msg_mongo_session *at, msg_mongo_use *u, const msg_oid *id, msg_message *out,
                   msg_err *err) {
-  bson_t filter = BSON_INITIALIZER;
   const bson_t *doc;
   int64_t now_ms = msg_mongo_now_ms(at->store);
   msg_mongo_acked acked = {0};
   bool gone = false;
-  msg_mongo_append_oid(&filter, "_id", id);
-  msg_mongo_append_there(&filter);
-  mongoc_cursor_t *cursor = msg_mongo_cursor(u, at->names.messages, &filter, NULL);
+  msg_auto_bson *filter = MSG_BSON({"_id": ObjectId(id)});
+  msg_mongo_append_there(filter);
+  mongoc_cursor_t *cursor = msg_mongo_cursor(u, at->names.messages, filter, NULL);
   int rc = msg_mongo_next(u, cursor, "get", &doc, err);
   if (rc == MSG_OK)
     rc = msg_mongo_is_acked(at, u, &acked, doc, &gone, err);
@@ -191,7 +190,6 @@ static int get_at(msg_mongo_session *at, msg_mongo_use *u, const msg_oid *id, ms
     rc = gone ? MSG_NOTFOUND : msg_mongo_message(doc, now_ms, false, out, err);
   msg_mongo_acked_clear(&acked);
   mongoc_cursor_destroy(cursor);
-  bson_destroy(&filter);
   if (rc == MSG_OK && out->exclusive && out->state != MSG_STATE_CLAIMED) {
     msg_mongo_places place = {&at->place, 1, 1};
     msg_mongo_locks locks = {0};

@@ -22,24 +22,21 @@ static bson_t *or_locked(bson_t *query, const msg_mongo_locks *locks) {
 static bson_t *may_have_state(enum msg_state state, const msg_mongo_locks *locks, int64_t now_ms) {
   msg_value now = msg_value_int(now_ms);
   switch (state) {
-  case MSG_STATE_DEAD: return BCON_NEW("sq.state", "dead");
-  case MSG_STATE_DELAYED: return BCON_NEW("sq.state", "delayed", "sq.deliver_at", BCON_NULL);
-  case MSG_STATE_CLAIMED: return or_locked(BCON_NEW("sq.state", "claimed"), locks);
+  case MSG_STATE_DEAD: return MSG_BSON({"sq.state": "dead"});
+  case MSG_STATE_DELAYED: return MSG_BSON({"sq.state": "delayed", "sq.deliver_at": null});
+  case MSG_STATE_CLAIMED: return or_locked(MSG_BSON({"sq.state": "claimed"}), locks);
   case MSG_STATE_BLOCKED:
-    return BCON_NEW("$nor", "[", "{", "sq.state", "{", "$ne", "blocked", "}", "sq.deliver_at",
-                    BCON_NULL, "}", "]");
+    return MSG_BSON({"$nor": [{"sq.state": {"$ne": "blocked"}, "sq.deliver_at": null}]});
   case MSG_STATE_EXPIRED:
     return msg_mongo_term_query(
         &(msg_term){.field = MSG_FIELD_DELETE_AT, .op = MSG_TERM_LE, .values = &now, .n = 1},
         false);
   default: break;
   }
-  bson_t *unheld = BCON_NEW("$nor", "[", "{", "sq.state", "{", "$in", "[", "dead", "blocked", "]",
-                            "}", "}", "{", "sq.state", "{", "$in", "[", "claimed", "delayed", "]",
-                            "}", "sq.until", "{", "$gt", BCON_DATE_TIME(now_ms), "}", "}", "]");
-  if (state == MSG_STATE_PROCESSED)
-    BCON_APPEND(unheld, "processed_by.0", "{", "$exists", BCON_BOOL(true), "}");
-  return unheld;
+  return MSG_BSON({
+    "$nor": [{"sq.state": {"$in": ["dead", "blocked"]}},
+             {"sq.state": {"$in": ["claimed", "delayed"]}, "sq.until": {"$gt": Date(now_ms)}}],
+    If(state == MSG_STATE_PROCESSED) "processed_by.0": {"$exists": true}});
 }
 
 /* The least and the greatest id of a second. */
@@ -52,76 +49,63 @@ static msg_oid edge(int64_t seq, int fill) {
   return id;
 }
 
-static void append_id_bound(bson_t *all, uint32_t *n, const char *op, msg_oid id) {
-  bson_oid_t oid;
-  msg_mongo_oid_to(&id, &oid);
-  msg_mongo_append_item(all, n, BCON_NEW("_id", "{", op, BCON_OID(&oid), "}"));
-}
-
 #define SEQ_MAX ((INT64_C(1) << 56) - 1)
 
-static void append_id_bounds(bson_t *all, uint32_t *n, const msg_filter *f) {
-  if (f->has_id_lo)
-    append_id_bound(all, n, "$gte", f->id_lo);
-  if (f->has_id_hi)
-    append_id_bound(all, n, "$lte", f->id_hi);
-  if (f->seq.lo > 0)
-    append_id_bound(all, n, "$gte", edge(f->seq.lo < SEQ_MAX ? f->seq.lo : SEQ_MAX, 0));
-  if (f->seq.hi < SEQ_MAX)
-    append_id_bound(all, n, "$lte", edge(f->seq.hi > 0 ? f->seq.hi : 0, 0xFF));
+/* Returns an array with the filter's bounds on the id, its terms and its states. */
+static bson_t *conditions(const msg_filter *f, const msg_mongo_locks *locks, int64_t now_ms,
+                          bool may_wait) {
+  const msg_oid first = edge(BSON_MIN(f->seq.lo, SEQ_MAX), 0);
+  const msg_oid last = edge(BSON_MAX(f->seq.hi, 0), 0xFF);
+  bson_t *all = MSG_BSON([If(f->has_id_lo) {"_id": {"$gte": ObjectId(&f->id_lo)}},
+                          If(f->has_id_hi) {"_id": {"$lte": ObjectId(&f->id_hi)}},
+                          If(f->seq.lo > 0) {"_id": {"$gte": ObjectId(&first)}},
+                          If(f->seq.hi < SEQ_MAX) {"_id": {"$lte": ObjectId(&last)}}]);
+  for (size_t i = 0; i < f->term_count; i++) {
+    bson_t *term = msg_mongo_term_query(&f->terms[i], may_wait);
+    if (MSG_TERM_OF_CLAIM >> f->terms[i].field & 1)
+      term = or_locked(term, locks);
+    MSG_BSON_APPEND(all, [If(term) Take(term)]);
+  }
+  bson_t *states = NULL;
+  for (enum msg_state state = 0; state < MSG_STATE_COUNT; state++)
+    if (f->states & bit(state))
+      states = msg_mongo_join("$or", states, may_have_state(state, locks, now_ms));
+  return MSG_BSON_APPEND(all, [If(states) Take(states)]);
+}
+
+static bool is_utf8(const char *text) {
+  return text && msg_utf8_valid(text, strlen(text));
 }
 
 bson_t *msg_mongo_browse_query(const msg_filter *f, const msg_mongo_locks *locks, int64_t now_ms,
                                bool may_wait) {
-  bson_t *filter = bson_new(), *states = NULL, all = BSON_INITIALIZER;
-  uint32_t n = 0;
+  bson_t *filter = bson_new();
   if (f->topic_count && f->topic_count <= LIST_MAX)
     msg_mongo_append_topics(filter, f->topics, f->topic_count);
-  if (f->id_count && f->id_count <= LIST_MAX)
-    msg_mongo_append_ids(filter, "_id", "$in", f->ids, f->id_count);
-  if (f->part_of && msg_utf8_valid(f->part_of, strlen(f->part_of)))
-    BSON_APPEND_UTF8(filter, "sq.part_of", f->part_of);
-  if (f->wait_for && msg_utf8_valid(f->wait_for, strlen(f->wait_for)))
-    BSON_APPEND_UTF8(filter, "sq.wait_for", f->wait_for);
-  if (f->jobs)
-    BCON_APPEND(filter, "exclusive", "{", "$ne", BCON_BOOL(false), "}");
+  MSG_BSON_APPEND(filter, {
+    If(f->id_count && f->id_count <= LIST_MAX) "_id": {"$in": ObjectIds(f->ids, f->id_count)},
+    If(is_utf8(f->part_of)) "sq.part_of": Text(f->part_of),
+    If(is_utf8(f->wait_for)) "sq.wait_for": Text(f->wait_for),
+    If(f->jobs) "exclusive": {"$ne": false}});
   msg_mongo_append_there(filter);
-  append_id_bounds(&all, &n, f);
-  for (size_t i = 0; i < f->term_count; i++) {
-    bson_t *term = msg_mongo_term_query(&f->terms[i], may_wait);
-    if (term)
-      msg_mongo_append_item(
-          &all, &n, MSG_TERM_OF_CLAIM >> f->terms[i].field & 1 ? or_locked(term, locks) : term);
-  }
-  for (enum msg_state state = 0; state < MSG_STATE_COUNT; state++)
-    if (f->states & bit(state))
-      states = msg_mongo_join("$or", states, may_have_state(state, locks, now_ms));
-  if (states)
-    msg_mongo_append_item(&all, &n, states);
-  if (n)
-    BSON_APPEND_ARRAY(filter, "$and", &all);
-  bson_destroy(&all);
-  return filter;
+  msg_auto_bson *all = conditions(f, locks, now_ms, may_wait);
+  return MSG_BSON_APPEND(filter, {If(!bson_empty(all)) "$and": [...Doc(all)]});
 }
 
 static bson_t *implied_by_ready(int64_t now_ms) {
-  bson_t *job = BCON_NEW("exclusive", BCON_BOOL(true));
-  bson_t *other = BCON_NEW("exclusive", "{", "$ne", BCON_BOOL(true), "}");
-  msg_mongo_append_untaken(job);
-  msg_mongo_append_any_topic(job);
-  msg_mongo_append_any_topic(other);
-  bson_t *any = BCON_NEW("$or", "[", BCON_DOCUMENT(job), BCON_DOCUMENT(other), "{", "sq.until", "{",
-                         "$lte", BCON_DATE_TIME(now_ms), "}", "}", "]");
-  bson_destroy(other);
-  bson_destroy(job);
-  return any;
+  msg_auto_bson *any_topic = bson_new();
+  msg_mongo_append_any_topic(any_topic);
+  return MSG_BSON({"$or": [
+    {"exclusive": true, "processed_by": {"$in": [null, []]}, ...Doc(any_topic)},
+    {"exclusive": {"$ne": true}, ...Doc(any_topic)},
+    {"sq.until": {"$lte": Date(now_ms)}}]});
 }
 
 /* Delayed jobs share sq_due with the claims, but the index of processed_by tells them apart. */
 static bson_t *implied_by_claimed(const msg_mongo_locks *locks, int64_t now_ms) {
-  bson_t *ours = BCON_NEW("sq.until", "{", "$gt", BCON_DATE_TIME(now_ms), "}", "processed_by", "{",
-                          "$elemMatch", "{", "$gt", "", "$nin", "[", MSG_MONGO_DELAYED,
-                          MSG_MONGO_BLOCKED, MSG_MONGO_DEAD, "]", "}", "}");
+  bson_t *ours = MSG_BSON({
+    "sq.until": {"$gt": Date(now_ms)},
+    "processed_by": {"$elemMatch": {"$gt": "", "$nin": ["~delayed", "~fifo", "~dead"]}}});
   return or_locked(ours, locks);
 }
 
@@ -131,11 +115,11 @@ bson_t *msg_mongo_browse_implied(unsigned states, const msg_mongo_locks *locks, 
   if (states == bit(MSG_STATE_CLAIMED))
     return implied_by_claimed(locks, now_ms);
   if (states == bit(MSG_STATE_DELAYED))
-    return BCON_NEW("sq.until", "{", "$gt", BCON_DATE_TIME(now_ms), "}");
+    return MSG_BSON({"sq.until": {"$gt": Date(now_ms)}});
   if (states == bit(MSG_STATE_BLOCKED)) /* A job that waits for a set is delayed for ever. */
-    return BCON_NEW("$or", "[", "{", "processed_by", MSG_MONGO_BLOCKED, "}", "{", "sq.until", "{",
-                    "$gte", BCON_DATE_TIME(MSG_TIME_MAX_MS), "}", "}", "]");
-  return states == bit(MSG_STATE_DEAD) ? BCON_NEW("processed_by", MSG_MONGO_DEAD) : NULL;
+    return MSG_BSON({"$or": [{"processed_by": "~fifo"},
+                             {"sq.until": {"$gte": Date(MSG_TIME_MAX_MS)}}]});
+  return states == bit(MSG_STATE_DEAD) ? MSG_BSON({"processed_by": "~dead"}) : NULL;
 }
 
 bson_t *msg_mongo_browse_projection(const msg_filter *f) {
@@ -165,8 +149,7 @@ bson_t *msg_mongo_browse_projection(const msg_filter *f) {
       [MSG_FIELD_SINCE] = {"sq.since"},
   };
   if (f->unused == MSG_FIELDS_PAYLOAD && f->term_count == 0)
-    return BCON_NEW("value", BCON_INT32(0), "msg", BCON_INT32(0), "map_value", BCON_INT32(0),
-                    "additional", BCON_INT32(0));
+    return MSG_BSON({"value": 0, "msg": 0, "map_value": 0, "additional": 0});
   if (!f->unused || f->without_step)
     return NULL;
   unsigned needed = ~f->unused | (f->topics ? MSG_FIELD_BIT(TOPIC) : 0) |

@@ -68,13 +68,12 @@ static int list_sender(void *arg, const bson_t *doc, msg_err *err) {
 int msg_mongo_flow_senders(msg_session *base, const char *topic, msg_sender_fn fn, void *arg,
                            msg_err *err) {
   sender_listing l = {fn, arg};
-  bson_t *key = BCON_NEW("topic", BCON_UTF8("$topic"), "sender", BCON_UTF8("$sender"));
+  msg_auto_bson *key = MSG_BSON({"topic": "$topic", "sender": "$sender"});
   scope c;
   int rc = scope_open(&c, base, topic, err);
   if (rc == MSG_OK)
     rc = msg_mongo_count_by(c.s, &c.u, &c.places, c.filter, NULL, key, list_sender, &l, err);
   scope_close(&c);
-  bson_destroy(key);
   return rc;
 }
 
@@ -124,17 +123,16 @@ static int copy_count(void *arg, const bson_t *doc, msg_err *err) {
 int msg_mongo_flow_claimed(msg_session *base, const char *const *topics, size_t n, int64_t *counts,
                            msg_err *err) {
   claim_count count = {topics, n, counts};
-  bson_t *key = BCON_NEW("$ifNull", "[", BCON_UTF8("$topic"), BCON_NULL, "]");
+  msg_auto_bson *key = MSG_BSON({"$ifNull": ["$topic", null]});
   scope c;
   memset(counts, 0, n * sizeof *counts);
   int rc = scope_open(&c, base, n == 1 ? topics[0] : NULL, err);
   /* The bound lets the index sq_due skip the backlog. The server's clock judges each lease. */
-  BCON_APPEND(c.filter, "sq.state", BCON_UTF8("claimed"), "sq.until", "{", "$gt",
-              BCON_DATE_TIME(msg_mongo_now_ms(c.s->store) - CLOCK_MARGIN_MS), "}");
+  const int64_t since_ms = msg_mongo_now_ms(c.s->store) - CLOCK_MARGIN_MS;
+  MSG_BSON_APPEND(c.filter, {"sq.state": "claimed", "sq.until": {"$gt": Date(since_ms)}});
   if (rc == MSG_OK)
     rc = msg_mongo_count_by(c.s, &c.u, &c.places, c.filter, NULL, key, copy_count, &count, err);
   scope_close(&c);
-  bson_destroy(key);
   return rc;
 }
 
@@ -144,9 +142,9 @@ static int exclude_spared(scope *c, msg_err *err) {
   msg_mongo_locks locks = {0};
   int rc =
       msg_mongo_locks_read(&c->u, &c->places, NULL, msg_mongo_now_ms(c->s->store), &locks, err);
-  BCON_APPEND(c->filter, "sq.state", "{", "$nin", "[", BCON_UTF8("claimed"), BCON_UTF8("done"),
-              BCON_UTF8("dead"), "]", "}");
-  BSON_APPEND_NULL(c->filter, "sq.part_of"); /* Dropping a member would pass for finishing it. */
+  /* Dropping a member of a set would pass for finishing it. */
+  MSG_BSON_APPEND(c->filter, {"sq.state": {"$nin": ["claimed", "done", "dead"]},
+                              "sq.part_of": null});
   msg_mongo_append_unlocked(c->filter, &locks);
   msg_mongo_locks_clear(&locks);
   return rc;
@@ -222,8 +220,7 @@ static int drop_batch(msg_session *base, const char *topic, const msg_oid *ids, 
   int rc = scope_open(&c, base, topic, err);
   if (rc == MSG_OK && c.places.n > 0)
     rc = exclude_spared(&c, err);
-  bson_t *filter = BCON_NEW("$and", "[", BCON_DOCUMENT(c.filter), "]");
-  msg_mongo_append_ids(filter, "_id", "$in", ids, n);
+  bson_t *filter = MSG_BSON({"$and": [Doc(c.filter)], "_id": {"$in": ObjectIds(ids, n)}});
   removal r = {.ending = {"drop", filter, .error = MSG_RUN_DROPPED, .keep_ms = keep_ms}, .n = n};
   if (rc == MSG_OK)
     rc = msg_mongo_places_each(c.s, &c.u, &c.places, drop_at, &r, err);

@@ -75,11 +75,9 @@ static int add_participant(void *arg, const bson_t *doc, msg_err *err) {
 }
 
 static int subscriptions_load(subscriptions *all, msg_mongo_use *u, msg_err *err) {
-  bson_t *filter = BCON_NEW("sq.listens.0", "{", "$exists", BCON_BOOL(true), "}");
-  int rc =
-      msg_mongo_each(u, all->s->names.participants, WHAT, filter, NULL, add_participant, all, err);
-  bson_destroy(filter);
-  return rc;
+  msg_auto_bson *filter = MSG_BSON({"sq.listens.0": {"$exists": true}});
+  return msg_mongo_each(u, all->s->names.participants, WHAT, filter, NULL, add_participant, all,
+                        err);
 }
 
 /* ---- counting at expiry ---- */
@@ -129,14 +127,12 @@ static void count_missed(msg_mongo_session *s, msg_mongo_use *u, const subscript
     return;
   atomic_store(&s->queue->events->found_missed, true);
   msg_mongo_field field = msg_mongo_pattern_field("sq_missed.", one->lag.pattern);
-  bson_t *filter = BCON_NEW("_id", BCON_UTF8(one->lag.node));
-  bson_t *change = BCON_NEW("$inc", "{", field.s, BCON_INT64(missed), "}");
+  msg_auto_bson *filter = MSG_BSON({"_id": Text(one->lag.node)});
+  msg_auto_bson *change = MSG_BSON({"$inc": {Name(field.s): Long(missed)}});
   msg_mongo_bulk bulk = msg_mongo_bulk_begin(u, s->names.participants, "count");
   bulk.once = true;
   msg_mongo_bulk_add(&bulk, filter, change, MSG_MONGO_WRITE_MANY);
   (void)msg_mongo_bulk_finish(&bulk, NULL);
-  bson_destroy(change);
-  bson_destroy(filter);
 }
 
 int msg_mongo_count_expired(msg_mongo_session *s, msg_mongo_events *events, msg_err *err) {

@@ -15,9 +15,8 @@
 
 static bson_t *record_filter(const char *kind, const char *name, int64_t version) {
   char *id = bson_strdup_printf("%s/%s", kind, name);
-  bson_t *filter = BCON_NEW("_id", BCON_UTF8(id));
-  if (version > MSG_RECORD_ANY)
-    BSON_APPEND_INT64(filter, "version", version);
+  bson_t *filter =
+      MSG_BSON({"_id": Text(id), If(version > MSG_RECORD_ANY) "version": Long(version)});
   bson_free(id);
   return filter;
 }
@@ -80,9 +79,8 @@ int msg_mongo_record_get(msg_session *base, const char *kind, const char *name, 
                          int64_t *version, msg_err *err) {
   found f = {NULL, MSG_RECORD_ABSENT};
   listing l = {.kind = kind, .fn = copy_record, .arg = &f};
-  bson_t *filter = record_filter(kind, name, MSG_RECORD_ANY);
+  msg_auto_bson *filter = record_filter(kind, name, MSG_RECORD_ANY);
   int rc = read_records((msg_mongo_session *)base, filter, NULL, &l, err);
-  bson_destroy(filter);
   if (rc != MSG_OK) {
     msg_free(f.body);
     return rc;
@@ -95,22 +93,18 @@ int msg_mongo_record_get(msg_session *base, const char *kind, const char *name, 
 int msg_mongo_record_list(msg_session *base, const msg_record_range *range, msg_record_fn fn,
                           void *arg, msg_err *err) {
   listing l = {.kind = range->kind, .fn = fn, .arg = arg};
-  bson_t *filter = msg_mongo_record_range(range);
-  bson_t *opts = BCON_NEW("sort", "{", "_id", BCON_INT32(range->descending ? -1 : 1), "}");
+  msg_auto_bson *filter = msg_mongo_record_range(range);
   if (range->containing)
-    BCON_APPEND(filter, "body", "{", "$regex", BCON_UTF8(range->containing), "}");
-  if (range->skip)
-    BSON_APPEND_INT64(opts, "skip", (int64_t)range->skip);
+    MSG_BSON_APPEND(filter, {"body": {"$regex": Text(range->containing)}});
+  msg_auto_bson *opts = MSG_BSON({"sort": {"_id": Int32(range->descending ? -1 : 1)},
+                                  If(range->skip) "skip": Long((int64_t)range->skip)});
   if (range->limit)
     msg_mongo_append_limit(opts, (int64_t)range->limit);
-  int rc = read_records((msg_mongo_session *)base, filter, opts, &l, err);
-  bson_destroy(opts);
-  bson_destroy(filter);
-  return rc;
+  return read_records((msg_mongo_session *)base, filter, opts, &l, err);
 }
 
 static bson_t *set_body(const char *body, int64_t version) {
-  return BCON_NEW("$set", "{", "version", BCON_INT64(version), "body", BCON_UTF8(body), "}");
+  return MSG_BSON({"$set": {"version": Long(version), "body": Text(body)}});
 }
 
 /* Updates one record, or deletes it if `change` is NULL. A compare-and-set must not simply be sent
@@ -196,23 +190,19 @@ int msg_mongo_records_change(msg_mongo_session *s, msg_mongo_use *u, const msg_c
   for (size_t i = 0; rc == MSG_OK && i < n; i++) {
     const msg_change *c = &changes[undo ? n - 1 - i : i];
     const char *body = undo ? c->previous : c->body;
-    bson_t *filter = record_filter(c->kind, c->name, MSG_RECORD_ANY);
+    msg_auto_bson *filter = record_filter(c->kind, c->name, MSG_RECORD_ANY);
     if (body) {
-      bson_t *change = set_body(body, msg_record_new_version());
+      msg_auto_bson *change = set_body(body, msg_record_new_version());
       msg_mongo_bulk_add(&bulk, filter, change, MSG_MONGO_UPSERT);
-      bson_destroy(change);
       cancel_removal(&removed, msg_mongo_get_text(filter, "_id"));
     } else if (msg_texts_add(&removed, msg_mongo_get_text(filter, "_id")) != MSG_OK) {
       rc = msg_err_nomem(err);
     }
-    bson_destroy(filter);
   }
   int finished = msg_mongo_bulk_finish(&bulk, rc == MSG_OK ? err : NULL);
   if (rc == MSG_OK && (rc = finished) == MSG_OK && removed.n > 0) {
-    bson_t filter = BSON_INITIALIZER;
-    msg_mongo_append_texts(&filter, "_id", "$in", removed.at, removed.n, false);
-    rc = msg_mongo_update(u, collection, "commit", &filter, NULL, NULL, err);
-    bson_destroy(&filter);
+    msg_auto_bson *filter = MSG_BSON({"_id": {"$in": Texts(removed.at, removed.n)}});
+    rc = msg_mongo_update(u, collection, "commit", filter, NULL, NULL, err);
   }
   msg_texts_clear(&removed);
   return rc;
@@ -221,12 +211,11 @@ int msg_mongo_records_change(msg_mongo_session *s, msg_mongo_use *u, const msg_c
 int msg_mongo_record_remove_range(msg_session *base, const msg_record_range *range, msg_err *err) {
   msg_mongo_session *s = (msg_mongo_session *)base;
   msg_mongo_use u = {0};
-  bson_t *filter = msg_mongo_record_range(range);
+  msg_auto_bson *filter = msg_mongo_record_range(range);
   int rc = msg_mongo_take_bounded(s, range->kind, &u, err);
   if (rc == MSG_OK)
     rc = msg_mongo_update(&u, s->queue->records, range->kind, filter, NULL, NULL, err);
   msg_mongo_give(&u);
-  bson_destroy(filter);
   return rc;
 }
 

@@ -58,44 +58,53 @@ static void listing_close(msg_runs *base) {
 
 static const struct msg_runs_ops LISTING_OPS = {listing_next, listing_close};
 
-static void append_projection(bson_t *opts, const msg_run_filter *f) {
-  static const char *const FIELDS[] = {"value", "result", "error", "detail"};
-  const bool omitted[] = {f->omits_value, f->omits_result, f->omits_error, f->omits_detail};
-  bson_t fields = BSON_INITIALIZER;
-  for (size_t i = 0; i < sizeof FIELDS / sizeof *FIELDS; i++)
-    if (omitted[i])
-      BSON_APPEND_INT32(&fields, FIELDS[i], 0);
-  if (!bson_empty(&fields))
-    BSON_APPEND_DOCUMENT(opts, "projection", &fields);
-  bson_destroy(&fields);
+static bson_t *filter_of(const msg_run_filter *f, bool plain) {
+  msg_auto_bson *ids = bson_new();
+  if (f->id) {
+    msg_mongo_append_run_id(ids, "$gte", f->id, "");
+    msg_mongo_append_run_id(ids, "$lt", f->id, "~");
+  }
+  return MSG_BSON({
+    "finished_at": {"$gte": Date(f->from_ms), "$lte": Date(f->to_ms)},
+    If(f->topic) "topic": Text(f->topic),
+    If(f->topic_count && plain) "topic": {"$in": Texts(f->topics, f->topic_count)},
+    If(f->outcome) "outcome": Name(f->outcome ? msg_outcome_name(f->outcome) : NULL),
+    /* With all five outcomes named, the server merges their index scans instead of sorting. */
+    If(!f->outcome && f->newest_first && !f->topic && !f->topic_count && !f->id)
+      "outcome": {"$in": ["done", "failed", "lost", "dead", "cancelled"]},
+    If(f->id) "_id": Doc(ids)});
 }
 
-/* Runs the query once for each topic within one command, so that an index ends each after `batch`
- * runs. The pipeline needs one document to start from. */
-static int query_each_topic(listing *l, const char *runs, const msg_run_filter *f,
-                            const bson_t *query, msg_err *err) {
-  bson_t topics = BSON_INITIALIZER;
-  msg_mongo_append_texts(&topics, "topic", "$literal", f->topics, f->topic_count, false);
-  /* clang-format off */
-  bson_t *pipeline = BCON_NEW("pipeline", "[",
-      "{", "$limit", BCON_INT32(1), "}",
-      "{", "$project", BCON_DOCUMENT(&topics), "}",
-      "{", "$unwind", "$topic", "}",
-      "{", "$lookup", "{", "from", BCON_UTF8(runs), "localField", "topic", "foreignField", "topic",
-          "as", "run", "pipeline", "[",
-          "{", "$match", BCON_DOCUMENT(query), "}",
-          "{", "$sort", "{", "finished_at", BCON_INT32(-1), "}", "}",
-          "{", "$limit", BCON_INT64((int64_t)f->batch), "}",
-          "{", "$unset", "[", "value", "result", "error", "detail", "]", "}", "]", "}", "}",
-      "{", "$unwind", "$run", "}",
-      "{", "$replaceWith", "$run", "}", "]");
-  /* clang-format on */
-  bson_t *opts = BCON_NEW("allowDiskUse", BCON_BOOL(true), "batchSize", BCON_INT32(INT32_MAX));
-  int rc = msg_mongo_query(&l->u, runs, "runs", pipeline, opts, &l->cursor, &l->first, err);
-  bson_destroy(opts);
-  bson_destroy(pipeline);
-  bson_destroy(&topics);
-  return rc;
+static bson_t *options_of(const msg_run_filter *f, const msg_mongo_store *store) {
+  const int order = f->newest_first ? -1 : 1;
+  msg_auto_bson *omitted =
+      MSG_BSON({If(f->omits_value) "value": 0, If(f->omits_result) "result": 0,
+                If(f->omits_error) "error": 0, If(f->omits_detail) "detail": 0});
+  bson_t *opts =
+      MSG_BSON({If(f->id || f->newest_first) ...{
+                  "sort": {"finished_at": Int32(order), If(f->id) "attempt": Int32(order)},
+                  "allowDiskUse": true},
+                If(!store->plain && !bson_empty(omitted)) "projection": Doc(omitted),
+                If(f->batch) "batchSize": Long((int64_t)f->batch)});
+  if (f->durable)
+    msg_mongo_append_majority(store, opts);
+  return opts;
+}
+
+/* This pipeline runs the query once for each topic, so that an index ends each after `batch` runs.
+ * It needs one document to start from. */
+static bson_t *for_each_topic(const char *runs, const msg_run_filter *f) {
+  return MSG_BSON([
+    {"$limit": 1},
+    {"$project": {"topic": {"$literal": Texts(f->topics, f->topic_count)}}},
+    {"$unwind": "$topic"},
+    {"$lookup": {"from": Name(runs), "localField": "topic", "foreignField": "topic", "as": "run",
+                 "pipeline": [{"$match": Take(filter_of(f, false))},
+                              {"$sort": {"finished_at": -1}},
+                              {"$limit": Long((int64_t)f->batch)},
+                              {"$unset": ["value", "result", "error", "detail"]}]}},
+    {"$unwind": "$run"},
+    {"$replaceWith": "$run"}]);
 }
 
 int msg_mongo_runs_find(msg_session *base, const msg_run_filter *filter, msg_runs **out,
@@ -111,43 +120,11 @@ int msg_mongo_runs_find(msg_session *base, const msg_run_filter *filter, msg_run
     return rc;
   }
   l->now_ms = msg_mongo_now_ms(s->store);
-  bson_t opts = BSON_INITIALIZER, ids;
-  bson_t *query = BCON_NEW("finished_at", "{", "$gte", BCON_DATE_TIME(filter->from_ms), "$lte",
-                           BCON_DATE_TIME(filter->to_ms), "}");
-  if (filter->topic)
-    BSON_APPEND_UTF8(query, "topic", filter->topic);
-  if (filter->topic_count && s->store->plain)
-    msg_mongo_append_texts(query, "topic", "$in", filter->topics, filter->topic_count, false);
-  /* With all five outcomes named, the server merges their index scans instead of sorting. */
-  if (filter->outcome)
-    BSON_APPEND_UTF8(query, "outcome", msg_outcome_name(filter->outcome));
-  else if (filter->newest_first && !filter->topic && !filter->topic_count && !filter->id)
-    BCON_APPEND(query, "outcome", "{", "$in", "[", "done", "failed", "lost", "dead", "cancelled",
-                "]", "}");
-  int order = filter->newest_first ? -1 : 1;
-  if (filter->id) {
-    BSON_APPEND_DOCUMENT_BEGIN(query, "_id", &ids);
-    msg_mongo_append_run_id(&ids, "$gte", filter->id, "");
-    msg_mongo_append_run_id(&ids, "$lt", filter->id, "~");
-    bson_append_document_end(query, &ids);
-    BCON_APPEND(&opts, "sort", "{", "finished_at", BCON_INT32(order), "attempt", BCON_INT32(order),
-                "}", "allowDiskUse", BCON_BOOL(true));
-  } else if (filter->newest_first) {
-    BCON_APPEND(&opts, "sort", "{", "finished_at", BCON_INT32(order), "}", "allowDiskUse",
-                BCON_BOOL(true));
-  }
-  if (!s->store->plain)
-    append_projection(&opts, filter);
-  if (filter->batch)
-    BSON_APPEND_INT64(&opts, "batchSize", (int64_t)filter->batch);
-  if (filter->durable)
-    msg_mongo_append_majority(s->store, &opts);
-  if (filter->topic_count && !s->store->plain)
-    rc = query_each_topic(l, s->queue->runs, filter, query, err);
-  else
-    rc = msg_mongo_query(&l->u, s->queue->runs, "runs", query, &opts, &l->cursor, &l->first, err);
-  bson_destroy(query);
-  bson_destroy(&opts);
+  const bool by_topic = filter->topic_count && !s->store->plain;
+  msg_auto_bson *query =
+      by_topic ? for_each_topic(s->queue->runs, filter) : filter_of(filter, s->store->plain);
+  msg_auto_bson *opts = by_topic ? NULL : options_of(filter, s->store);
+  rc = msg_mongo_query(&l->u, s->queue->runs, "runs", query, opts, &l->cursor, &l->first, err);
   if (rc != MSG_OK)
     end_cursor(l);
   if (rc != MSG_OK && rc != MSG_NOTFOUND) {
@@ -165,10 +142,9 @@ int msg_mongo_runs_remove(msg_session *base, const msg_oid *id, const char *key,
   if (rc != MSG_OK)
     return rc;
   int64_t deleted;
-  bson_t filter = BSON_INITIALIZER;
-  msg_mongo_append_run_id(&filter, "_id", id, key);
-  rc = msg_mongo_update(&u, s->queue->runs, "delete", &filter, NULL, &deleted, err);
-  bson_destroy(&filter);
+  msg_auto_bson *filter = bson_new();
+  msg_mongo_append_run_id(filter, "_id", id, key);
+  rc = msg_mongo_update(&u, s->queue->runs, "delete", filter, NULL, &deleted, err);
   msg_mongo_give(&u);
   return rc == MSG_OK && deleted == 0 ? MSG_NOTFOUND : rc;
 }

@@ -87,8 +87,7 @@ static int note_found(void *found, const bson_t *doc, msg_err *err) {
  * miss it in both. The ready jobs are therefore found by those indexes only while none is due. */
 static int find_due(msg_mongo_scan *scan, bool *found, msg_err *err) {
   msg_auto_bson *due =
-      MSG_BSON({"sq.until": {"$lte": Date(scan->now_ms)},
-                                 "sq.state": {"$ne": "done"}});
+      MSG_BSON({"sq.until": {"$lte": Date(scan->now_ms)}, "sq.state": {"$ne": "done"}});
   msg_auto_bson *only_id = MSG_BSON({"_id": 1});
   const msg_mongo_pipe pipe = {&scan->places, .match = due, .one = true, .project = only_id};
   return msg_mongo_pipe_each(&pipe, &scan->u, "find", note_found, found, err);

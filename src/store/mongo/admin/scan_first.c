@@ -88,29 +88,25 @@ static int read_part(msg_mongo_scan *scan, const msg_filter *f, msg_mongo_part p
 /* sq_topic and sq_claim give this order if a query names the topics, `exclusive` and `recipients`.
  * The timestamp of a job that waits for a set is not its time of delivery. */
 static bson_t *regular(const msg_texts *topics, bool exclusive, bool only_ready) {
-  bson_t *query = BCON_NEW("exclusive", BCON_BOOL(exclusive), "recipients", BCON_NULL, "timestamp",
-                           "{", "$ne", BCON_INT64(MSG_TIME_MAX_MS), "}");
-  msg_mongo_append_texts(query, "topic", "$in", topics->at, topics->n, false);
-  if (exclusive && only_ready)
-    msg_mongo_append_untaken(query);
-  return query;
+  return MSG_BSON({"exclusive": Bool(exclusive), "recipients": null,
+                   "timestamp": {"$ne": Long(MSG_TIME_MAX_MS)},
+                   "topic": {"$in": Texts(topics->at, topics->n)},
+                   If(exclusive && only_ready) "processed_by": {"$in": [null, []]}});
 }
 
 /* These documents have recipients, or an unusual `topic` or `exclusive`. No index serves
  * {$ne: null} on an array, so the query lists the types. */
 static bson_t *irregular(const msg_texts *topics) {
-  bson_t *unlisted = bson_new();
-  bson_t *kinds[] = {
-      BCON_NEW("exclusive", "{", "$nin", "[", BCON_BOOL(true), BCON_BOOL(false), "]", "}"),
-      BCON_NEW("recipients", "{", "$type", "[", "string", "number", "object", "objectId", "bool",
-               "date", "binData", "]", "}"),
-      BCON_NEW("recipients", "[", "]")};
-  msg_mongo_append_texts(unlisted, "topic", "$nin", topics->at, topics->n, false);
-  for (size_t i = 0; i < sizeof kinds / sizeof(bson_t *); i++) {
-    msg_mongo_append_any_topic(kinds[i]);
-    unlisted = msg_mongo_join("$or", unlisted, kinds[i]);
-  }
-  return unlisted;
+  msg_auto_bson *any_topic = bson_new();
+  msg_mongo_append_any_topic(any_topic);
+  return MSG_BSON({"$or": [
+    {"$or": [
+      {"$or": [{"topic": {"$nin": Texts(topics->at, topics->n)}},
+               {"exclusive": {"$nin": [true, false]}, ...Doc(any_topic)}]},
+      {"recipients": {"$type": ["string", "number", "object", "objectId", "bool", "date",
+                                "binData"]},
+       ...Doc(any_topic)}]},
+    {"recipients": [], ...Doc(any_topic)}]});
 }
 
 /* The first part has the jobs that are due but still marked, or those that wait for a set. They
@@ -118,8 +114,8 @@ static bson_t *irregular(const msg_texts *topics) {
 static int read_parts(msg_mongo_scan *scan, const msg_filter *f, const msg_texts *topics,
                       msg_list *first, msg_err *err) {
   bool only_ready = f->states == 1U << MSG_STATE_READY, may_wait = scan->s->queue->uses_sets;
-  bson_t *moving = only_ready ? BCON_NEW("sq.until", "{", "$lte", BCON_DATE_TIME(scan->now_ms), "}")
-                              : BCON_NEW("timestamp", BCON_INT64(MSG_TIME_MAX_MS));
+  bson_t *moving = MSG_BSON({If(only_ready) "sq.until": {"$lte": Date(scan->now_ms)},
+                             If(!only_ready) "timestamp": Long(MSG_TIME_MAX_MS)});
   msg_mongo_append_any_topic(moving);
   int rc = read_part(scan, f, (msg_mongo_part){moving, may_wait}, first, err);
   if (rc == MSG_OK)

@@ -7,6 +7,7 @@
 #include "store/mongo/client/clock.h"
 #include "store/mongo/client/work.h"
 #include "store/mongo/format/set_query.h"
+#include "store/mongo/format/template.h"
 #include "store/mongo/lifecycle/sets.h"
 
 /* Each count and each hold adds a row. The rows of one set are summed at the end. */
@@ -58,14 +59,11 @@ static int count_at(msg_mongo_session *s, msg_mongo_use *u, const msg_mongo_plac
                 {msg_mongo_waiting_jobs(sets, msg_mongo_now_ms(s->store)), {.waiting = 1}}};
   for (size_t i = 0; i < sizeof counts / sizeof counts[0]; i++) {
     l->weights = counts[i].weights;
-    bson_t *pipeline = BCON_NEW("pipeline", "[", "{", "$match", BCON_DOCUMENT(counts[i].filter),
-                                "}", "{", "$group", "{", "_id",
-                                BCON_UTF8(l->weights.waiting ? "$sq.wait_for" : "$sq.part_of"), "n",
-                                "{", "$sum", BCON_INT32(1), "}", "}", "}", "]");
+    const char *set = l->weights.waiting ? "$sq.wait_for" : "$sq.part_of";
+    msg_auto_bson *pipeline = MSG_BSON([{"$match": Take(counts[i].filter)},
+                                        {"$group": {"_id": Name(set), "n": {"$sum": 1}}}]);
     if (rc == MSG_OK)
       rc = msg_mongo_each(u, place->at.messages, "count", pipeline, NULL, add_count, l, err);
-    bson_destroy(pipeline);
-    bson_destroy(counts[i].filter);
   }
   msg_mongo_ids_clear(&locks);
   return rc;

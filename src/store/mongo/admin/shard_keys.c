@@ -7,6 +7,7 @@
 #include "store/mongo/catalog/place_catalog.h"
 #include "store/mongo/client/read.h"
 #include "store/mongo/format/document.h"
+#include "store/mongo/format/template.h"
 
 #define ITEM      "shard key"
 #define SUPPORTED "{topic: 1}, or {_id: \"hashed\"} for one busy topic without groups"
@@ -80,11 +81,11 @@ static int describe_keys(struct report *r, msg_mongo_use *u, mongoc_cursor_t *cu
 /* The role readWrite may use this stage, but older servers do not have it. */
 static mongoc_cursor_t *query_catalog(msg_mongo_use *u) {
   mongoc_database_t *database = mongoc_client_get_database(u->client, u->store->db);
-  bson_t *pipeline = BCON_NEW("pipeline", "[", "{", "$listClusterCatalog", "{", "}", "}", "{",
-                              "$match", "{", "sharded", BCON_BOOL(true), "}", "}", "{", "$project",
-                              "{", "_id", "$ns", "key", "$shardKey", "}", "}", "]");
+  msg_auto_bson *pipeline =
+      MSG_BSON([{"$listClusterCatalog": {}},
+                {"$match": {"sharded": true}},
+                {"$project": {"_id": "$ns", "key": "$shardKey"}}]);
   mongoc_cursor_t *cursor = mongoc_database_aggregate(database, pipeline, NULL, NULL);
-  bson_destroy(pipeline);
   mongoc_database_destroy(database);
   return cursor;
 }
@@ -95,10 +96,9 @@ static mongoc_cursor_t *query_config(msg_mongo_use *u) {
   snprintf(from, sizeof from, "%s.", u->store->db);
   snprintf(to, sizeof to, "%s/", u->store->db); /* The slash follows the dot in ASCII. */
   mongoc_collection_t *c = mongoc_client_get_collection(u->client, "config", "collections");
-  bson_t *filter = BCON_NEW("_id", "{", "$gt", BCON_UTF8(from), "$lt", BCON_UTF8(to), "}",
-                            "unsplittable", "{", "$ne", BCON_BOOL(true), "}");
+  msg_auto_bson *filter =
+      MSG_BSON({"_id": {"$gt": Text(from), "$lt": Text(to)}, "unsplittable": {"$ne": true}});
   mongoc_cursor_t *cursor = mongoc_collection_find_with_opts(c, filter, NULL, NULL);
-  bson_destroy(filter);
   mongoc_collection_destroy(c);
   return cursor;
 }
