@@ -23,18 +23,16 @@
 
 void msg_mongo_append_ready(bson_t *filter, const msg_mongo_claiming *c, char *const *topics,
                             size_t n) {
-  char *me[] = {(char *)c->actor->node};
-  if (c->among_offers)
-    msg_mongo_append_ids(filter, "_id", "$in", c->claim->offered, c->claim->offered_count);
-  else if (msg_mongo_is_unnamed(c->s))
+  const bool offers = c->among_offers, unnamed = !offers && msg_mongo_is_unnamed(c->s);
+  if (unnamed)
     msg_mongo_append_topics(filter, topics, n);
-  else
-    msg_mongo_append_texts(filter, "topic", "$in", topics, n, false);
-  BSON_APPEND_BOOL(filter, "exclusive", true);
-  if (!c->among_offers)
-    BCON_APPEND(filter, "_id", "{", "$type", BCON_UTF8("objectId"), "}");
-  msg_mongo_append_untaken(filter);
-  msg_mongo_append_texts(filter, "recipients", "$in", me, 1, true);
+  MSG_BSON_APPEND(filter, {
+    If(offers) "_id": {"$in": ObjectIds(c->claim->offered, c->claim->offered_count)},
+    If(!offers && !unnamed) "topic": {"$in": Texts(topics, n)},
+    "exclusive": true,
+    If(!offers) "_id": {"$type": "objectId"},
+    "processed_by": {"$in": [null, []]},
+    "recipients": {"$in": [Text(c->actor->node), null]}});
   msg_mongo_append_alive(filter, c->now_ms);
   msg_mongo_append_not_skipped(filter, c->s);
 }
@@ -94,30 +92,23 @@ static int note_selected(void *arg, const bson_t *doc, msg_err *err) {
 
 static int query_candidates(msg_mongo_claiming *c, char *const *topics, size_t n, int64_t skip,
                             int64_t limit, msg_err *err) {
-  bson_t filter = BSON_INITIALIZER;
-  bson_t *opts =
-      BCON_NEW("sort", "{", "priority", BCON_INT32(1), "timestamp", BCON_INT32(1), "_id",
-               BCON_INT32(1), "}", "hint", BCON_UTF8(c->among_offers ? "_id_" : "sq_claim"));
-  int rc;
-  msg_mongo_append_ready(&filter, c, topics, n);
+  const char *messages = c->s->names.messages;
+  msg_auto_bson *filter = bson_new();
+  msg_mongo_append_ready(filter, c, topics, n);
+  msg_auto_bson *opts = MSG_BSON({"sort": {"priority": 1, "timestamp": 1, "_id": 1},
+                                  "hint": Name(c->among_offers ? "_id_" : "sq_claim")});
   c->seen = 0;
   if (c->claim->selector.test) {
     struct selection page = {c, skip, limit};
     BSON_APPEND_INT32(opts, "batchSize", SELECTION_BATCH);
-    rc = msg_mongo_each(c->u, c->s->names.messages, "claim", &filter, opts, note_selected, &page,
-                        err);
-  } else {
-    BCON_APPEND(opts, "projection", "{", "priority", BCON_INT32(1), "timestamp", BCON_INT32(1),
-                "sq.attempts", BCON_INT32(1), "sq.max_attempts", BCON_INT32(1), "sq.group",
-                BCON_INT32(1), "delete_at", BCON_INT32(1), "}");
-    msg_mongo_append_limit(opts, limit);
-    if (skip)
-      BSON_APPEND_INT64(opts, "skip", skip);
-    rc = msg_mongo_each(c->u, c->s->names.messages, "claim", &filter, opts, note_candidate, c, err);
+    return msg_mongo_each(c->u, messages, "claim", filter, opts, note_selected, &page, err);
   }
-  bson_destroy(opts);
-  bson_destroy(&filter);
-  return rc;
+  MSG_BSON_APPEND(opts, {"projection": {"priority": 1, "timestamp": 1, "sq.attempts": 1,
+                                        "sq.max_attempts": 1, "sq.group": 1, "delete_at": 1}});
+  msg_mongo_append_limit(opts, limit);
+  if (skip)
+    BSON_APPEND_INT64(opts, "skip", skip);
+  return msg_mongo_each(c->u, messages, "claim", filter, opts, note_candidate, c, err);
 }
 
 int msg_mongo_candidate_cmp(const void *a, const void *b) {
@@ -159,17 +150,14 @@ void msg_mongo_note_locked(msg_mongo_session *s) {
 
 int msg_mongo_read_locks(msg_mongo_claiming *c, const msg_mongo_ids *ids, msg_mongo_ids *locked,
                          msg_err *err) {
-  bson_t filter = BSON_INITIALIZER;
-  bson_t *opts = BCON_NEW("projection", "{", "_id", BCON_INT32(1), "}");
+  msg_auto_bson *filter = MSG_BSON({"_id": {"$in": ObjectIds(ids->at, ids->n)}});
+  msg_mongo_append_alive(filter, c->now_ms);
+  msg_auto_bson *opts = MSG_BSON({"projection": {"_id": 1}});
   msg_mongo_ids_clear(locked);
-  msg_mongo_append_ids(&filter, "_id", "$in", ids->at, ids->n);
-  msg_mongo_append_alive(&filter, c->now_ms);
-  int rc = msg_mongo_each(c->u, c->s->names.locks, "claim", &filter, opts, msg_mongo_note_id,
-                          locked, err);
+  int rc = msg_mongo_each(c->u, c->s->names.locks, "claim", filter, opts, msg_mongo_note_id, locked,
+                          err);
   if (locked->n)
     msg_mongo_note_locked(c->s);
-  bson_destroy(opts);
-  bson_destroy(&filter);
   return rc;
 }
 

@@ -9,25 +9,23 @@
 /* Idempotent: a second run finds them marked. One bad document ends the whole update, so the
  * part is then halved until that document is alone. */
 static int mark_part(const msg_mongo_claiming *c, const msg_oid *ids, size_t n, msg_err *err) {
-  bson_t filter = BSON_INITIALIZER;
-  bson_t *change = msg_mongo_change_claim(c->actor->node, c->token, c->claim->lease_ms,
-                                          c->actor->settings->max_attempts, c->mortal);
-  msg_mongo_append_ids(&filter, "_id", "$in", ids, n);
+  const int64_t max_attempts = c->actor->settings->max_attempts;
   /* The topic routes the write to its shard, and spares a message with the same id on another. */
-  if (c->s->store->sharded && c->topics.n > 0)
-    msg_mongo_append_texts(&filter, "topic", "$in", c->topics.at, c->topics.n,
-                           msg_mongo_is_unnamed(c->s));
-  msg_mongo_append_untaken(&filter);
+  const bool routes = c->s->store->sharded && c->topics.n > 0;
+  msg_auto_bson *filter = MSG_BSON({
+    "_id": {"$in": ObjectIds(ids, n)},
+    If(routes) "topic": {"$in": [...Texts(c->topics.at, c->topics.n),
+                                 If(routes && msg_mongo_is_unnamed(c->s)) null]},
+    "processed_by": {"$in": [null, []]},
+    If(!c->mortal) "delete_at": null});
   if (c->mortal)
-    msg_mongo_append_alive_now(&filter);
-  else
-    BSON_APPEND_NULL(&filter, "delete_at");
-  if (c->claim->offered_count) /* which was not looked at before */
-    BCON_APPEND(&filter, "$nor", "[", "{", "sq.max_attempts", BCON_NULL, "sq.attempts", "{", "$gte",
-                BCON_INT64(c->actor->settings->max_attempts), "}", "}", "]");
-  int rc = msg_mongo_update_batch(c->s, c->u, "claim", n, &filter, change, NULL, err);
-  bson_destroy(change);
-  bson_destroy(&filter);
+    msg_mongo_append_alive_now(filter);
+  if (c->claim->offered_count) /* No query has checked the attempts of an offered job. */
+    MSG_BSON_APPEND(filter, {"$nor": [{"sq.max_attempts": null,
+                                       "sq.attempts": {"$gte": Long(max_attempts)}}]});
+  msg_auto_bson *change =
+      msg_mongo_change_claim(c->actor->node, c->token, c->claim->lease_ms, max_attempts, c->mortal);
+  int rc = msg_mongo_update_batch(c->s, c->u, "claim", n, filter, change, NULL, err);
   if (rc == MSG_OK || !msg_mongo_is_document_error(err))
     return rc;
   if (n == 1) {

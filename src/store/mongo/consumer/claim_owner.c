@@ -16,9 +16,8 @@
 #define AS_MARKED    0 /* a time when the lease had not ended: however late it is, it has a token */
 
 /* Those that bear my token. */
-static void append_mine(bson_t *filter, const msg_mongo_claiming *c, const msg_mongo_ids *ids) {
-  msg_mongo_append_ids(filter, "_id", "$in", ids->at, ids->n);
-  BSON_APPEND_UTF8(filter, "sq.token", c->token);
+static bson_t *mine(const msg_mongo_claiming *c, const msg_mongo_ids *ids) {
+  return MSG_BSON({"_id": {"$in": ObjectIds(ids->at, ids->n)}, "sq.token": Text(c->token)});
 }
 
 /* Is my mark its only one? Another's tells of a Java node that had the lock before my mark. */
@@ -55,25 +54,19 @@ static int note_mine(void *arg, const bson_t *doc, msg_err *err) {
 }
 
 static int read_mine(msg_mongo_claiming *c, const msg_mongo_ids *ids, msg_err *err) {
-  bson_t filter = BSON_INITIALIZER;
-  append_mine(&filter, c, ids);
-  int rc = msg_mongo_each(c->u, c->s->names.messages, "claim", &filter, NULL, note_mine, c, err);
-  bson_destroy(&filter);
-  return rc;
+  msg_auto_bson *filter = mine(c, ids);
+  return msg_mongo_each(c->u, c->s->names.messages, "claim", filter, NULL, note_mine, c, err);
 }
 
 /* Returns the stages that find the marked jobs. Of a large one they return only the size. */
 static bson_t *new_job_stages(const msg_mongo_claiming *c) {
-  bson_t mine = BSON_INITIALIZER;
-  append_mine(&mine, c, &c->ids);
-  bson_t *stages = BCON_NEW("0", "{", "$match", BCON_DOCUMENT(&mine), "}");
   const int64_t most = BSON_MAX(READ_BYTES / (int64_t)c->ids.n, SMALL_BYTES);
-  if (c->ids.n > 1 && !c->s->store->plain)
-    BCON_APPEND(stages, "1", "{", "$replaceWith", "{", "$cond", "[", "{", "$gt", "[", "{",
-                "$bsonSize", "$$ROOT", "}", BCON_INT64(most), "]", "}", "{", "_id", "$_id", "bytes",
-                "{", "$bsonSize", "$$ROOT", "}", "}", "$$ROOT", "]", "}", "}");
-  bson_destroy(&mine);
-  return stages;
+  return MSG_BSON([
+    {"$match": Take(mine(c, &c->ids))},
+    If(c->ids.n > 1 && !c->s->store->plain)
+      {"$replaceWith": {"$cond": [{"$gt": [{"$bsonSize": "$$ROOT"}, Long(most)]},
+                                  {"_id": "$_id", "bytes": {"$bsonSize": "$$ROOT"}},
+                                  "$$ROOT"]}}]);
 }
 
 /* A row is a job, the size of a large job, or a lock. */
@@ -97,27 +90,21 @@ static int note_row(void *arg, const bson_t *doc, msg_err *err) {
 
 /* The locks, then the messages, in this order: by one call. */
 static int read_both(msg_mongo_claiming *c, const bson_t *job_stages, msg_err *err) {
-  bson_t locks = BSON_INITIALIZER;
-  msg_mongo_append_ids(&locks, "_id", "$in", c->ids.at, c->ids.n);
-  msg_mongo_append_alive(&locks, c->now_ms);
-  bson_t *pipeline = BCON_NEW("pipeline", "[", "{", "$match", BCON_DOCUMENT(&locks), "}", "{",
-                              "$project", "{", "lock", "{", "$literal", BCON_BOOL(true), "}", "}",
-                              "}", "{", "$unionWith", "{", "coll", BCON_UTF8(c->s->names.messages),
-                              "pipeline", BCON_ARRAY(job_stages), "}", "}", "]");
-  int rc = msg_mongo_each(c->u, c->s->names.locks, "claim", pipeline, NULL, note_row, c, err);
-  bson_destroy(pipeline);
-  bson_destroy(&locks);
-  return rc;
+  msg_auto_bson *locks = MSG_BSON({"_id": {"$in": ObjectIds(c->ids.at, c->ids.n)}});
+  msg_mongo_append_alive(locks, c->now_ms);
+  msg_auto_bson *pipeline = MSG_BSON([
+    {"$match": Doc(locks)},
+    {"$project": {"lock": {"$literal": true}}},
+    {"$unionWith": {"coll": Name(c->s->names.messages), "pipeline": [...Doc(job_stages)]}}]);
+  return msg_mongo_each(c->u, c->s->names.locks, "claim", pipeline, NULL, note_row, c, err);
 }
 
 /* Of a sharded collection by two calls. */
 static int read_one_by_one(msg_mongo_claiming *c, const bson_t *job_stages, msg_err *err) {
-  bson_t *pipeline = BCON_NEW("pipeline", BCON_ARRAY(job_stages));
   int rc = msg_mongo_read_locks(c, &c->ids, &c->locked, err);
-  if (rc == MSG_OK)
-    rc = msg_mongo_each(c->u, c->s->names.messages, "claim", pipeline, NULL, note_row, c, err);
-  bson_destroy(pipeline);
-  return rc;
+  if (rc != MSG_OK)
+    return rc;
+  return msg_mongo_each(c->u, c->s->names.messages, "claim", job_stages, NULL, note_row, c, err);
 }
 
 bool msg_mongo_claiming_is_late(const msg_mongo_claiming *c) {
@@ -151,11 +138,10 @@ static int read_marked(msg_mongo_claiming *c, msg_err *err) {
   c->unread_bytes = msg_zalloc(c->ids.n * sizeof *c->unread_bytes);
   if (!c->unread_bytes)
     return msg_err_nomem(err);
-  bson_t *stages = new_job_stages(c);
+  msg_auto_bson *stages = new_job_stages(c);
   int rc = c->s->store->sharded ? read_one_by_one(c, stages, err) : read_both(c, stages, err);
   if (rc == MSG_OK)
     rc = read_large(c, err);
-  bson_destroy(stages);
   msg_free(c->unread_bytes);
   return rc;
 }
@@ -179,20 +165,15 @@ static int take_doubtful(msg_mongo_claiming *c, msg_mongo_ids *doubt, msg_err *e
 
 /* Another's mark stands beside mine, or its lock will not go: mine goes. */
 static int step_back(msg_mongo_claiming *c, const msg_mongo_ids *ids, msg_err *err) {
-  bson_t filter = BSON_INITIALIZER;
-  append_mine(&filter, c, ids);
-  bson_t *change = BCON_NEW(
-      "0", "{", "$set", "{", "processed_by", "{", "$filter", "{", "input",
-      BCON_UTF8("$processed_by"), "cond", "{", "$ne", "[", BCON_UTF8("$$this"), "{", "$literal",
-      BCON_UTF8(c->actor->node), "}", "]", "}", "}", "}", "delete_at", "{", "$ifNull", "[",
-      BCON_UTF8("$sq.life"), BCON_UTF8("$delete_at"), "]", "}", "sq.attempts", "{", "$subtract",
-      "[", BCON_UTF8("$sq.attempts"), BCON_INT32(1), "]", "}", "}", "}", "1", "{", "$unset", "[",
-      BCON_UTF8("sq.state"), BCON_UTF8("sq.token"), BCON_UTF8("sq.owner"), BCON_UTF8("sq.since"),
-      BCON_UTF8("sq.until"), BCON_UTF8("sq.life"), BCON_UTF8("sq.lease"), "]", "}");
-  int rc = msg_mongo_update(c->u, c->s->names.messages, "claim", &filter, change, NULL, err);
-  bson_destroy(change);
-  bson_destroy(&filter);
-  return rc;
+  msg_auto_bson *filter = mine(c, ids);
+  msg_auto_bson *change = MSG_BSON([
+    {"$set": {"processed_by": {"$filter": {"input": "$processed_by",
+                                           "cond": {"$ne": ["$$this", Literal(c->actor->node)]}}},
+              "delete_at": {"$ifNull": ["$sq.life", "$delete_at"]},
+              "sq.attempts": {"$subtract": ["$sq.attempts", 1]}}},
+    {"$unset": ["sq.state", "sq.token", "sq.owner", "sq.since", "sq.until", "sq.life",
+                "sq.lease"]}]);
+  return msg_mongo_update(c->u, c->s->names.messages, "claim", filter, change, NULL, err);
 }
 
 /* Of those in doubt, the ones whose lock went; the others stay in doubt. */

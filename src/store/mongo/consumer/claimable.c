@@ -18,54 +18,44 @@ static int any(msg_mongo_claiming *c, const bson_t *filter, const char *index, b
 
 /* What a sweep would make ready. */
 static int any_due(msg_mongo_claiming *c, char *const *topics, size_t n, bool *out, msg_err *err) {
-  bson_t due = BSON_INITIALIZER;
-  msg_mongo_append_texts(&due, "topic", "$in", topics, n, false);
-  BSON_APPEND_BOOL(&due, "exclusive", true);
-  BCON_APPEND(&due, "sq.until", "{", "$lte", BCON_DATE_TIME(c->now_ms), "}", "$or", "[", "{",
-              "sq.state", "{", "$ne", BCON_UTF8("done"), "}", "}", "{", "sq.group", "{", "$exists",
-              BCON_BOOL(true), "}", "}", "]");
-  int rc = any(c, &due, "sq_due", out, err);
-  bson_destroy(&due);
-  return rc;
+  msg_auto_bson *due = MSG_BSON({
+    "topic": {"$in": Texts(topics, n)}, "exclusive": true, "sq.until": {"$lte": Date(c->now_ms)},
+    "$or": [{"sq.state": {"$ne": "done"}}, {"sq.group": {"$exists": true}}]});
+  return any(c, due, "sq_due", out, err);
 }
 
 /* Heads that let go: their life is over, or a Java node took them. */
 static int any_passed(msg_mongo_claiming *c, char *const *topics, size_t n, bool *out,
                       msg_err *err) {
-  bson_t passed = BSON_INITIALIZER;
-  msg_mongo_append_texts(&passed, "topic", "$in", topics, n, false);
-  BCON_APPEND(&passed, "sq.head", BCON_BOOL(true), "$or", "[", "{", "delete_at", "{", "$lte",
-              BCON_DATE_TIME(c->now_ms), "}", "}", "{", "sq.state", BCON_NULL, "processed_by.0",
-              "{", "$exists", BCON_BOOL(true), "}", "}", "]");
-  int rc = any(c, &passed, "sq_head", out, err);
-  bson_destroy(&passed);
-  return rc;
+  msg_auto_bson *passed =
+      MSG_BSON({"topic": {"$in": Texts(topics, n)}, "sq.head": true,
+                "$or": [{"delete_at": {"$lte": Date(c->now_ms)}},
+                        {"sq.state": null, "processed_by.0": {"$exists": true}}]});
+  return any(c, passed, "sq_head", out, err);
+}
+
+static int any_ready(msg_mongo_claiming *c, char *const *topics, size_t n, bool *out,
+                     msg_err *err) {
+  msg_auto_bson *ready = bson_new();
+  msg_mongo_append_ready(ready, c, topics, n);
+  return any(c, ready, "sq_claim", out, err);
 }
 
 /* What old nodes wrote. */
 static int any_unnamed(msg_mongo_claiming *c, char *const *topics, size_t n, bool *out,
                        msg_err *err) {
-  bson_t ready = BSON_INITIALIZER;
   int rc = msg_mongo_look_unnamed(c->s, c->u, err);
-  if (rc == MSG_OK && msg_mongo_is_unnamed(c->s)) {
-    msg_mongo_append_ready(&ready, c, topics, n);
-    rc = any(c, &ready, "sq_claim", out, err);
-  }
-  bson_destroy(&ready);
-  return rc;
+  return rc == MSG_OK && msg_mongo_is_unnamed(c->s) ? any_ready(c, topics, n, out, err) : rc;
 }
 
 static int any_of(msg_mongo_claiming *c, char *const *topics, size_t n, bool *out, msg_err *err) {
-  bson_t ready = BSON_INITIALIZER;
-  msg_mongo_append_ready(&ready, c, topics, n);
-  int rc = any(c, &ready, "sq_claim", out, err);
+  int rc = any_ready(c, topics, n, out, err);
   if (rc == MSG_OK && !*out)
     rc = any_due(c, topics, n, out, err);
   if (rc == MSG_OK && !*out && !msg_mongo_is_unnamed(c->s))
     rc = any_unnamed(c, topics, n, out, err);
   if (rc == MSG_OK && !*out && msg_mongo_is_grouped(c->s))
     rc = any_passed(c, topics, n, out, err);
-  bson_destroy(&ready);
   return rc;
 }
 

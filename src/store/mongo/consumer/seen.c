@@ -43,8 +43,6 @@ static int note_won(void *arg, const bson_t *doc, msg_err *err) {
 /* Those that are there, alive and without the node's mark. */
 static int judge_by_store(msg_mongo_session *s, const char *node, const msg_list *list,
                           const bool *mine, bool *won, msg_err *err) {
-  bson_t filter = BSON_INITIALIZER;
-  bson_t *opts = BCON_NEW("projection", "{", "_id", BCON_INT32(1), "}");
   struct judging j = {list, mine, won};
   msg_mongo_ids ids = {0};
   msg_mongo_use u;
@@ -52,15 +50,14 @@ static int judge_by_store(msg_mongo_session *s, const char *node, const msg_list
   for (size_t i = 0; rc == MSG_OK && i < list->n; i++)
     if (mine[i] && msg_mongo_ids_add(&ids, &list->at[i].id) != MSG_OK)
       rc = msg_err_nomem(err);
-  msg_mongo_append_ids(&filter, "_id", "$in", ids.at, ids.n);
-  BCON_APPEND(&filter, "processed_by", "{", "$ne", BCON_UTF8(node), "}");
-  msg_mongo_append_alive(&filter, msg_mongo_now_ms(s->store));
+  msg_auto_bson *filter =
+      MSG_BSON({"_id": {"$in": ObjectIds(ids.at, ids.n)}, "processed_by": {"$ne": Text(node)}});
+  msg_mongo_append_alive(filter, msg_mongo_now_ms(s->store));
+  msg_auto_bson *opts = MSG_BSON({"projection": {"_id": 1}});
   if (rc == MSG_OK && ids.n)
-    rc = msg_mongo_each(&u, s->names.messages, "await", &filter, opts, note_won, &j, err);
+    rc = msg_mongo_each(&u, s->names.messages, "await", filter, opts, note_won, &j, err);
   msg_mongo_give(&u);
   msg_mongo_ids_clear(&ids);
-  bson_destroy(opts);
-  bson_destroy(&filter);
   return rc;
 }
 

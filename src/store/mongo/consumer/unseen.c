@@ -41,87 +41,59 @@ struct looking {
 
 /* ---- the filter: an $or at its root, each of its branches served by an index of its own ---- */
 
-/* Conditions that hold for nearly every message, as expressions: no index shall be tempted by them.
- * An ObjectId, alive, not taken by me; `others`: not mine, and not there before I listened. */
-static void append_expr(const struct looking *l, bson_t *one, const msg_mongo_listen *others) {
-  bson_t expr, and_, no, in, pair;
+/* Selects the messages that are no jobs, have an ObjectId, are alive and lack the node's mark. With
+ * a `listen`, they must also come from another node, and have been sent after its start. These
+ * conditions hold for nearly every message, so they are expressions, which tempt no index. */
+static bson_t *unmarked(const struct looking *l, const msg_mongo_listen *listen) {
   const char *me = l->actor->node;
-  BSON_APPEND_DOCUMENT_BEGIN(one, "$expr", &expr);
-  BSON_APPEND_ARRAY_BEGIN(&expr, "$and", &and_);
-  BCON_APPEND(&and_, "0", "{", "$eq", "[", "{", "$type", BCON_UTF8("$_id"), "}",
-              BCON_UTF8("objectId"), "]", "}", "1", "{", "$gt", "[", "{", "$ifNull", "[",
-              BCON_UTF8("$delete_at"), BCON_DATE_TIME(MSG_TIME_MAX_MS), "]", "}",
-              BCON_DATE_TIME(l->now_ms), "]", "}", "2", "{", "$not", "[", "{", "$in", "[", "{",
-              "$literal", BCON_UTF8(me), "}", "{", "$cond", "[", "{", "$isArray",
-              BCON_UTF8("$processed_by"), "}", BCON_UTF8("$processed_by"), "[", "]", "]", "}", "]",
-              "}", "]", "}");
-  if (others)
-    BCON_APPEND(&and_, "3", "{", "$ne", "[", BCON_UTF8("$sender"), "{", "$literal", BCON_UTF8(me),
-                "}", "]", "}");
-  bool since = others && others->since_ms > INT64_MIN;
-  if (since && others->since)
-    BCON_APPEND(&and_, "4", "{", "$gt", "[", "{", "$ifNull", "[", "$sq.sent", "$timestamp", "]",
-                "}", BCON_DOCUMENT(others->since), "]", "}");
-  else if (since) /* by its sending: timestamp is the delivery */
-    BCON_APPEND(&and_, "4", "{", "$gt", "[", "{", "$ifNull", "[", BCON_UTF8("$sq.sent"),
-                BCON_UTF8("$timestamp"), "]", "}", BCON_INT64(others->since_ms), "]", "}");
-  if (others && others->before_count) {
-    BSON_APPEND_DOCUMENT_BEGIN(&and_, since ? "5" : "4", &no);
-    BSON_APPEND_DOCUMENT_BEGIN(&no, "$not", &in);
-    BSON_APPEND_ARRAY_BEGIN(&in, "$in", &pair);
-    BSON_APPEND_UTF8(&pair, "0", "$_id");
-    msg_mongo_append_oids(&pair, "1", others->before, others->before_count);
-    bson_append_array_end(&in, &pair);
-    bson_append_document_end(&no, &in);
-    bson_append_document_end(&and_, &no);
-  }
-  bson_append_array_end(&expr, &and_);
-  bson_append_document_end(one, &expr);
+  const msg_mongo_listen start = listen ? *listen : (msg_mongo_listen){.since_ms = INT64_MIN};
+  return MSG_BSON({"exclusive": {"$in": [false, null]}, "$expr": {"$and": [
+    {"$eq": [{"$type": "$_id"}, "objectId"]},
+    {"$gt": [{"$ifNull": ["$delete_at", Date(MSG_TIME_MAX_MS)]}, Date(l->now_ms)]},
+    {"$not": [{"$in": [Literal(me),
+                       {"$cond": [{"$isArray": "$processed_by"}, "$processed_by", []]}]}]},
+    If(listen) {"$ne": ["$sender", Literal(me)]},
+    If(start.since_ms > INT64_MIN) {"$gt": [{"$ifNull": ["$sq.sent", "$timestamp"]},
+                                            If(start.since) Doc(start.since),
+                                            If(!start.since) Long(start.since_ms)]},
+    If(start.before_count)
+      {"$not": {"$in": ["$_id", ObjectIds(start.before, start.before_count)]}}]}});
 }
 
-static void append_common(const struct looking *l, bson_t *one, const msg_mongo_listen *others) {
+/* Returns the conditions that every branch has. */
+static bson_t *new_branch(const struct looking *l, const msg_mongo_listen *listen) {
   const msg_unseen *q = l->q;
-  BCON_APPEND(one, "exclusive", "{", "$in", "[", BCON_BOOL(false), BCON_NULL, "]", "}");
-  append_expr(l, one, others);
+  bson_t *branch = unmarked(l, listen);
   if (q->answers_to)
-    msg_mongo_append_oid(one, "in_answer_to", q->answers_to);
+    MSG_BSON_APPEND(branch, {"in_answer_to": ObjectId(q->answers_to)});
   else if (q->skips_answers)
-    BSON_APPEND_NULL(one, "in_answer_to");
+    MSG_BSON_APPEND(branch, {"in_answer_to": null});
   else if (q->reserved_count)
-    msg_mongo_append_ids(one, "in_answer_to", "$nin", q->reserved, q->reserved_count);
+    MSG_BSON_APPEND(branch, {"in_answer_to": {"$nin": ObjectIds(q->reserved, q->reserved_count)}});
+  return branch;
 }
 
-static void begin_branch(const struct looking *l, bson_t *any, int *n, bson_t *one,
-                         const msg_mongo_listen *others) {
-  char key[16];
-  snprintf(key, sizeof key, "%d", (*n)++);
-  bson_append_document_begin(any, key, -1, one);
-  append_common(l, one, others);
-}
-
-static void append_topics(const struct looking *l, bson_t *one, const msg_texts *topics) {
+static void append_topics(const struct looking *l, bson_t *branch, const msg_texts *topics) {
   if (msg_mongo_is_unnamed(l->s))
-    msg_mongo_append_topics(one, topics->at, topics->n);
+    msg_mongo_append_topics(branch, topics->at, topics->n);
   else
-    msg_mongo_append_texts(one, "topic", "$in", topics->at, topics->n, false);
+    MSG_BSON_APPEND(branch, {"topic": {"$in": Texts(topics->at, topics->n)}});
 }
 
 /* {recipients: me}, of the topics that are wanted. */
-static int append_directs(struct looking *l, bson_t *any, int *n, msg_err *err) {
+static int append_directs(struct looking *l, bson_t *branches, msg_err *err) {
   const msg_unseen *q = l->q;
   msg_texts topics = {0};
-  bson_t one;
   bool all = !q->pattern && q->paused_count == 0;
   int rc =
       all ? MSG_OK
           : msg_mongo_topics_of(l->s, l->u, q->pattern, q->paused, q->paused_count, &topics, err);
   if (rc == MSG_OK && (all || topics.n)) {
-    begin_branch(l, any, n, &one, NULL);
-    BSON_APPEND_UTF8(&one, "recipients", l->actor->node);
-    msg_mongo_append_no_registry(&one);
+    bson_t *branch = MSG_BSON_APPEND(new_branch(l, NULL), {"recipients": Text(l->actor->node)});
+    msg_mongo_append_no_registry(branch);
     if (!all)
-      append_topics(l, &one, &topics);
-    bson_append_document_end(any, &one);
+      append_topics(l, branch, &topics);
+    MSG_BSON_APPEND(branches, [Take(branch)]);
   }
   msg_texts_clear(&topics);
   return rc;
@@ -129,21 +101,19 @@ static int append_directs(struct looking *l, bson_t *any, int *n, msg_err *err) 
 
 /* Broadcasts of one pattern that came after the node began to listen. */
 static void append_broadcasts(const struct looking *l, const msg_mongo_listen *listen,
-                              const msg_texts *topics, bson_t *any, int *n) {
-  bson_t one;
-  begin_branch(l, any, n, &one, listen);
-  append_topics(l, &one, topics);
-  BSON_APPEND_NULL(&one, "recipients");
-  bson_append_document_end(any, &one);
+                              const msg_texts *topics, bson_t *branches) {
+  bson_t *branch = new_branch(l, listen);
+  append_topics(l, branch, topics);
+  MSG_BSON_APPEND(branches, [{...Take(branch), "recipients": null}]);
 }
 
-static int append_listen(struct looking *l, const msg_mongo_listen *listen, bson_t *any, int *n,
+static int append_listen(struct looking *l, const msg_mongo_listen *listen, bson_t *branches,
                          msg_err *err) {
   msg_texts topics = {0};
   int rc = msg_mongo_topics_of(l->s, l->u, listen->pattern, l->q->paused, l->q->paused_count,
                                &topics, err);
   if (rc == MSG_OK && topics.n)
-    append_broadcasts(l, listen, &topics, any, n);
+    append_broadcasts(l, listen, &topics, branches);
   for (size_t i = 0; rc == MSG_OK && i < topics.n; i++)
     if (msg_texts_add(&l->listed, topics.at[i]) != MSG_OK)
       rc = msg_err_nomem(err);
@@ -182,23 +152,19 @@ static int add_exact(struct looking *l, const msg_mongo_listen *listen, struct e
   return MSG_OK;
 }
 
-static void append_exact(const struct looking *l, const struct exact_listens *e, bson_t *any,
-                         int *n) {
-  bson_t search = BSON_INITIALIZER;
-  msg_mongo_append_texts(&search, "0", "$literal", e->topics.at, e->topics.n, false);
-  BCON_APPEND(&search, "1", "{", "$ifNull", "[", "$topic", "$name", "]", "}");
-  bson_t *start = BCON_NEW("$arrayElemAt", "[", "{", "$literal", BCON_ARRAY(&e->starts), "}", "{",
-                           "$indexOfArray", BCON_ARRAY(&search), "}", "]");
+static void append_exact(const struct looking *l, const struct exact_listens *e, bson_t *branches) {
+  msg_auto_bson *start = MSG_BSON({"$arrayElemAt": [
+    {"$literal": [...Doc(&e->starts)]},
+    {"$indexOfArray": [{"$literal": Texts(e->topics.at, e->topics.n)},
+                       {"$ifNull": ["$topic", "$name"]}]}]});
   const msg_mongo_listen all = {.since_ms = e->latest_ms,
                                 .since = start,
                                 .before = e->before.at,
                                 .before_count = e->before.n};
-  append_broadcasts(l, &all, &e->topics, any, n);
-  bson_destroy(start);
-  bson_destroy(&search);
+  append_broadcasts(l, &all, &e->topics, branches);
 }
 
-static int append_listens(struct looking *l, bson_t *any, int *n, msg_err *err) {
+static int append_listens(struct looking *l, bson_t *branches, msg_err *err) {
   struct exact_listens e = {.latest_ms = INT64_MIN};
   bson_init(&e.starts);
   int rc = MSG_OK;
@@ -206,36 +172,31 @@ static int append_listens(struct looking *l, bson_t *any, int *n, msg_err *err) 
     const msg_mongo_listen *listen = &l->listens[i];
     if (!l->homes[i] || l->homes[i] == l->s->place)
       rc = shares_branch(l, listen) ? add_exact(l, listen, &e, err)
-                                    : append_listen(l, listen, any, n, err);
+                                    : append_listen(l, listen, branches, err);
   }
   if (rc == MSG_OK && e.topics.n > 0)
-    append_exact(l, &e, any, n);
+    append_exact(l, &e, branches);
   msg_texts_clear(&e.topics);
   bson_destroy(&e.starts);
   msg_mongo_ids_clear(&e.before);
   return rc;
 }
 
-/* An answer is addressed to me, or to everybody: by sq_answer. */
-static void append_answers(const struct looking *l, bson_t *filter) {
-  append_common(l, filter, NULL);
-  BCON_APPEND(filter, "$or", "[", "{", "recipients", BCON_UTF8(l->actor->node), "}", "{",
-              "recipients", BCON_NULL, "$nor", "[", "{", "sender", BCON_UTF8(l->actor->node), "}",
-              "]", "}", "]");
-}
-
-static int append_filter(struct looking *l, bson_t *filter, int *n, msg_err *err) {
-  bson_t any;
-  if (l->q->answers_to) {
-    append_answers(l, filter);
-    *n = 1;
+/* Sets *out to the filter, unless this place can have nothing for the node. */
+static int build_filter(struct looking *l, bson_t **out, msg_err *err) {
+  const char *me = l->actor->node;
+  if (l->q->answers_to) { /* An answer is for this node or for everybody, and sq_answer finds it. */
+    *out = MSG_BSON({...Take(new_branch(l, NULL)),
+                     "$or": [{"recipients": Text(me)},
+                             {"recipients": null, "$nor": [{"sender": Text(me)}]}]});
     return MSG_OK;
   }
-  BSON_APPEND_ARRAY_BEGIN(filter, "$or", &any);
-  int rc = l->s->place->kind == MSG_MONGO_TOPIC ? MSG_OK : append_directs(l, &any, n, err);
+  msg_auto_bson *branches = bson_new();
+  int rc = l->s->place->kind == MSG_MONGO_TOPIC ? MSG_OK : append_directs(l, branches, err);
   if (rc == MSG_OK && l->s->place->kind != MSG_MONGO_LANES)
-    rc = append_listens(l, &any, n, err);
-  bson_append_array_end(filter, &any);
+    rc = append_listens(l, branches, err);
+  if (!bson_empty(branches))
+    *out = MSG_BSON({"$or": [...Doc(branches)]});
   return rc;
 }
 
@@ -289,27 +250,23 @@ static int copy_marks(struct looking *l, msg_err *err) {
 
 /* Those whose mark is under way come from the server, too: room for them. */
 static int look_at(struct looking *l, msg_err *err) {
-  bson_t filter = BSON_INITIALIZER;
-  int sources = 0;
   int rc = copy_marks(l, err);
   if (rc != MSG_OK)
     return rc;
-  int64_t limit = (int64_t)l->q->max + (int64_t)l->marks.n;
-  bson_t *opts = BCON_NEW("sort", "{", "priority", BCON_INT32(1), "timestamp", BCON_INT32(1), "_id",
-                          BCON_INT32(1), "}");
-  BSON_APPEND_BOOL(opts, "allowDiskUse", true); /* or MongoDB 5.0 sorts 100 MB at most */
-  msg_mongo_append_limit(opts, limit);
+  /* Without allowDiskUse, MongoDB 5.0 sorts at most 100 MB. */
+  msg_auto_bson *opts =
+      MSG_BSON({"sort": {"priority": 1, "timestamp": 1, "_id": 1}, "allowDiskUse": true});
+  msg_mongo_append_limit(opts, (int64_t)l->q->max + (int64_t)l->marks.n);
   msg_mongo_append_durable(l->s->store, opts);
   l->now_ms = msg_mongo_now_ms(l->s->store);
   l->bytes = 0;
   msg_texts_clear(&l->listed);
-  rc = append_filter(l, &filter, &sources, err);
-  msg_mongo_append_not_skipped(&filter, l->s);
-  if (rc == MSG_OK && sources)
-    rc = msg_mongo_each(l->u, l->s->names.messages, "await", &filter, opts, note, l, err);
-  bson_destroy(opts);
-  bson_destroy(&filter);
-  return rc;
+  msg_auto_bson *filter = NULL;
+  rc = build_filter(l, &filter, err);
+  if (rc != MSG_OK || !filter)
+    return rc;
+  msg_mongo_append_not_skipped(filter, l->s);
+  return msg_mongo_each(l->u, l->s->names.messages, "await", filter, opts, note, l, err);
 }
 
 /* A pattern's topics are listed before the query. Events that arrive between the two would overtake
@@ -412,12 +369,10 @@ static int places_of(msg_mongo_session *s, struct looking *l, msg_mongo_places *
  * look takes several for each collection. The term on `topic` only lets the server use sq_topic. */
 static int drop_idle_places(struct looking *l, msg_mongo_places *places, msg_err *err) {
   msg_mongo_places busy = {0};
-  bson_t *match = BCON_NEW("topic", "{", "$lt", BCON_MAXKEY, "}");
   l->now_ms = msg_mongo_now_ms(l->u->store);
-  BCON_APPEND(match, "exclusive", "{", "$in", "[", BCON_BOOL(false), BCON_NULL, "]", "}");
-  append_expr(l, match, NULL);
+  msg_auto_bson *any_value = BCON_NEW("$lt", BCON_MAXKEY);
+  msg_auto_bson *match = MSG_BSON({"topic": Doc(any_value), ...Take(unmarked(l, NULL))});
   int rc = msg_mongo_places_matching(l->u, "await", places, match, &busy, err);
-  bson_destroy(match);
   msg_mongo_places_clear(places);
   *places = busy;
   return rc;
