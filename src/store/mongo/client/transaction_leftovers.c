@@ -19,14 +19,13 @@
 #define INTERVAL_MAX_MS 2400
 
 int msg_mongo_sessions_end(msg_mongo_use *u, const bson_t *lsids, msg_err *err) {
-  bson_t *command = BCON_NEW("killSessions", BCON_ARRAY(lsids));
+  msg_auto_bson *command = MSG_BSON({"killSessions": [...Doc(lsids)]});
   bson_error_t error;
   bson_t reply;
   int rc = MSG_OK;
   if (!mongoc_client_command_with_opts(u->client, "admin", command, NULL, NULL, &reply, &error))
     rc = msg_mongo_fail(u->store, "undo", &error, &reply, err);
   bson_destroy(&reply);
-  bson_destroy(command);
   return rc;
 }
 
@@ -47,21 +46,21 @@ typedef struct idle_list {
 /* Asks for a row for each idle transaction of ours. Those of the same user need no right. Without
  * localOps, mongos would ask the shards, which needs the privilege inprog. */
 static bson_t *question(void) {
-  bson_t *is_idle = BCON_NEW("$eq", "[", "$type", "idleSession", "]");
-  bson_t *pipeline = BCON_NEW(
-      "pipeline", "[", "{", "$currentOp", "{", "allUsers", BCON_BOOL(false), "localOps",
-      BCON_BOOL(true), "idleConnections", BCON_BOOL(true), "idleSessions", BCON_BOOL(true), "}",
-      "}", "{", "$group", "{", "_id", BCON_NULL, "connections", "{", "$addToSet", "{", "$cond", "[",
-      BCON_DOCUMENT(is_idle), BCON_NULL, "$connectionId", "]", "}", "}", "idle", "{", "$push", "{",
-      "$cond", "[", BCON_DOCUMENT(is_idle), "$$ROOT", "$$REMOVE", "]", "}", "}", "}", "}", "{",
-      "$unwind", "$idle", "}", "{", "$match", "{", "idle.appName",
-      BCON_REGEX(MSG_MONGO_APPNAME "(" MSG_MONGO_LONG_SUFFIX ")?$", ""),
-      "idle.transaction.timeInactiveMicros", "{", "$gte", BCON_INT64(PAUSE_US), "}", "}", "}", "{",
-      "$project", "{", "session", "$idle.lsid.id", "transaction", "$idle.transaction", "connected",
-      "{", "$in", "[", "$idle.connectionId", "$connections", "]", "}", "long", "{", "$regexMatch",
-      "{", "input", "$idle.appName", "regex", MSG_MONGO_LONG_SUFFIX "$", "}", "}", "}", "}", "]");
-  bson_destroy(is_idle);
-  return pipeline;
+  msg_auto_bson *is_idle = MSG_BSON({"$eq": ["$type", "idleSession"]});
+  msg_auto_bson *is_ours =
+      BCON_NEW("idle.appName", BCON_REGEX(MSG_MONGO_APPNAME "(" MSG_MONGO_LONG_SUFFIX ")?$", ""));
+  return MSG_BSON([
+    {"$currentOp": {"allUsers": false, "localOps": true, "idleConnections": true,
+                    "idleSessions": true}},
+    {"$group": {"_id": null,
+                "connections": {"$addToSet": {"$cond": [Doc(is_idle), null, "$connectionId"]}},
+                "idle": {"$push": {"$cond": [Doc(is_idle), "$$ROOT", "$$REMOVE"]}}}},
+    {"$unwind": "$idle"},
+    {"$match": {...Doc(is_ours), "idle.transaction.timeInactiveMicros": {"$gte": Long(PAUSE_US)}}},
+    {"$project": {"session": "$idle.lsid.id", "transaction": "$idle.transaction",
+                  "connected": {"$in": ["$idle.connectionId", "$connections"]},
+                  "long": {"$regexMatch": {"input": "$idle.appName",
+                                           "regex": Name(MSG_MONGO_LONG_SUFFIX "$")}}}}]);
 }
 
 static bool is_true(const bson_t *doc, const char *name) {
@@ -87,7 +86,7 @@ static void add_idle(idle_list *list, const bson_t *doc) {
 }
 
 static bool read_idle(msg_mongo_use *u, idle_list *list) {
-  bson_t *pipeline = question();
+  msg_auto_bson *pipeline = question();
   mongoc_database_t *admin = mongoc_client_get_database(u->client, "admin");
   mongoc_cursor_t *cursor = mongoc_database_aggregate(admin, pipeline, NULL, NULL);
   for (const bson_t *doc; mongoc_cursor_next(cursor, &doc);)
@@ -95,7 +94,6 @@ static bool read_idle(msg_mongo_use *u, idle_list *list) {
   const bool ok = !mongoc_cursor_error(cursor, NULL);
   mongoc_cursor_destroy(cursor);
   mongoc_database_destroy(admin);
-  bson_destroy(pipeline);
   return ok;
 }
 
@@ -113,16 +111,14 @@ static int64_t silence_of(const struct msg_mongo_orphan_check *last, const idle 
 static void find_orphans_locked(struct msg_mongo_orphan_check *last, idle_list list,
                                 bson_t *lsids) {
   const int64_t now_ms = msg_clock_mono_ms();
-  uint32_t count = 0;
   last->due_ms = 0;
   for (size_t i = 0; i < list.n; i++) {
     idle *one = &list.at[i];
     one->silent_us = silence_of(last, one);
     const int64_t due_ms = now_ms + MSG_MONGO_SILENT_MS - one->silent_us / 1000;
     if (!one->is_connected || due_ms <= now_ms) {
-      msg_mongo_append_item(
-          lsids, &count,
-          BCON_NEW("id", BCON_BIN(BSON_SUBTYPE_UUID, one->session, sizeof one->session)));
+      bson_t *lsid = BCON_NEW("id", BCON_BIN(BSON_SUBTYPE_UUID, one->session, sizeof one->session));
+      MSG_BSON_APPEND(lsids, [Take(lsid)]);
     } else if (!last->due_ms || due_ms < last->due_ms) {
       last->due_ms = due_ms;
     }
@@ -139,18 +135,17 @@ void msg_mongo_leftovers_end(msg_mongo_store *store) {
   if (msg_mongo_take_cursor(store, "undo", &u, NULL) != MSG_OK)
     return;
   idle_list list = {0};
-  bson_t lsids = BSON_INITIALIZER;
+  msg_auto_bson *lsids = bson_new();
   msg_mongo_set_timeout(&u, LOOK_MS);
   if (read_idle(&u, &list)) {
     msg_mutex_lock(store->mtx);
-    find_orphans_locked(&store->orphan_check, list, &lsids);
+    find_orphans_locked(&store->orphan_check, list, lsids);
     msg_mutex_unlock(store->mtx);
   } else {
     msg_free(list.at);
   }
-  if (!bson_empty(&lsids))
-    msg_mongo_sessions_end(&u, &lsids, NULL);
-  bson_destroy(&lsids);
+  if (!bson_empty(lsids))
+    msg_mongo_sessions_end(&u, lsids, NULL);
   msg_mongo_give(&u);
 }
 

@@ -56,36 +56,32 @@ static int note_life(void *arg, const bson_t *doc, msg_err *err) {
 }
 
 /* The rows of `filter`, by `note`. Behind very many of those that do not count the answer is early,
- * never late. Takes filter and opts. */
-static int look_for(msg_mongo_session *s, msg_mongo_use *u, bson_t *filter, bson_t *opts,
-                    int (*note)(void *, const bson_t *, msg_err *), struct soonest *w,
-                    msg_err *err) {
+ * never late. */
+static int look_for(msg_mongo_session *s, msg_mongo_use *u, const bson_t *filter,
+                    const bson_t *opts, msg_mongo_row_fn note, struct soonest *w, msg_err *err) {
   w->s = s;
   w->u = u;
   int rc = msg_mongo_each(u, s->names.messages, "look for a deadline", filter, opts, note, w, err);
   if (w->rows == LOOK && w->last_ms < w->at_ms)
     w->at_ms = w->last_ms;
   w->rows = 0;
-  bson_destroy(opts);
-  bson_destroy(filter);
   return rc;
 }
 
 static int first_until(msg_mongo_session *s, msg_mongo_use *u, struct soonest *w, msg_err *err) {
-  bson_t *opts = BCON_NEW("sort", "{", "sq.until", BCON_INT32(1), "}", "limit", BCON_INT64(LOOK),
-                          "projection", "{", "sq.until", BCON_INT32(1), "sq.state", BCON_INT32(1),
-                          "sq.group", BCON_INT32(1), "sq.lease", BCON_INT32(1), "sq.token",
-                          BCON_INT32(1), "processed_by", BCON_INT32(1), "}");
-  return look_for(s, u, BCON_NEW("sq.until", "{", "$gt", BCON_DATE_TIME(0), "}"), opts, note_until,
-                  w, err);
+  msg_auto_bson *filter = MSG_BSON({"sq.until": {"$gt": Date(0)}});
+  msg_auto_bson *opts = MSG_BSON({
+    "sort": {"sq.until": 1}, "limit": Long(LOOK),
+    "projection": {"sq.until": 1, "sq.state": 1, "sq.group": 1, "sq.lease": 1, "sq.token": 1,
+                   "processed_by": 1}});
+  return look_for(s, u, filter, opts, note_until, w, err);
 }
 
 static int first_life(msg_mongo_session *s, msg_mongo_use *u, struct soonest *w, msg_err *err) {
-  bson_t *opts =
-      BCON_NEW("sort", "{", "delete_at", BCON_INT32(1), "}", "limit", BCON_INT64(LOOK),
-               "projection", "{", "delete_at", BCON_INT32(1), "sq.state", BCON_INT32(1), "}");
-  return look_for(s, u, BCON_NEW("delete_at", "{", "$gt", BCON_DATE_TIME(w->now_ms), "}"), opts,
-                  note_life, w, err);
+  msg_auto_bson *filter = MSG_BSON({"delete_at": {"$gt": Date(w->now_ms)}});
+  msg_auto_bson *opts = MSG_BSON({"sort": {"delete_at": 1}, "limit": Long(LOOK),
+                                  "projection": {"delete_at": 1, "sq.state": 1}});
+  return look_for(s, u, filter, opts, note_life, w, err);
 }
 
 static int first_at(msg_mongo_session *at, msg_mongo_use *u, void *arg, msg_err *err) {
@@ -121,10 +117,7 @@ int msg_mongo_deadline(msg_session *base, int64_t *at_ms, msg_err *err) {
 
 /* By sq_due and sq_head. */
 int msg_mongo_deadline_tended(msg_mongo_session *s, int64_t *at_ms, msg_err *err) {
-  bson_t *due =
-      BCON_NEW("$or", "[", "{", "sq.until", "{", "$gt", BCON_DATE_TIME(0), "}", "}", "{", "topic",
-               "{", "$gt", BCON_UTF8(""), "}", "sq.head", BCON_BOOL(true), "}", "]");
-  int rc = first(s, due, first_to_tend, at_ms, err);
-  bson_destroy(due);
-  return rc;
+  msg_auto_bson *due =
+      MSG_BSON({"$or": [{"sq.until": {"$gt": Date(0)}}, {"topic": {"$gt": ""}, "sq.head": true}]});
+  return first(s, due, first_to_tend, at_ms, err);
 }

@@ -19,17 +19,13 @@ static int by_text(const void *a, const void *b) {
 /* token NULL: of all. */
 static int acked_read(const msg_mongo_session *s, msg_mongo_use *u, msg_mongo_acked *acked,
                       const char *token, msg_err *err) {
-  bson_t *filter = BCON_NEW("done", BCON_BOOL(true));
-  bson_t *opts = BCON_NEW("projection", "{", "_id", BCON_INT32(1), "}");
-  if (token)
-    BSON_APPEND_UTF8(filter, "_id", token);
+  msg_auto_bson *filter = MSG_BSON({"done": true, If(token) "_id": Text(token)});
+  msg_auto_bson *opts = MSG_BSON({"projection": {"_id": 1}});
   msg_texts_clear(&acked->tokens);
   int rc = msg_mongo_each(u, s->queue->names.leases, "look at leases", filter, opts, note_acked,
                           &acked->tokens, err);
   if (acked->tokens.n > 1)
     qsort(acked->tokens.at, acked->tokens.n, sizeof *acked->tokens.at, by_text);
-  bson_destroy(opts);
-  bson_destroy(filter);
   return rc;
 }
 

@@ -84,13 +84,11 @@ static int unlock(msg_mongo_session *s, msg_mongo_use *u, const char *what,
                   const msg_mongo_ids *locked, msg_mongo_ids *freed, msg_err *err) {
   int rc = MSG_OK;
   for (size_t i = 0; rc == MSG_OK && i < locked->n; i++) {
-    bson_t filter = BSON_INITIALIZER;
+    msg_auto_bson *filter = MSG_BSON({"_id": ObjectId(&locked->at[i])});
     int64_t deleted = 0;
-    msg_mongo_append_oid(&filter, "_id", &locked->at[i]);
-    rc = msg_mongo_update(u, s->names.locks, what, &filter, NULL, &deleted, err);
+    rc = msg_mongo_update(u, s->names.locks, what, filter, NULL, &deleted, err);
     if (deleted && msg_mongo_ids_add(freed, &locked->at[i]) != MSG_OK)
       rc = msg_err_nomem(err);
-    bson_destroy(&filter);
   }
   return rc;
 }
@@ -98,20 +96,16 @@ static int unlock(msg_mongo_session *s, msg_mongo_use *u, const char *what,
 int msg_mongo_locks_free(msg_mongo_session *s, msg_mongo_use *u, const char *what,
                          const msg_mongo_ids *ids, msg_mongo_ids *freed, msg_err *err) {
   msg_mongo_ids locked = {0};
-  bson_t asked = BSON_INITIALIZER, those = BSON_INITIALIZER;
-  bson_t *requeue = BCON_NEW("$set", "{", "processed_by", "[", "]", "}");
   freed->n = 0; /* of a run before */
-  msg_mongo_append_ids(&asked, "_id", "$in", ids->at, ids->n);
-  msg_mongo_append_alive(&asked, msg_mongo_now_ms(s->store));
-  int rc = msg_mongo_each(u, s->names.locks, what, &asked, NULL, msg_mongo_note_id, &locked, err);
+  msg_auto_bson *asked = MSG_BSON({"_id": {"$in": ObjectIds(ids->at, ids->n)}});
+  msg_mongo_append_alive(asked, msg_mongo_now_ms(s->store));
+  int rc = msg_mongo_each(u, s->names.locks, what, asked, NULL, msg_mongo_note_id, &locked, err);
   if (rc == MSG_OK)
     rc = unlock(s, u, what, &locked, freed, err);
-  msg_mongo_append_ids(&those, "_id", "$in", freed->at, freed->n);
-  if (rc == MSG_OK && freed->n)
-    rc = msg_mongo_update(u, s->names.messages, what, &those, requeue, NULL, err);
   msg_mongo_ids_clear(&locked);
-  bson_destroy(requeue);
-  bson_destroy(&those);
-  bson_destroy(&asked);
-  return rc;
+  if (rc != MSG_OK || freed->n == 0)
+    return rc;
+  msg_auto_bson *filter = MSG_BSON({"_id": {"$in": ObjectIds(freed->at, freed->n)}});
+  msg_auto_bson *requeue = MSG_BSON({"$set": {"processed_by": []}});
+  return msg_mongo_update(u, s->names.messages, what, filter, requeue, NULL, err);
 }

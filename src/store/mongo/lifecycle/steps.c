@@ -34,7 +34,7 @@ static bson_t *filter_of(const msg_oid *id, int64_t sent_ms, const char *name, b
   msg_oid_hex(id, hex);
   char *key =
       bson_strdup_printf("%s%c%lld/%s", hex, separator(is_signal), (long long)sent_ms, name);
-  bson_t *filter = BCON_NEW("_id", BCON_UTF8(key));
+  bson_t *filter = MSG_BSON({"_id": Text(key)});
   bson_free(key);
   return filter;
 }
@@ -96,24 +96,20 @@ int msg_mongo_steps_list(msg_session *base, const msg_step_filter *filter, msg_s
   int rc = msg_mongo_take_for_call(s, WHAT, &u, err);
   if (rc != MSG_OK)
     return rc;
-  bson_t opts = BSON_INITIALIZER;
-  bson_t *query = filter->id && filter->name
-                      ? filter_of(filter->id, filter->sent_ms, filter->name, filter->signals)
-                      : bson_new();
+  msg_auto_bson *query = filter->id && filter->name
+                             ? filter_of(filter->id, filter->sent_ms, filter->name, filter->signals)
+                             : bson_new();
   if (filter->id && !filter->name) {
     char hex[MSG_OID_HEX + 1], first[MSG_OID_HEX + 2], end[MSG_OID_HEX + 3];
     msg_oid_hex(filter->id, hex);
     (void)snprintf(first, sizeof first, "%s%c", hex, separator(filter->signals));
     (void)snprintf(end, sizeof end, "%s~", first);
-    BCON_APPEND(query, "_id", "{", "$gt", BCON_UTF8(first), "$lt", BCON_UTF8(end), "}");
+    MSG_BSON_APPEND(query, {"_id": {"$gt": Text(first), "$lt": Text(end)}});
   }
-  if (filter->omits_results)
-    BCON_APPEND(&opts, "projection", "{", "token", BCON_INT32(1), "recorded_at", BCON_INT32(1),
-                "}");
-  rc = msg_mongo_each(&u, s->queue->steps, WHAT, query, &opts, pass_document,
+  msg_auto_bson *opts =
+      MSG_BSON({If(filter->omits_results) "projection": {"token": 1, "recorded_at": 1}});
+  rc = msg_mongo_each(&u, s->queue->steps, WHAT, query, opts, pass_document,
                       &(listing){s->queue, filter->signals, fn, arg}, err);
-  bson_destroy(query);
-  bson_destroy(&opts);
   msg_mongo_give(&u);
   return rc;
 }
@@ -123,19 +119,16 @@ int msg_mongo_steps_list(msg_session *base, const msg_step_filter *filter, msg_s
 static int add_step(const msg_mongo_session *s, msg_mongo_bulk *bulk, const msg_step *step,
                     msg_err *err) {
   const char *type = msg_mongo_value_type(&step->result);
-  bson_t *doc = BCON_NEW("layout", BCON_UTF8(s->queue->layout->name), "token",
-                         BCON_UTF8(step->token), "recorded_at", BCON_DATE_TIME(step->recorded_ms));
-  int rc = msg_mongo_append_value(doc, "result", &step->result, err);
-  if (type)
-    BSON_APPEND_UTF8(doc, "result_type", type);
-  bson_t *filter = filter_of(&step->id, step->sent_ms, step->name, step->is_signal);
-  bson_t *change = BCON_NEW("$setOnInsert", BCON_DOCUMENT(doc));
-  if (rc == MSG_OK)
-    msg_mongo_bulk_add(bulk, filter, change, MSG_MONGO_UPSERT);
-  bson_destroy(change);
-  bson_destroy(filter);
-  bson_destroy(doc);
-  return rc;
+  msg_auto_bson *result = bson_new();
+  int rc = msg_mongo_append_value(result, "result", &step->result, err);
+  if (rc != MSG_OK)
+    return rc;
+  msg_auto_bson *filter = filter_of(&step->id, step->sent_ms, step->name, step->is_signal);
+  msg_auto_bson *change = MSG_BSON({"$setOnInsert": {
+    "layout": Name(s->queue->layout->name), "token": Text(step->token),
+    "recorded_at": Date(step->recorded_ms), ...Doc(result), If(type) "result_type": Name(type)}});
+  msg_mongo_bulk_add(bulk, filter, change, MSG_MONGO_UPSERT);
+  return MSG_OK;
 }
 
 int msg_mongo_steps_add(msg_mongo_session *s, msg_mongo_use *u, void *arg, msg_err *err) {
@@ -153,11 +146,10 @@ int msg_mongo_steps_undo(msg_mongo_session *s, msg_mongo_use *u, void *arg, msg_
   const msg_unit *unit = arg;
   int rc = MSG_OK;
   for (size_t i = 0; rc == MSG_OK && i < unit->step_count; i++) {
-    bson_t *filter =
+    msg_auto_bson *filter =
         filter_of(&unit->steps[i].id, unit->steps[i].sent_ms, unit->steps[i].name, false);
     BSON_APPEND_UTF8(filter, "token", unit->steps[i].token);
     rc = msg_mongo_update(u, s->queue->steps, WHAT, filter, NULL, NULL, err);
-    bson_destroy(filter);
   }
   return rc;
 }
@@ -178,8 +170,8 @@ typedef struct page {
   size_t documents, n;
   msg_oid ids[PAGE];
   int64_t sent_ms[PAGE];
-  char *keys[PAGE]; /* A key becomes NULL when its job is found. */
-  bson_t jobs;      /* This filter selects their jobs. */
+  char *keys[PAGE];   /* A key becomes NULL when its job is found. */
+  const bson_t *jobs; /* This filter selects their jobs. */
 } page;
 
 /* A node of another layout would not find the job, so it leaves the step alone. */
@@ -215,38 +207,30 @@ static int note_job(void *arg, const bson_t *doc, msg_err *err) {
 
 static int find_jobs(msg_mongo_session *at, msg_mongo_use *u, void *arg, msg_err *err) {
   page *p = arg;
-  bson_t *opts = BCON_NEW("projection", "{", "timestamp", BCON_INT32(1), "sq", BCON_INT32(1), "}");
-  int rc = msg_mongo_each(u, at->names.messages, WHAT, &p->jobs, opts, note_job, p, err);
-  bson_destroy(opts);
-  return rc;
+  msg_auto_bson *opts = MSG_BSON({"projection": {"timestamp": 1, "sq": 1}});
+  return msg_mongo_each(u, at->names.messages, WHAT, p->jobs, opts, note_job, p, err);
 }
 
 /* An acknowledgement can be undone while its document exists, so the steps stay that long too.
  * Returns the number of steps that were removed. */
 static size_t sweep_page(msg_mongo_session *s, msg_mongo_use *u, page *p) {
-  bson_t *next = BCON_NEW("_id", "{", "$gt", BCON_UTF8(p->sweep->last_id), "}");
-  bson_t *opts = BCON_NEW("sort", "{", "_id", BCON_INT32(1), "}", "projection", "{", "layout",
-                          BCON_INT32(1), "}");
-  bson_t gone = BSON_INITIALIZER;
+  msg_auto_bson *next = MSG_BSON({"_id": {"$gt": Text(p->sweep->last_id)}});
+  msg_auto_bson *opts = MSG_BSON({"sort": {"_id": 1}, "projection": {"layout": 1}});
   size_t n = 0;
   msg_mongo_append_limit(opts, PAGE);
   int rc = msg_mongo_each(u, s->queue->steps, WHAT, next, opts, note_step, p, NULL);
-  bson_init(&p->jobs);
-  msg_mongo_append_ids(&p->jobs, "_id", "$in", p->ids, p->n);
+  msg_auto_bson *jobs = MSG_BSON({"_id": {"$in": ObjectIds(p->ids, p->n)}});
+  p->jobs = jobs;
   if (rc == MSG_OK && p->n > 0)
-    rc = msg_mongo_wherever(s, u, &p->jobs, find_jobs, p, NULL);
+    rc = msg_mongo_wherever(s, u, jobs, find_jobs, p, NULL);
   for (size_t i = 0; i < p->n; i++)
     if (p->keys[i])
       p->keys[n++] = p->keys[i];
-  msg_mongo_append_texts(&gone, "_id", "$in", p->keys, n, false);
+  msg_auto_bson *gone = MSG_BSON({"_id": {"$in": Texts(p->keys, n)}});
   if (rc == MSG_OK && n > 0)
-    rc = msg_mongo_update(u, s->queue->steps, WHAT, &gone, NULL, NULL, NULL);
+    rc = msg_mongo_update(u, s->queue->steps, WHAT, gone, NULL, NULL, NULL);
   for (size_t i = 0; i < n; i++)
     msg_free(p->keys[i]);
-  bson_destroy(&gone);
-  bson_destroy(&p->jobs);
-  bson_destroy(opts);
-  bson_destroy(next);
   return rc == MSG_OK ? n : 0;
 }
 
