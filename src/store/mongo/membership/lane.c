@@ -40,7 +40,7 @@ static int put_keeper(msg_mongo_session *s, msg_mongo_use *u, void *arg, msg_err
 }
 
 void msg_mongo_append_no_keeper(bson_t *filter) {
-  msg_mongo_append_ids(filter, "_id", "$nin", &KEEPER_ID, 1);
+  MSG_BSON_APPEND(filter, {"_id": {"$nin": [ObjectId(&KEEPER_ID)]}});
 }
 
 /* Indexes first: those of an empty collection are made at once. Nobody sweeps on multi. */
@@ -116,12 +116,12 @@ static int rename_lane(msg_mongo_session *s, msg_mongo_use *u, const char *from,
 }
 
 /* What Java nodes or ours still want of it. */
-static void append_wanted(bson_t *filter, const msg_mongo_session *s) {
-  BCON_APPEND(filter, "$or", "[", "{", "processed_by", "{", "$in", "[", BCON_NULL, "[", "]", "]",
-              "}", "}", "{", "sq.state", "{", "$exists", BCON_BOOL(true), "$ne", BCON_UTF8("done"),
-              "}", "}", "]");
+static bson_t *still_wanted(const msg_mongo_session *s) {
+  bson_t *filter = MSG_BSON({"$or": [{"processed_by": {"$in": [null, []]}},
+                                     {"sq.state": {"$exists": true, "$ne": "done"}}]});
   msg_mongo_append_no_registry(filter);
   msg_mongo_append_alive(filter, msg_mongo_now_ms(s->store));
+  return filter;
 }
 
 struct restoring {
@@ -143,10 +143,8 @@ static int restore(void *arg, const bson_t *doc, msg_err *err) {
 static int restore_all(msg_mongo_session *s, msg_mongo_use *u, const char *aside, const char *lane,
                        size_t *n, msg_err *err) {
   struct restoring w = {s, u, lane, 0};
-  bson_t filter = BSON_INITIALIZER;
-  append_wanted(&filter, s);
-  int rc = msg_mongo_each(u, aside, "drop lane", &filter, NULL, restore, &w, err);
-  bson_destroy(&filter);
+  msg_auto_bson *filter = still_wanted(s);
+  int rc = msg_mongo_each(u, aside, "drop lane", filter, NULL, restore, &w, err);
   *n = w.n;
   return rc;
 }
@@ -154,11 +152,8 @@ static int restore_all(msg_mongo_session *s, msg_mongo_use *u, const char *aside
 /* Is something in it? Looked at first: mostly there is an answer without a rename. */
 static int is_wanted(msg_mongo_session *s, msg_mongo_use *u, const char *lane, bool *out,
                      msg_err *err) {
-  bson_t filter = BSON_INITIALIZER;
-  append_wanted(&filter, s);
-  int rc = msg_mongo_any(u, lane, "drop lane", &filter, NULL, 0, out, err);
-  bson_destroy(&filter);
-  return rc;
+  msg_auto_bson *filter = still_wanted(s);
+  return msg_mongo_any(u, lane, "drop lane", filter, NULL, 0, out, err);
 }
 
 static int owner_lives(msg_mongo_session *s, msg_mongo_use *u, const char *lane, bool *out,

@@ -268,13 +268,12 @@ int msg_mongo_lane_drop(msg_session *base, const char *lane, msg_err *err) {
 
 /* As Morphium looks: any message in it, settled or not, keeps it. */
 static int sweep_one(msg_mongo_session *s, msg_mongo_use *u, const char *lane, msg_err *err) {
-  bson_t all = BSON_INITIALIZER;
+  msg_auto_bson *all = bson_new();
   bool any = false, dropped;
-  msg_mongo_append_no_keeper(&all);
+  msg_mongo_append_no_keeper(all);
   int rc = msg_mongo_lane_is_aside(lane)
                ? MSG_OK
-               : msg_mongo_any(u, lane, "drop lane", &all, NULL, 0, &any, err);
-  bson_destroy(&all);
+               : msg_mongo_any(u, lane, "drop lane", all, NULL, 0, &any, err);
   return rc == MSG_OK && !any ? msg_mongo_lane_drop_empty(s, u, lane, &dropped, err) : rc;
 }
 
@@ -311,14 +310,12 @@ enum { HOUR_MS = 3600000, DROP_MS = 200 };
 static int write_tombstones(msg_mongo_session *s, msg_mongo_use *u, void *arg, msg_err *err) {
   const msg_texts *ids = arg;
   int64_t until_ms = (msg_mongo_now_ms(s->store) / HOUR_MS + 2) * HOUR_MS;
-  bson_t *change = BCON_NEW("$set", "{", "until", BCON_DATE_TIME(until_ms), "}");
+  msg_auto_bson *change = MSG_BSON({"$set": {"until": Date(until_ms)}});
   msg_mongo_bulk bulk = msg_mongo_bulk_begin(u, s->names.keys, "drop lane");
   for (size_t i = 0; i < ids->n; i++) {
-    bson_t *filter = BCON_NEW("_id", BCON_UTF8(ids->at[i]));
+    msg_auto_bson *filter = MSG_BSON({"_id": Text(ids->at[i])});
     msg_mongo_bulk_add(&bulk, filter, change, MSG_MONGO_UPSERT);
-    bson_destroy(filter);
   }
-  bson_destroy(change);
   return msg_mongo_bulk_finish(&bulk, err);
 }
 
@@ -344,7 +341,7 @@ bool msg_mongo_lanes_drop_ended(msg_mongo_session *s, msg_mongo_use *u) {
   msg_mongo_people people = {0};
   msg_mongo_places all = {0}, ended = {0};
   msg_texts tombstones = {0}, renewed = {0};
-  bson_t *range = BCON_NEW("_id", "{", "$gt", TOMBSTONE, "$lt", TOMBSTONE "~", "}");
+  msg_auto_bson *range = MSG_BSON({"_id": {"$gt": Name(TOMBSTONE), "$lt": Name(TOMBSTONE "~")}});
   bool more = false;
   if (msg_mongo_places_all(s, u, &all, NULL) != MSG_OK ||
       msg_mongo_people_load(s, u, &people, NULL) != MSG_OK ||
@@ -378,7 +375,6 @@ bool msg_mongo_lanes_drop_ended(msg_mongo_session *s, msg_mongo_use *u) {
     more = dropped && msg_clock_mono_ms() >= end_ms;
   }
 done:
-  bson_destroy(range);
   msg_texts_clear(&renewed);
   msg_texts_clear(&tombstones);
   msg_mongo_places_clear(&ended);

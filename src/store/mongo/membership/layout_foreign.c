@@ -9,6 +9,7 @@
 #include "store/mongo/client/read.h"
 #include "store/mongo/client/warnings.h"
 #include "store/mongo/format/document.h"
+#include "store/mongo/format/template.h"
 #include "store/mongo/membership/membership.h"
 #include "store/mongo/membership/presence_people.h"
 #include "store/mongo/membership/tend.h"
@@ -74,11 +75,9 @@ static struct warning warning_of(const msg_mongo_session *s, const struct foreig
 static int find_foreign(msg_mongo_session *s, msg_mongo_use *u, struct foreign *f, msg_err *err) {
   *f = (struct foreign){.own = s->queue->layout,
                         .since_ms = msg_mongo_now_ms(s->store) - s->participant_timeout_ms};
-  bson_t *filter =
-      BCON_NEW("$or", "[", "{", "implementation", "{", "$ne", BCON_UTF8(f->own->implementation),
-               "}", "}", "{", "sq", "{", "$exists", BCON_BOOL(false), "}", "}", "]");
+  msg_auto_bson *filter = MSG_BSON({"$or": [
+    {"implementation": {"$ne": Name(f->own->implementation)}}, {"sq": {"$exists": false}}]});
   int rc = msg_mongo_each(u, s->names.participants, "announce", filter, NULL, note_foreign, f, err);
-  bson_destroy(filter);
   if (rc != MSG_OK)
     return rc;
   char text[MSG_WARNING_MAX] = "";

@@ -63,25 +63,16 @@ static int note_visible(void *arg, const bson_t *doc, msg_err *err) {
   return msg_mongo_ids_add(&b->before, &id) == MSG_OK ? MSG_OK : msg_err_nomem(err);
 }
 
-/* Broadcasts younger than since_ms, of the topic if it is one. */
-static bson_t *visible_filter(const struct beginning *b) {
-  bson_t *f = BCON_NEW("timestamp", "{", "$gt", BCON_INT64(b->since_ms), "}", "exclusive", "{",
-                       "$ne", BCON_BOOL(true), "}", "recipients", BCON_NULL);
-  if (msg_pattern_kind_of(b->pattern) == MSG_PATTERN_EXACT)
-    BCON_APPEND(f, "topic", BCON_UTF8(msg_pattern_text(b->pattern)));
-  return f;
-}
-
+/* Reads the broadcasts that are younger than since_ms, of the topic if the pattern is one. */
 static int look_at(msg_mongo_session *at, msg_mongo_use *u, void *arg, msg_err *err) {
   struct beginning *b = arg;
-  bson_t *filter = visible_filter(b);
-  bson_t *opts = BCON_NEW("projection", "{", "topic", BCON_INT32(1), "name", BCON_INT32(1),
-                          "timestamp", BCON_INT32(1), "}");
+  const bool exact = msg_pattern_kind_of(b->pattern) == MSG_PATTERN_EXACT;
+  msg_auto_bson *filter = MSG_BSON({
+    "timestamp": {"$gt": Long(b->since_ms)}, "exclusive": {"$ne": true}, "recipients": null,
+    If(exact) "topic": Text(msg_pattern_text(b->pattern))});
+  msg_auto_bson *opts = MSG_BSON({"projection": {"topic": 1, "name": 1, "timestamp": 1}});
   msg_mongo_append_durable(at->store, opts);
-  int rc = msg_mongo_each(u, at->names.messages, "listen", filter, opts, note_visible, b, err);
-  bson_destroy(filter);
-  bson_destroy(opts);
-  return rc;
+  return msg_mongo_each(u, at->names.messages, "listen", filter, opts, note_visible, b, err);
 }
 
 static int64_t start_of(const struct beginning *b) {
@@ -369,10 +360,9 @@ static int tell_answer(void *arg, const msg_mongo_answer *a, msg_err *err) {
 }
 
 static int tell_elsewhere(struct telling *t, msg_mongo_use *u, msg_err *err) {
-  bson_t *filter = BCON_NEW("sq.listens.0", "{", "$exists", BCON_BOOL(true), "}");
+  msg_auto_bson *filter = MSG_BSON({"sq.listens.0": {"$exists": true}});
   int rc = msg_mongo_each(u, t->s->names.participants, "listeners", filter, NULL, tell_participant,
                           t, err);
-  bson_destroy(filter);
   return rc == MSG_OK ? msg_mongo_answers(t->s, u, NULL, NULL, tell_answer, t, err) : rc;
 }
 

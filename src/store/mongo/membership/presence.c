@@ -17,6 +17,7 @@
 #include "store/mongo/client/warnings.h"
 #include "store/mongo/client/work.h"
 #include "store/mongo/client/write.h"
+#include "store/mongo/format/template.h"
 #include "store/mongo/lifecycle/seen_marks.h"
 #include "store/mongo/membership/lane.h"
 #include "store/mongo/membership/layout_foreign.h"
@@ -54,43 +55,38 @@ msg_mongo_field msg_mongo_pattern_field(const char *prefix, const char *pattern)
   return field;
 }
 
-static void append_listens(bson_t *sq, const msg_mongo_session *s, const char *node) {
+/* Returns the fields with the node's patterns and their starts. */
+static bson_t *listens_of(const msg_mongo_session *s, const char *node) {
   msg_mongo_tend *t = s->store->tend;
-  bson_t list, starts = BSON_INITIALIZER;
-  char key[16];
-  int n = 0;
-  BSON_APPEND_ARRAY_BEGIN(sq, "listens", &list);
+  msg_auto_bson *starts = bson_new();
   msg_mutex_lock(t->mtx);
+  char **patterns = bson_malloc(t->heard_count * sizeof *patterns);
+  size_t n = 0;
   for (size_t i = 0; i < t->heard_count; i++) {
-    if (t->heard[i].queue != s->queue || strcmp(t->heard[i].node, node) != 0)
+    const msg_mongo_heard *h = &t->heard[i];
+    if (h->queue != s->queue || strcmp(h->node, node) != 0)
       continue;
-    snprintf(key, sizeof key, "%d", n++);
-    BSON_APPEND_UTF8(&list, key, t->heard[i].pattern);
-    bson_append_int64(&starts, msg_mongo_pattern_field("", t->heard[i].pattern).s, -1,
-                      t->heard[i].start_ms);
+    patterns[n++] = h->pattern;
+    bson_append_int64(starts, msg_mongo_pattern_field("", h->pattern).s, -1, h->start_ms);
   }
+  bson_t *fields = MSG_BSON({"listens": Texts(patterns, n), If(n > 0) "starts": Doc(starts)});
   msg_mutex_unlock(t->mtx);
-  bson_append_array_end(sq, &list);
-  if (n > 0)
-    BSON_APPEND_DOCUMENT(sq, "starts", &starts);
-  bson_destroy(&starts);
+  bson_free(patterns);
+  return fields;
 }
 
 /* As Morphium writes them: $set of the whole document, its _id too. */
 static bson_t *document_of(const msg_mongo_session *s, const msg_participant *p,
                            int64_t last_seen_ms) {
   const msg_mongo_layout *layout = s->queue->layout;
-  bson_t *sq = BCON_NEW("implementation", BCON_UTF8(p->implementation), "layout",
-                        BCON_UTF8(p->layout && p->layout[0] ? p->layout : layout->name), "process",
-                        BCON_UTF8(p->process), "pid", BCON_INT32(p->pid), "automatic",
-                        BCON_BOOL(p->automatic), "claims", BCON_BOOL(msg_mongo_interest_claims(s)));
-  append_listens(sq, s, p->node);
-  bson_t *change = BCON_NEW(
-      "$set", "{", "_id", BCON_UTF8(p->node), "implementation", BCON_UTF8(layout->implementation),
-      "hostname", BCON_UTF8(p->host ? p->host : ""), "started_at", BCON_INT64(p->started_at_ms),
-      "last_seen", BCON_INT64(last_seen_ms), "sq", BCON_DOCUMENT(sq), "}");
-  bson_destroy(sq);
-  return change;
+  return MSG_BSON({"$set": {
+    "_id": Text(p->node), "implementation": Name(layout->implementation),
+    "hostname": Text(p->host ? p->host : ""),
+    "started_at": Long(p->started_at_ms), "last_seen": Long(last_seen_ms),
+    "sq": {"implementation": Text(p->implementation),
+           "layout": Text(p->layout && p->layout[0] ? p->layout : layout->name),
+           "process": Text(p->process), "pid": Int32(p->pid), "automatic": Bool(p->automatic),
+           "claims": Bool(msg_mongo_interest_claims(s)), ...Take(listens_of(s, p->node))}}});
 }
 
 typedef struct heartbeats {
@@ -103,11 +99,9 @@ static int write_heartbeats(msg_mongo_session *s, msg_mongo_use *u, void *arg, m
   const heartbeats *all = arg;
   msg_mongo_bulk bulk = msg_mongo_bulk_begin(u, s->names.participants, "announce");
   for (size_t i = 0; i < all->n; i++) {
-    bson_t *filter = BCON_NEW("_id", BCON_UTF8(all->nodes[i].row.node));
-    bson_t *change = document_of(s, &all->nodes[i].row, all->last_seen_ms);
+    msg_auto_bson *filter = MSG_BSON({"_id": Text(all->nodes[i].row.node)});
+    msg_auto_bson *change = document_of(s, &all->nodes[i].row, all->last_seen_ms);
     msg_mongo_bulk_add(&bulk, filter, change, MSG_MONGO_UPSERT);
-    bson_destroy(change);
-    bson_destroy(filter);
   }
   return msg_mongo_bulk_finish(&bulk, err);
 }
@@ -116,10 +110,8 @@ static int write_heartbeats(msg_mongo_session *s, msg_mongo_use *u, void *arg, m
 
 static int delete_one(msg_mongo_session *s, msg_mongo_use *u, const char *node, int64_t *count,
                       msg_err *err) {
-  bson_t *filter = BCON_NEW("_id", BCON_UTF8(node));
-  int rc = msg_mongo_update(u, s->names.participants, "withdraw", filter, NULL, count, err);
-  bson_destroy(filter);
-  return rc;
+  msg_auto_bson *filter = MSG_BSON({"_id": Text(node)});
+  return msg_mongo_update(u, s->names.participants, "withdraw", filter, NULL, count, err);
 }
 
 /* Two nodes that share a lane take each other's messages. */
@@ -217,10 +209,8 @@ static int beat(msg_mongo_session *s, msg_mongo_use *u, const msg_mongo_own *own
   if (rc != MSG_OK)
     return rc;
   int64_t before_ms = all.last_seen_ms - PRUNE_TIMEOUTS * s->participant_timeout_ms;
-  bson_t *stale = BCON_NEW("last_seen", "{", "$lt", BCON_INT64(before_ms), "}");
-  rc = msg_mongo_update(u, s->names.participants, "announce", stale, NULL, NULL, err);
-  bson_destroy(stale);
-  return rc;
+  msg_auto_bson *stale = MSG_BSON({"last_seen": {"$lt": Long(before_ms)}});
+  return msg_mongo_update(u, s->names.participants, "announce", stale, NULL, NULL, err);
 }
 
 /* What somebody began to listen to meanwhile may be overwritten: again. */
@@ -259,21 +249,17 @@ void msg_mongo_presence_tell(msg_mongo_session *s, const char *node, const char 
   if (!msg_mongo_own_has(s->store, s->queue, node) ||
       msg_mongo_take_bounded(s, "listen", &u, NULL) != MSG_OK)
     return;
-  bson_t *filter = BCON_NEW("_id", BCON_UTF8(node));
-  bson_t *change =
-      BCON_NEW(listens ? "$addToSet" : "$pull", "{", "sq.listens", BCON_UTF8(pattern), "}");
   msg_mongo_field start = msg_mongo_pattern_field("sq.starts.", pattern);
   msg_mongo_field missed = msg_mongo_pattern_field("sq_missed.", pattern);
-  if (listens)
-    BCON_APPEND(change, "$set", "{", start.s, BCON_INT64(start_ms), "}");
-  else
-    BCON_APPEND(change, "$unset", "{", missed.s, BCON_INT32(1), "}");
+  msg_auto_bson *filter = MSG_BSON({"_id": Text(node)});
+  msg_auto_bson *change = MSG_BSON({
+    If(listens) ...{"$addToSet": {"sq.listens": Text(pattern)},
+                    "$set": {Name(start.s): Long(start_ms)}},
+    If(!listens) ...{"$pull": {"sq.listens": Text(pattern)}, "$unset": {Name(missed.s): 1}}});
   msg_mongo_bulk bulk = msg_mongo_bulk_begin(&u, s->names.participants, "listen");
   bulk.once = bulk.primary_only = true;
   msg_mongo_bulk_add(&bulk, filter, change, MSG_MONGO_WRITE_ONE);
   (void)msg_mongo_bulk_finish(&bulk, NULL);
-  bson_destroy(change);
-  bson_destroy(filter);
   msg_mongo_give(&u);
 }
 

@@ -9,6 +9,7 @@
 #include "store/mongo/client/clock.h"
 #include "store/mongo/client/read.h"
 #include "store/mongo/format/document.h"
+#include "store/mongo/format/template.h"
 #include "store/mongo/membership/status_answers.h"
 
 /* By its process where that can be seen, else by its last sign of life. */
@@ -68,14 +69,10 @@ static int add_person(void *arg, const bson_t *doc, msg_err *err) {
 int msg_mongo_people_load(msg_mongo_session *s, msg_mongo_use *u, msg_mongo_people *out,
                           msg_err *err) {
   struct loading l = {s, out};
-  bson_t all = BSON_INITIALIZER;
-  bson_t *opts = BCON_NEW("sort", "{", "_id", BCON_INT32(1), "}");
+  msg_auto_bson *all = bson_new();
+  msg_auto_bson *opts = MSG_BSON({"sort": {"_id": 1}});
   *out = (msg_mongo_people){0};
-  int rc =
-      msg_mongo_each(u, s->names.participants, "participants", &all, opts, add_person, &l, err);
-  bson_destroy(&all);
-  bson_destroy(opts);
-  return rc;
+  return msg_mongo_each(u, s->names.participants, "participants", all, opts, add_person, &l, err);
 }
 
 static int note_answer(void *arg, const msg_mongo_answer *a, msg_err *err) {

@@ -84,6 +84,6 @@ int msg_mongo_answers(msg_mongo_session *s, msg_mongo_use *u, const char *asker,
 }
 
 void msg_mongo_append_no_registry(bson_t *filter) {
-  BCON_APPEND(filter, "$nor", "[", "{", "topic", BCON_UTF8(MSG_MONGO_STATUS_TOPIC), "msg",
-              BCON_UTF8(MSG_MONGO_REGISTRY_ASKS), "}", "]");
+  MSG_BSON_APPEND(filter, {"$nor": [{"topic": Name(MSG_MONGO_STATUS_TOPIC),
+                                     "msg": Name(MSG_MONGO_REGISTRY_ASKS)}]});
 }

@@ -36,34 +36,19 @@ static void add_claimed_locked(const msg_mongo_tend *t, const msg_mongo_queue *q
       add_topic(topics, t->claimed[i].pattern);
 }
 
-static void begin_one(bson_t *array, int *n, bson_t *one) {
-  char key[16];
-  snprintf(key, sizeof key, "%d", (*n)++);
-  bson_append_document_begin(array, key, -1, one);
+/* Returns an array of the alternatives that admit these topics among the messages of a kind, and
+ * destroys `kind`. Old nodes write the topic only into `name`. */
+static bson_t *of_topics(const struct topics *t, bson_t *kind) {
+  if (t->all || t->cover.n == 0)
+    return MSG_BSON([If(t->all) Take(kind)]);
+  bson_t *old = MSG_BSON({...Doc(kind), "fullDocument.topic": null});
+  msg_mongo_append_cover(old, "fullDocument.name", &t->cover, false);
+  msg_mongo_append_cover(kind, "fullDocument.topic", &t->cover, false);
+  return MSG_BSON([Take(kind), Take(old)]);
 }
 
-/* Old nodes have `name` alone. */
-static void append_of_topics(bson_t *any, int *n, const struct topics *t, bool exclusive) {
-  bson_t one;
-  if (!t->all && t->cover.n == 0)
-    return;
-  for (int old = 0; old < (t->all ? 1 : 2); old++) {
-    begin_one(any, n, &one);
-    if (exclusive)
-      BSON_APPEND_BOOL(&one, "fullDocument.exclusive", true);
-    else
-      BSON_APPEND_NULL(&one, "fullDocument.recipients");
-    if (old)
-      BSON_APPEND_NULL(&one, "fullDocument.topic");
-    if (!t->all)
-      msg_mongo_append_cover(&one, old ? "fullDocument.name" : "fullDocument.topic", &t->cover,
-                             false);
-    bson_append_document_end(any, &one);
-  }
-}
-
-/* The automatic names of this process, as a regular expression. */
-static void append_automatic(bson_t *in, const char *key) {
+/* Returns an array with a regular expression for the automatic names of this process. */
+static bson_t *automatic_names(void) {
   msg_str s = MSG_STR_INIT;
   char prefix[512];
   snprintf(prefix, sizeof prefix, "%s-%s-%d-", msg_process_host(), msg_process_program(),
@@ -71,89 +56,59 @@ static void append_automatic(bson_t *in, const char *key) {
   msg_str_append(&s, "^");
   msg_mongo_append_quoted(&s, prefix);
   char *regex = msg_str_take(&s);
-  bson_append_regex(in, key, -1, regex ? regex : ".", "");
+  bson_t *array = BCON_NEW("0", BCON_REGEX(regex ? regex : ".", ""));
   msg_free(regex);
+  return array;
 }
 
-static void append_name(bson_t *in, int *n, const char *name) {
-  char key[16];
-  snprintf(key, sizeof key, "%d", (*n)++);
-  BSON_APPEND_UTF8(in, key, name);
-}
-
-/* What is addressed to a node of this process. */
-static void append_directs(const msg_mongo_tend *t, const msg_mongo_queue *queue, bson_t *any,
-                           int *n) {
-  bson_t one, to, in;
-  int names = 1;
-  begin_one(any, n, &one);
-  BSON_APPEND_DOCUMENT_BEGIN(&one, "fullDocument.recipients", &to);
-  BSON_APPEND_ARRAY_BEGIN(&to, "$in", &in);
-  append_automatic(&in, "0");
+/* Selects what is addressed to a node of this process. */
+static bson_t *directs_locked(const msg_mongo_tend *t, const msg_mongo_queue *queue) {
+  char **names = bson_malloc((t->own_count + t->heard_count) * sizeof *names);
+  size_t n = 0;
   for (size_t i = 0; i < t->own_count; i++)
     if (t->own[i].queue == queue && !t->own[i].row.automatic)
-      append_name(&in, &names, t->own[i].row.node);
+      names[n++] = t->own[i].row.node;
   for (size_t i = 0; i < t->heard_count; i++)
     if (t->heard[i].queue == queue)
-      append_name(&in, &names, t->heard[i].node);
-  bson_append_array_end(&to, &in);
-  bson_append_document_end(&one, &to);
-  bson_append_document_end(any, &one);
+      names[n++] = t->heard[i].node;
+  bson_t *directs = MSG_BSON({
+    "fullDocument.recipients": {"$in": [...Take(automatic_names()), ...Texts(names, n)]}});
+  bson_free(names);
+  return directs;
 }
 
-/* Delays of whoever are everybody's to watch, and so are requests for a status and answers
- * that name no recipient. */
-static void append_common(bson_t *any, int *n) {
-  bson_t one;
-  begin_one(any, n, &one);
-  BCON_APPEND(&one, "fullDocument.sq.until", "{", "$exists", BCON_BOOL(true), "}");
-  bson_append_document_end(any, &one);
-  begin_one(any, n, &one);
-  BSON_APPEND_UTF8(&one, "fullDocument.topic", MSG_MONGO_STATUS_TOPIC);
-  BSON_APPEND_NULL(&one, "fullDocument.recipients");
-  bson_append_document_end(any, &one);
-  begin_one(any, n, &one);
-  BCON_APPEND(&one, "fullDocument.in_answer_to", "{", "$type", BCON_UTF8("objectId"), "}",
-              "fullDocument.recipients", BCON_NULL);
-  bson_append_document_end(any, &one);
-}
-
-static void append_inserts_locked(const msg_mongo_tend *t, const msg_mongo_queue *queue,
-                                  bson_t *inserts) {
-  bson_t any;
-  int n = 0;
+static bson_t *inserts_locked(const msg_mongo_tend *t, const msg_mongo_queue *queue) {
+  if (t->own_count + t->heard_count == 0) /* A node that is not announced may want anything. */
+    return MSG_BSON({"operationType": "insert"});
   struct topics heard = {0}, claimed = {0};
-  BSON_APPEND_UTF8(inserts, "operationType", "insert");
-  if (t->own_count + t->heard_count == 0)
-    return; /* who did not even announce itself may want anything */
   for (size_t i = 0; i < t->heard_count; i++)
     if (t->heard[i].queue == queue)
       add_topic(&heard, t->heard[i].compiled);
   add_claimed_locked(t, queue, &claimed);
-  BSON_APPEND_ARRAY_BEGIN(inserts, "$or", &any);
-  append_directs(t, queue, &any, &n);
-  append_common(&any, &n);
-  append_of_topics(&any, &n, &heard, false);
-  append_of_topics(&any, &n, &claimed, true);
-  bson_append_array_end(inserts, &any);
+  bson_t *inserts = MSG_BSON({"operationType": "insert", "$or": [
+    Take(directs_locked(t, queue)),
+    /* Every process watches all delays, status requests, and answers without a recipient. */
+    {"fullDocument.sq.until": {"$exists": true}},
+    {"fullDocument.topic": Name(MSG_MONGO_STATUS_TOPIC), "fullDocument.recipients": null},
+    {"fullDocument.in_answer_to": {"$type": "objectId"}, "fullDocument.recipients": null},
+    ...Take(of_topics(&heard, MSG_BSON({"fullDocument.recipients": null}))),
+    ...Take(of_topics(&claimed, MSG_BSON({"fullDocument.exclusive": true})))]});
   msg_texts_clear(&heard.cover);
   msg_texts_clear(&claimed.cover);
+  return inserts;
 }
 
 bson_t *msg_mongo_interest_match(const msg_mongo_session *s, uint64_t *version) {
   msg_mongo_tend *t = s->store->tend;
-  bson_t inserts = BSON_INITIALIZER;
   *version = atomic_load(&t->interest);
   msg_mutex_lock(t->mtx);
-  append_inserts_locked(t, s->queue, &inserts);
+  bson_t *inserts = inserts_locked(t, s->queue);
   msg_mutex_unlock(t->mtx);
-  bson_t *match =
-      BCON_NEW("$or", "[", "{", "operationType", "{", "$nin", "[", "insert", "update", "delete",
-               "]", "}", "}", BCON_DOCUMENT(&inserts), "{", "operationType", "update",
-               "updateDescription.updatedFields.processed_by", "{", "$in", "[", "[", "]", "[",
-               BCON_UTF8(MSG_MONGO_DELAYED), "]", "]", "}", "}", "]");
-  bson_destroy(&inserts);
-  return match;
+  return MSG_BSON({"$or": [
+    {"operationType": {"$nin": ["insert", "update", "delete"]}},
+    Take(inserts),
+    {"operationType": "update",
+     "updateDescription.updatedFields.processed_by": {"$in": [[], ["~delayed"]]}}]});
 }
 
 /* --- when it widens ------------------------------------------------------------------------ */
@@ -205,12 +160,9 @@ static size_t copy_cursors(msg_mongo_tend *t, const msg_mongo_open_cursor *one,
 
 /* Best effort: the stream's thread looks at the version between two rounds. */
 static void end_cursor(msg_mongo_use *u, const struct open_cursor *c) {
-  bson_t *opts = BCON_NEW("serverId", BCON_INT32((int32_t)c->server_id));
-  bson_t *command =
-      BCON_NEW("killCursors", BCON_UTF8(c->collection), "cursors", "[", BCON_INT64(c->id), "]");
+  msg_auto_bson *opts = MSG_BSON({"serverId": Int32((int32_t)c->server_id)});
+  msg_auto_bson *command = MSG_BSON({"killCursors": Name(c->collection), "cursors": [Long(c->id)]});
   mongoc_client_command_with_opts(u->client, u->store->db, command, NULL, opts, NULL, NULL);
-  bson_destroy(command);
-  bson_destroy(opts);
 }
 
 #define STREAMS_MAX 16
