@@ -6,6 +6,7 @@
 #include "base/process.h"
 #include "store/mongo/client/clock.h"
 #include "store/mongo/client/read.h"
+#include "store/mongo/format/template.h"
 
 /* FNV-1a, and a mix of its high bits. */
 static uint64_t weight(const char *process, const msg_oid *id) {
@@ -33,13 +34,10 @@ static int note_rival(void *arg, const bson_t *doc, msg_err *err) {
 
 int msg_mongo_rivals_load(msg_mongo_session *s, msg_mongo_use *u, msg_texts *r, msg_err *err) {
   msg_texts now = {0};
-  bson_t *filter =
-      BCON_NEW("sq.claims", BCON_BOOL(true), "last_seen", "{", "$gte",
-               BCON_INT64(msg_mongo_now_ms(s->store) - s->participant_timeout_ms), "}");
-  bson_t *opts = BCON_NEW("projection", "{", "sq.process", BCON_INT32(1), "}");
+  const int64_t since_ms = msg_mongo_now_ms(s->store) - s->participant_timeout_ms;
+  msg_auto_bson *filter = MSG_BSON({"sq.claims": true, "last_seen": {"$gte": Long(since_ms)}});
+  msg_auto_bson *opts = MSG_BSON({"projection": {"sq.process": 1}});
   int rc = msg_mongo_each(u, s->names.participants, "watch", filter, opts, note_rival, &now, err);
-  bson_destroy(opts);
-  bson_destroy(filter);
   if (rc == MSG_OK) {
     msg_texts old = *r;
     *r = now;

@@ -194,14 +194,10 @@ int msg_mongo_status_answer(msg_mongo_session *s, const msg_settings *settings, 
 /* --- polling ------------------------------------------------------------------------------- */
 
 static int find_requests_at(msg_mongo_session *at, msg_mongo_use *u, void *ids, msg_err *err) {
-  bson_t *filter = BCON_NEW("topic", MSG_MONGO_STATUS_TOPIC, "in_answer_to", BCON_NULL);
-  bson_t *opts = BCON_NEW("projection", "{", "_id", BCON_INT32(1), "}");
+  msg_auto_bson *filter = MSG_BSON({"topic": Name(MSG_MONGO_STATUS_TOPIC), "in_answer_to": null});
   msg_mongo_append_alive(filter, msg_mongo_now_ms(at->store));
-  int rc =
-      msg_mongo_each(u, at->names.messages, "watch", filter, opts, msg_mongo_note_id, ids, err);
-  bson_destroy(opts);
-  bson_destroy(filter);
-  return rc;
+  msg_auto_bson *opts = MSG_BSON({"projection": {"_id": 1}});
+  return msg_mongo_each(u, at->names.messages, "watch", filter, opts, msg_mongo_note_id, ids, err);
 }
 
 /* A request is in the collection of its topic or in the lane of its recipient. */

@@ -17,6 +17,7 @@
 #include "store/mongo/client/pool.h"
 #include "store/mongo/client/read.h"
 #include "store/mongo/client/warnings.h"
+#include "store/mongo/format/query.h"
 #include "store/mongo/lifecycle/timers.h"
 #include "store/mongo/membership/tend.h"
 #include "store/mongo/membership/watch_interest.h"
@@ -231,22 +232,13 @@ static int take_event(mongo_watch *w, bson_iter_t *event, msg_err *err) {
 }
 
 static int open_stream(mongo_watch *w, msg_err *err) {
-  bson_t *match = msg_mongo_interest_match(w->session, &w->interest);
-  bson_t *project = msg_mongo_wanted_fields();
   const msg_mongo_queue *q = w->session->queue;
   bool whole = !q->main || w->reach & MSG_MONGO_REACH_LANES; /* a stream of the database */
-  if (whole) {
-    bson_t *reach = msg_mongo_reach(w->session, w->reach), *both;
-    both = BCON_NEW("$and", "[", BCON_DOCUMENT(match), BCON_DOCUMENT(reach), "]");
-    bson_destroy(reach);
-    bson_destroy(match);
-    match = both;
-  }
-  int rc = msg_mongo_stream_open(w->store, whole ? q->names.participants : q->main->at.messages,
-                                 q->names.locks, whole, match, project, &w->stream, err);
-  bson_destroy(match);
-  bson_destroy(project);
-  return rc;
+  msg_auto_bson *match = msg_mongo_join("$and", msg_mongo_interest_match(w->session, &w->interest),
+                                        whole ? msg_mongo_reach(w->session, w->reach) : NULL);
+  msg_auto_bson *project = msg_mongo_wanted_fields();
+  return msg_mongo_stream_open(w->store, whole ? q->names.participants : q->main->at.messages,
+                               q->names.locks, whole, match, project, &w->stream, err);
 }
 
 static bool is_too_narrow(const mongo_watch *w) {
@@ -294,16 +286,12 @@ static int count_writes(mongo_watch *w, int64_t *out, msg_err *err) {
     msg_mongo_give(&u);
     return msg_err_set(err, MSG_UNSUPPORTED, "watch: there is no count");
   }
-  mongoc_collection_t *c = msg_mongo_collection(&u, w->session->names.messages);
-  bson_t *pipeline =
-      BCON_NEW("pipeline", "[", "{", "$collStats", "{", "latencyStats", "{", "}", "}", "}", "]");
-  mongoc_cursor_t *cursor = mongoc_collection_aggregate(c, MONGOC_QUERY_NONE, pipeline, NULL, NULL);
+  msg_auto_bson *pipeline = MSG_BSON([{"$collStats": {"latencyStats": {}}}]);
+  mongoc_cursor_t *cursor = msg_mongo_cursor(&u, w->session->names.messages, pipeline, NULL);
   *out = 0;
   while ((rc = msg_mongo_next(&u, cursor, "watch", &doc, err)) == MSG_OK)
     *out += msg_mongo_get_int(doc, "latencyStats.writes.ops", 0); /* Each shard gives one row. */
   mongoc_cursor_destroy(cursor);
-  bson_destroy(pipeline);
-  mongoc_collection_destroy(c);
   msg_mongo_give(&u);
   if (rc == MSG_BACKEND && err && err->native == 26) /* NamespaceNotFound */
     return MSG_OK;

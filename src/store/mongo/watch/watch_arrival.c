@@ -4,6 +4,7 @@
 #include <string.h>
 
 #include "store/mongo/format/document.h"
+#include "store/mongo/format/template.h"
 #include "store/mongo/membership/status_answers.h"
 #include "store/mongo/membership/tend.h"
 #include "store/mongo/watch/status.h"
@@ -13,18 +14,15 @@ bson_t *msg_mongo_wanted_fields(void) {
   static const char *const OF_EXCLUSIVE[] = {
       "_id",       "topic",     "name",      "sender", "recipients",   "priority",
       "exclusive", "timestamp", "delete_at", "sq",     "in_answer_to", "processed_by"};
-  bson_t *doc = BCON_NEW("operationType", BCON_INT32(1), "ns", BCON_INT32(1)),
-         few = BSON_INITIALIZER;
+  msg_auto_bson *few = bson_new();
   char path[64];
   for (size_t i = 0; i < sizeof OF_EXCLUSIVE / sizeof OF_EXCLUSIVE[0]; i++) {
     snprintf(path, sizeof path, "$fullDocument.%s", OF_EXCLUSIVE[i]);
-    BSON_APPEND_UTF8(&few, OF_EXCLUSIVE[i], path);
+    BSON_APPEND_UTF8(few, OF_EXCLUSIVE[i], path);
   }
-  BCON_APPEND(doc, "fullDocument", "{", "$cond", "[", "{", "$eq", "[",
-              BCON_UTF8("$fullDocument.exclusive"), BCON_BOOL(true), "]", "}", BCON_DOCUMENT(&few),
-              BCON_UTF8("$fullDocument"), "]", "}");
-  bson_destroy(&few);
-  return doc;
+  return MSG_BSON({"operationType": 1, "ns": 1,
+                   "fullDocument": {"$cond": [{"$eq": ["$fullDocument.exclusive", true]},
+                                              Doc(few), "$fullDocument"]}});
 }
 
 void msg_mongo_arrival_read(bson_iter_t *doc, msg_mongo_arrival *a) {

@@ -56,8 +56,7 @@ static char *regex_of(const msg_mongo_session *s, unsigned reach) {
 
 bson_t *msg_mongo_reach(const msg_mongo_session *s, unsigned reach) {
   char *regex = regex_of(s, reach);
-  bson_t *match = BCON_NEW("$or", "[", "{", "ns.coll", BCON_NULL, "}", "{", "ns.coll",
-                           BCON_REGEX(regex ? regex : "", ""), "}", "]");
+  bson_t *reached = BCON_NEW("ns.coll", BCON_REGEX(regex ? regex : "", ""));
   msg_free(regex);
-  return match;
+  return MSG_BSON({"$or": [{"ns.coll": null}, Take(reached)]});
 }

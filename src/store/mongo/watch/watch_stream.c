@@ -7,6 +7,7 @@
 #include "base/clock.h"
 #include "store/mongo/client/fail.h"
 #include "store/mongo/client/pool.h"
+#include "store/mongo/format/template.h"
 
 #define BATCH 1000 /* events in one reply, which the server also ends at 16 MiB */
 /* A reply of fewer than BATCH events that is no larger ends where the stream did. */
@@ -39,15 +40,13 @@ static int fail(msg_mongo_stream *s, const bson_error_t *error, const bson_t *re
 /* Runs a command on the stream's server and in its session, without which a getMore is refused. */
 static int run(msg_mongo_stream *s, const bson_t *command, bson_t *reply, msg_err *err) {
   bson_error_t error = {0};
-  bson_t opts = BSON_INITIALIZER;
-  BSON_APPEND_INT32(&opts, "serverId", (int32_t)s->cursor.server_id);
-  bool ok = mongoc_client_session_append(s->session, &opts, &error);
+  msg_auto_bson *opts = MSG_BSON({"serverId": Int32((int32_t)s->cursor.server_id)});
+  bool ok = mongoc_client_session_append(s->session, opts, &error);
   if (ok)
-    ok = mongoc_client_command_with_opts(s->use.client, s->store->db, command, NULL, &opts, reply,
+    ok = mongoc_client_command_with_opts(s->use.client, s->store->db, command, NULL, opts, reply,
                                          &error);
   else
     bson_init(reply);
-  bson_destroy(&opts);
   return ok ? MSG_OK : fail(s, &error, reply, err);
 }
 
@@ -102,69 +101,59 @@ static int refuse_reply(msg_mongo_stream *s, msg_err *err) {
                      label(s), s->store->hosts);
 }
 
-/* A stream from where a majority is now. By itself one begins behind the last write, also where no
- * majority has that yet: it would be told by no stream and found by no look. */
-static int append_stage(msg_mongo_stream *s, const char *collection, bson_t *stage, msg_err *err) {
-  bson_t reply, how;
-  uint32_t seconds, number;
-  bson_t *find = BCON_NEW("find", BCON_UTF8(collection), "projection", "{", "_id", BCON_INT32(1),
-                          "}", "limit", BCON_INT32(1), "singleBatch", BCON_BOOL(true),
-                          "readConcern", "{", "level", "majority", "}");
+/* Sets the session's operation time to what a majority has now, so that the stream can begin there.
+ * By default it would begin behind the last write, even if no majority has that yet. Neither the
+ * stream nor a query would then report that write. */
+static int find_start(msg_mongo_stream *s, const char *collection, msg_err *err) {
+  msg_auto_bson *find =
+      MSG_BSON({"find": Name(collection), "projection": {"_id": 1}, "limit": 1,
+                "singleBatch": true, "readConcern": {"level": "majority"}});
+  bson_t reply;
   int rc = run(s, find, &reply, err);
-  mongoc_client_session_get_operation_time(s->session, &seconds, &number);
-  BSON_APPEND_DOCUMENT_BEGIN(stage, "$changeStream", &how);
-  BSON_APPEND_UTF8(&how, "fullDocument", "default");
-  BSON_APPEND_TIMESTAMP(&how, "startAtOperationTime", seconds, number + 1);
-  bson_append_document_end(stage, &how);
   bson_destroy(&reply);
-  bson_destroy(find);
   return rc;
 }
 
-static bson_t *new_command(const msg_mongo_stream *s, const bson_t *stage, const bson_t *match,
-                           const bson_t *project) {
-  bson_t *command = bson_new();
-  if (is_whole(s))
-    BSON_APPEND_INT32(command, "aggregate", 1);
-  else
-    BSON_APPEND_UTF8(command, "aggregate", s->cursor.collection);
-  if (s->store->plain) {
-    BCON_APPEND(command, "pipeline", "[", "{", "$changeStream", "{", "}", "}", "]", "cursor", "{",
-                "}");
-    return command;
-  }
-  BCON_APPEND(command, "pipeline", "[", BCON_DOCUMENT(stage), "{", "$match", BCON_DOCUMENT(match),
-              "}", "{", "$project", BCON_DOCUMENT(project), "}", "]", "cursor", "{", "batchSize",
-              BCON_INT32(0), "}", "readConcern", "{", "level", "majority", "}");
-  return command;
+static bson_t *new_command(const msg_mongo_stream *s, const bson_t *match, const bson_t *project) {
+  bson_t *command = MSG_BSON({If(is_whole(s)) "aggregate": 1,
+                              If(!is_whole(s)) "aggregate": Name(s->cursor.collection)});
+  if (s->store->plain)
+    return MSG_BSON_APPEND(command, {"pipeline": [{"$changeStream": {}}], "cursor": {}});
+  uint32_t seconds, number;
+  mongoc_client_session_get_operation_time(s->session, &seconds, &number);
+  msg_auto_bson *start = bson_new();
+  BSON_APPEND_TIMESTAMP(start, "startAtOperationTime", seconds, number + 1);
+  return MSG_BSON_APPEND(command, {
+    "pipeline": [{"$changeStream": {"fullDocument": "default", ...Doc(start)}},
+                 {"$match": Doc(match)},
+                 {"$project": Doc(project)}],
+    "cursor": {"batchSize": 0},
+    "readConcern": {"level": "majority"}});
 }
 
 /* PoppyDB tells of a lock that went ("lock_released") those whose streams are opened behind this.
  * Best effort: who waits looks from time to time. */
 static void announce(const msg_mongo_stream *s, const char *locks) {
-  bson_t *command = BCON_NEW("registerMessagingCollection", BCON_UTF8(s->cursor.collection),
-                             "lockCollection", BCON_UTF8(locks));
+  msg_auto_bson *command = MSG_BSON({"registerMessagingCollection": Name(s->cursor.collection),
+                                     "lockCollection": Name(locks)});
   mongoc_client_command_simple(s->use.client, s->store->db, command, NULL, NULL, NULL);
-  bson_destroy(command);
 }
 
 /* What a majority had before stays unseen by it: the caller looks once it is open. */
 static int aggregate(msg_mongo_stream *s, const char *collection, const char *locks,
                      const bson_t *match, const bson_t *project, msg_err *err) {
-  bson_t reply, stage = BSON_INITIALIZER;
-  bson_iter_t events;
   if (s->store->plain && !is_whole(s))
     announce(s, locks);
-  int rc = append_stage(s, collection, &stage, err);
-  if (rc == MSG_OK) {
-    bson_t *command = new_command(s, &stage, match, project);
-    rc = run(s, command, &reply, err);
-    if (rc == MSG_OK && (!read_cursor(s, &reply, "firstBatch", &events) || s->cursor.id == 0))
-      rc = refuse_reply(s, err);
-    bson_destroy(&reply);
-    bson_destroy(command);
-  }
-  bson_destroy(&stage);
+  int rc = find_start(s, collection, err);
+  if (rc != MSG_OK)
+    return rc;
+  msg_auto_bson *command = new_command(s, match, project);
+  bson_t reply;
+  bson_iter_t events;
+  rc = run(s, command, &reply, err);
+  if (rc == MSG_OK && (!read_cursor(s, &reply, "firstBatch", &events) || s->cursor.id == 0))
+    rc = refuse_reply(s, err);
+  bson_destroy(&reply);
   return rc;
 }
 
@@ -207,12 +196,11 @@ static bool is_full(const bson_t *reply, bson_iter_t events) {
 
 int msg_mongo_stream_next(msg_mongo_stream *s, int64_t wait_ms, bson_t *reply, bson_iter_t *events,
                           msg_err *err) {
-  bson_t *command = BCON_NEW("getMore", BCON_INT64(atomic_load(&s->cursor.id)), "collection",
-                             BCON_UTF8(s->cursor.collection), "batchSize", BCON_INT32(BATCH),
-                             "maxTimeMS", BCON_INT64(wait_ms));
+  msg_auto_bson *command = MSG_BSON({
+    "getMore": Long(atomic_load(&s->cursor.id)), "collection": Name(s->cursor.collection),
+    "batchSize": Int32(BATCH), "maxTimeMS": Long(wait_ms)});
   int64_t asked_ms = msg_clock_mono_ms();
   int rc = run(s, command, reply, err);
-  bson_destroy(command);
   s->told_ms = s->telling_ms;
   if (rc != MSG_OK)
     return rc;
@@ -237,11 +225,10 @@ void msg_mongo_stream_close(msg_mongo_stream *s) {
     msg_mongo_interest_leave(s->store, &s->cursor);
   if (s->session && s->cursor.id != 0 && !s->broken) {
     bson_t reply;
-    bson_t *command = BCON_NEW("killCursors", BCON_UTF8(s->cursor.collection), "cursors", "[",
-                               BCON_INT64(atomic_load(&s->cursor.id)), "]");
+    msg_auto_bson *command = MSG_BSON({"killCursors": Name(s->cursor.collection),
+                                       "cursors": [Long(atomic_load(&s->cursor.id))]});
     run(s, command, &reply, NULL);
     bson_destroy(&reply);
-    bson_destroy(command);
   }
   if (s->session)
     mongoc_client_session_destroy(s->session);

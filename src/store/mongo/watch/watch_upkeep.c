@@ -72,22 +72,15 @@ static int look_ready(msg_mongo_session *at, msg_mongo_use *u, void *arg, msg_er
  * stream. */
 static bool is_anything_ready(msg_mongo_upkeep *k) {
   msg_mongo_use u;
-  bool ready = false;
-  bson_t filter = BSON_INITIALIZER;
-  if (!msg_mongo_interest_claimed(k->session, &filter)) {
-    bson_destroy(&filter);
+  msg_auto_bson *filter = bson_new();
+  if (!msg_mongo_interest_claimed(k->session, filter) ||
+      msg_mongo_take(k->session->store, "watch", &u, NULL) != MSG_OK)
     return false;
-  }
-  BSON_APPEND_BOOL(&filter, "exclusive", true);
-  msg_mongo_append_untaken(&filter);
-  if (msg_mongo_take(k->session->store, "watch", &u, NULL) == MSG_OK) {
-    struct readiness look = {&filter, false};
-    msg_mongo_everywhere(k->session, &u, look_ready, &look, NULL);
-    ready = look.ready;
-    msg_mongo_give(&u);
-  }
-  bson_destroy(&filter);
-  return ready;
+  MSG_BSON_APPEND(filter, {"exclusive": true, "processed_by": {"$in": [null, []]}});
+  struct readiness look = {filter, false};
+  msg_mongo_everywhere(k->session, &u, look_ready, &look, NULL);
+  msg_mongo_give(&u);
+  return look.ready;
 }
 
 struct sweeping {
@@ -145,11 +138,10 @@ static int look_grouped(msg_mongo_session *at, msg_mongo_use *u, void *arg, msg_
 
 static void look_for_groups(msg_mongo_upkeep *k) {
   msg_mongo_use u;
-  bson_t *head = BCON_NEW("topic", "{", "$gt", BCON_UTF8(""), "}", "sq.head", BCON_BOOL(true));
+  msg_auto_bson *head = MSG_BSON({"topic": {"$gt": ""}, "sq.head": true});
   if (msg_mongo_take(k->session->store, "look at groups", &u, NULL) == MSG_OK)
     msg_mongo_wherever(k->session, &u, head, look_grouped, NULL, NULL);
   msg_mongo_give(&u);
-  bson_destroy(head);
 }
 
 /* The others shall know whether claims wait here, and we of theirs. */
@@ -231,11 +223,10 @@ static void sweep_for_listeners(msg_mongo_upkeep *k) {
     return;
   msg_mongo_use u;
   struct sweeping w = {.k = k, .end_ms = missing ? msg_clock_mono_ms() + MSG_MONGO_ROUND_MS : 0};
-  bson_t *expired = BCON_NEW("delete_at", "{", "$lte", BCON_DATE_TIME(now_of(k)), "}");
+  msg_auto_bson *expired = MSG_BSON({"delete_at": {"$lte": Date(now_of(k))}});
   if (msg_mongo_take(k->session->store, "sweep", &u, NULL) == MSG_OK)
     msg_mongo_wherever(k->session, &u, expired, sweep_at, &w, NULL);
   msg_mongo_give(&u);
-  bson_destroy(expired);
   k->expiry_ms = msg_clock_mono_ms() + REFRESH_MS;
 }
 
