@@ -4,7 +4,7 @@ memory, and a claim reads as little with many waiting as with few. Counted, not 
 # test-labels: slow
 import json
 
-from harness import HOUR_MS, Case, clock, java_message, main, oid, support, until
+from harness import HOUR_MS, Case, clock, home, java_message, long, main, now_ms, oid, support, until
 
 MANY = 5000
 SHOWN = ("op", "ns", "planSummary", "keysExamined", "docsExamined", "command")
@@ -163,6 +163,66 @@ class Plans(Profiled):
 
 class Lean(Plans):
     indexes = "lean"
+
+
+class Listening(Profiled):
+    """A new listener looks for recent broadcasts. Delayed messages have recent timestamps too."""
+
+    settings = {"layout": "standard"}
+    PATTERNS = ("room.a", "room.*", "*", "/a$/", "/^(room|hall)/", "hall.*")
+    DELAYED = 1000
+
+    def setUp(self):
+        super().setUp()
+        self.sender = self.db("sender", self.settings)
+        for topic, exclusive in (("room.a", 1), ("room.a", 0), ("other", 1)):
+            self.sender.rows("INSERT INTO msg_messages(topic, exclusive, options) SELECT ?, ?, "
+                             "json_object('delay_ms', '1d') FROM json_each(?)",
+                             topic, exclusive, str(list(range(self.DELAYED))))
+
+    def broadcast_ahead(self, count, **fields):
+        """These come from a clock that is ahead, so they stay recent however slow the test is."""
+        messages = [{**java_message("room.a", timestamp=long(now_ms() + HOUR_MS)), **fields} for _ in range(count)]
+        self.insert(*messages, collection=home("room.a", self.settings["layout"]))
+
+    def listen(self, pattern):
+        listener = self.db(None, self.settings)
+        listener.one("SELECT msg_listen(?, json_object('catch_up', json('false')))", pattern)
+        return listener
+
+    def check(self):
+        for pattern in self.PATTERNS:
+            with self.subTest(pattern):
+                rows = self.profiled(lambda: self.assertIsNone(self.listen(pattern).wait(pattern, 20)))
+                most = max(rows, key=lambda r: max(r.get("keysExamined", 0), r.get("docsExamined", 0)))
+                self.assertLess(max(most["keysExamined"], most["docsExamined"]), self.DELAYED / 2,
+                                {k: most.get(k) for k in SHOWN})
+
+    def test_it_reads_no_delayed_messages(self):
+        self.check()
+
+    def test_it_reads_none_behind_more_broadcasts_than_the_server_tries_a_plan_on(self):
+        self.broadcast_ahead(150)
+        self.check()
+
+    def test_a_pattern_still_starts_after_the_broadcasts_that_exist(self):
+        self.broadcast_ahead(1)
+        self.broadcast_ahead(1, topic=None)  # An old Java node writes only the name.
+        listener = self.listen("room.*")
+        self.sender.send("room.a", "new")
+        self.assertEqual(listener.values("room.*"), ["new"])
+
+
+class ListeningLean(Listening):
+    settings = {"layout": "standard", "indexes": "lean"}
+
+
+class ListeningDual(Listening):
+    settings = {"layout": "dual"}
+
+
+class ListeningMulti(Listening):
+    settings = {"layout": "multi"}
 
 
 class Wide(Profiled):

@@ -63,14 +63,29 @@ static int note_visible(void *arg, const bson_t *doc, msg_err *err) {
   return msg_mongo_ids_add(&b->before, &id) == MSG_OK ? MSG_OK : msg_err_nomem(err);
 }
 
-/* Reads the broadcasts that are younger than since_ms, of the topic if the pattern is one. */
+/* Reads the pattern's broadcasts that are younger than since_ms. A delayed message has a younger
+ * timestamp too, and only sq_topic skips it. A hint would fail in a collection without our indexes,
+ * so the query leads the server to that index in two other ways:
+ * - A wildcard gets a condition on the index's first key. Its null admits old nodes' messages.
+ * - No index gives the order, so the server takes the plan that finishes first. It would otherwise
+ *   judge each plan by its first rows, which come before the delayed messages. */
 static int look_at(msg_mongo_session *at, msg_mongo_use *u, void *arg, msg_err *err) {
   struct beginning *b = arg;
-  const bool exact = msg_pattern_kind_of(b->pattern) == MSG_PATTERN_EXACT;
+  const bool exact = msg_pattern_kind_of(b->pattern) == MSG_PATTERN_EXACT, plain = at->store->plain;
   msg_auto_bson *filter = MSG_BSON({
     "timestamp": {"$gt": Long(b->since_ms)}, "exclusive": {"$ne": true}, "recipients": null,
     If(exact) "topic": Text(msg_pattern_text(b->pattern))});
-  msg_auto_bson *opts = MSG_BSON({"projection": {"topic": 1, "name": 1, "timestamp": 1}});
+  if (!exact && !plain) {
+    msg_texts cover = {0};
+    const int rc = msg_pattern_cover(b->pattern, &cover);
+    msg_mongo_append_cover(filter, "topic", &cover, true);
+    msg_texts_clear(&cover);
+    if (rc != MSG_OK)
+      return msg_err_nomem(err);
+  }
+  msg_auto_bson *opts = MSG_BSON({
+    "projection": {"topic": 1, "name": 1, "timestamp": 1},
+    If(!plain) ...{"sort": {"timestamp": 1, "name": 1}, "allowDiskUse": true}});
   msg_mongo_append_durable(at->store, opts);
   return msg_mongo_each(u, at->names.messages, "listen", filter, opts, note_visible, b, err);
 }
