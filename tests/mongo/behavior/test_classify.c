@@ -13,8 +13,8 @@
 #define SOCKET_ERROR MONGOC_ERROR_STREAM_SOCKET
 #define NO_SERVER    MONGOC_ERROR_SERVER_SELECTION_FAILURE
 
-/* `repeats` has a letter for each of the phases read, write, work, transaction and commit: n repeats
- * the command now, c repeats it after a pause, and w repeats the work. */
+/* `repeats` has a letter for each of the phases read, write, work, transaction and commit:
+ * n repeats the command now, c repeats it after a pause, and w repeats the work. */
 static const struct row {
   const char *name;
   uint32_t domain, code;

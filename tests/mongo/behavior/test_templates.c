@@ -85,17 +85,20 @@ static void a_condition_leaves_out_one_item(void **state) {
                                               BCON_NEW("a", BCON_INT32(2), "b", BCON_INT32(3)));
 }
 
+static void assert_malformed(bson_t *doc) {
+  assert_true(bson_has_field(doc, "$malformedTemplate"));
+  assert_int_equal(bson_count_keys(doc), 1);
+  bson_destroy(doc);
+}
+
 static void a_malformed_template_leaves_no_usable_part(void **state) {
-  bson_t *docs[] = {
-      MSG_BSON({"a": 1, "b" 2}),          MSG_BSON({"a": Txet(x), "b": Text("y")}),
-                                                    MSG_BSON({"a": 1, "b": Doc(NULL)}), MSG_BSON({"a": 1, Text("b"): 2}),
-                                                                                                  MSG_BSON([1, ...{"a": 1}]),         MSG_BSON({"a": 1}, {"b": 2})};
   (void)state;
-  for (size_t i = 0; i < sizeof docs / sizeof *docs; i++) {
-    assert_true(bson_has_field(docs[i], "$malformedTemplate"));
-    assert_int_equal(bson_count_keys(docs[i]), 1);
-    bson_destroy(docs[i]);
-  }
+  assert_malformed(MSG_BSON({"a": 1, "b" 2}));
+  assert_malformed(MSG_BSON({"a": Txet(x), "b": Text("y")}));
+  assert_malformed(MSG_BSON({"a": 1, "b": Doc(NULL)}));
+  assert_malformed(MSG_BSON({"a": 1, Text("b"): 2}));
+  assert_malformed(MSG_BSON([1, ...{"a": 1}]));
+  assert_malformed(MSG_BSON({"a": 1}, {"b": 2}));
 }
 
 static void a_redrive_from_apart_numbers_its_last_stage(void **state) {
@@ -266,7 +269,7 @@ static void every_template_of_the_adapter_is_sound(void **state) {
   const char *root = getenv("MSG_SOURCE");
   char *folder = bson_strdup_printf("%s/src/store/mongo", root ? root : ".");
   (void)state;
-  assert_true(check_folder(folder) > 50);
+  assert_true(check_folder(folder) > 400);
   bson_free(folder);
 }
 

@@ -10,7 +10,7 @@
 #include "store/mongo/catalog/place_topics.h"
 #include "store/mongo/client/clock.h"
 #include "store/mongo/lifecycle/ending.h"
-#include "store/mongo/lifecycle/group.h"
+#include "store/mongo/lifecycle/follow_up.h"
 #include "store/mongo/lifecycle/locks.h"
 #include "store/mongo/lifecycle/seen_marks.h"
 
@@ -202,15 +202,15 @@ typedef struct removal {
 
 static int drop_at(msg_mongo_session *at, msg_mongo_use *u, void *arg, msg_err *err) {
   removal *r = arg;
-  msg_mongo_groups groups = {0};
+  msg_mongo_affected dropped = {0};
   int64_t deleted = 0;
-  int rc = msg_mongo_groups_find(at, u, r->ending.filter, &groups, err);
+  int rc = msg_mongo_groups_find(at, u, r->ending.filter, &dropped.groups, err);
   if (rc == MSG_OK)
     rc = msg_mongo_end_all(at, u, &r->ending, r->n, &deleted, err);
   r->deleted += deleted;
   if (rc == MSG_OK)
-    rc = msg_mongo_groups_promote(at, u, &groups, err);
-  msg_mongo_groups_clear(&groups);
+    return msg_mongo_follow_up(at, u, &dropped, err);
+  msg_mongo_groups_clear(&dropped.groups);
   return rc;
 }
 

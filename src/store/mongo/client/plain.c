@@ -195,10 +195,9 @@ mongoc_cursor_t *msg_mongo_plain_aggregate(msg_mongo_use *u, const char *collect
   char unknown[32] = "";
   msg_mongo_docs docs = {0};
   msg_mongo_scope s = {.now_ms = msg_mongo_plain_now_ms(u), .unknown = unknown};
-  bson_iter_t it, stages;
+  bson_iter_t stages;
   mongoc_cursor_t *cursor = NULL;
-  if (bson_iter_init_find(&it, pipeline, "pipeline") ? bson_iter_recurse(&it, &stages)
-                                                     : bson_iter_init(&stages, pipeline))
+  if (bson_iter_init(&stages, pipeline))
     cursor = run(u, &s, collection, &stages, &docs);
   if (!cursor)
     cursor = cursor_of(u, collection, unknown, &docs);

@@ -2,7 +2,6 @@
 
 #include <string.h>
 
-#include "base/clock.h"
 #include "base/mem.h"
 
 /* ---- pieces ---- */
@@ -10,7 +9,7 @@
 bool msg_mongo_is_pipeline(const bson_t *doc) {
   bson_iter_t it;
   return doc && bson_iter_init(&it, doc) && bson_iter_next(&it) &&
-         (strcmp(bson_iter_key(&it), "0") == 0 || strcmp(bson_iter_key(&it), "pipeline") == 0);
+         strcmp(bson_iter_key(&it), "0") == 0;
 }
 
 void msg_mongo_append_item(bson_t *array, uint32_t *n, bson_t *item) {
@@ -27,10 +26,6 @@ bson_t *msg_mongo_join(const char *op, bson_t *a, bson_t *b) {
   return MSG_BSON({Name(op): [Take(a), Take(b)]});
 }
 
-void msg_mongo_append_oids(bson_t *doc, const char *key, const msg_oid *ids, size_t n) {
-  MSG_BSON_APPEND(doc, {Name(key): ObjectIds(ids, n)});
-}
-
 void msg_mongo_append_ids(bson_t *doc, const char *key, const char *op, const msg_oid *ids,
                           size_t n) {
   MSG_BSON_APPEND(doc, {Name(key): {Name(op): ObjectIds(ids, n)}});
@@ -42,34 +37,26 @@ void msg_mongo_append_texts(bson_t *doc, const char *key, const char *op, char *
 }
 
 /* The server turns such an expression into a range of an index. Without memory it matches all. */
-static void append_prefix(bson_t *array, const char *key, const char *starred) {
+static void append_prefix(bson_t *array, const char *starred) {
   msg_str regex = MSG_STR_INIT;
   msg_str_append(&regex, "^");
   msg_mongo_append_quoted(&regex, starred);
   if (!regex.nomem)
     regex.s[regex.n - strlen("\\*")] = '\0';
-  BSON_APPEND_REGEX(array, key, regex.nomem ? "^" : regex.s, "");
+  BSON_APPEND_REGEX(array, "", regex.nomem ? "^" : regex.s, "");
   msg_str_clear(&regex);
 }
 
 void msg_mongo_append_cover(bson_t *doc, const char *key, const msg_texts *cover, bool null) {
-  bson_t in, array;
-  char buffer[16];
-  const char *k;
-  BSON_APPEND_DOCUMENT_BEGIN(doc, key, &in);
-  BSON_APPEND_ARRAY_BEGIN(&in, "$in", &array);
-  for (size_t i = 0; i < cover->n + null; i++) {
-    bson_uint32_to_string((uint32_t)i, &k, buffer, sizeof buffer);
-    const char *star = i < cover->n ? strrchr(cover->at[i], '*') : NULL;
+  msg_auto_bson *names = bson_new(); /* The template numbers these. */
+  for (size_t i = 0; i < cover->n; i++) {
+    const char *star = strrchr(cover->at[i], '*');
     if (star && !star[1])
-      append_prefix(&array, k, cover->at[i]);
-    else if (i < cover->n)
-      BSON_APPEND_UTF8(&array, k, cover->at[i]);
+      append_prefix(names, cover->at[i]);
     else
-      BSON_APPEND_NULL(&array, k);
+      BSON_APPEND_UTF8(names, "", cover->at[i]);
   }
-  bson_append_array_end(&in, &array);
-  bson_append_document_end(doc, &in);
+  MSG_BSON_APPEND(doc, {Name(key): {"$in": [...Doc(names), If(null) null]}});
 }
 
 void msg_mongo_append_alive(bson_t *doc, int64_t now_ms) {
@@ -100,15 +87,6 @@ void msg_mongo_append_there(bson_t *doc) {
 
 void msg_mongo_append_any_topic(bson_t *doc) {
   MSG_BSON_APPEND(doc, {"topic": {"$ne": false}});
-}
-
-void msg_mongo_now_expr(bson_t *out, int64_t plus_ms) {
-  bson_t terms;
-  bson_init(out);
-  BSON_APPEND_ARRAY_BEGIN(out, "$add", &terms);
-  BSON_APPEND_UTF8(&terms, "0", "$$NOW");
-  BSON_APPEND_INT64(&terms, "1", plus_ms + msg_clock_shifted());
-  bson_append_array_end(out, &terms);
 }
 
 bson_t *msg_mongo_waiting_since_expr(void) {

@@ -18,8 +18,6 @@ void msg_mongo_append_item(bson_t *array, uint32_t *n, bson_t *item);
 /** Returns {op: [a, b]} for "$and" or "$or", and destroys both. If one is NULL, it returns the
  *  other. */
 bson_t *msg_mongo_join(const char *op, bson_t *a, bson_t *b);
-/** key: [ids] */
-void msg_mongo_append_oids(bson_t *doc, const char *key, const msg_oid *ids, size_t n);
 /** key: {op: [ids]}, op "$in" or "$nin". */
 void msg_mongo_append_ids(bson_t *doc, const char *key, const char *op, const msg_oid *ids,
                           size_t n);
@@ -43,8 +41,7 @@ void msg_mongo_append_there(bson_t *doc);
 /** Admits every valid topic. The server considers sq_topic and sq_claim only with a condition on
  *  their first key, and then skips from topic to topic. */
 void msg_mongo_append_any_topic(bson_t *doc);
-/** {$add: ["$$NOW", plus]}, to be destroyed. */
-void msg_mongo_now_expr(bson_t *out, int64_t plus_ms);
+
 /** Returns an expression for the time since which a message has been waiting. That is when it was
  *  due, but not before it was sent, and null if it is not due yet. The caller destroys it. */
 bson_t *msg_mongo_waiting_since_expr(void);
