@@ -75,7 +75,7 @@ bson_t *msg_mongo_change_claim(const char *node, const char *token, int64_t leas
                 "limit": Long(max_attempts), "since": Now(0), "until": Now(lease_ms),
                 "lease": "$$REMOVE",
                 "attempts": {"$add": [{"$ifNull": ["$sq.attempts", 0]}, 1]}}]}}},
-    If(mortal) {"$set": Take(outlive(lease_ms))}]);
+    If(mortal) {"$set": Take(mortal ? outlive(lease_ms) : NULL)}]);
 }
 
 bson_t *msg_mongo_change_extend(const char *mark, const msg_settle *how) {

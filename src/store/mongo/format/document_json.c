@@ -30,20 +30,6 @@ static bool is_bson_string(const char *s, size_t n) {
   return true;
 }
 
-static void skip_space(msg_json_reader *r) {
-  while (*r->at == ' ' || *r->at == '\t' || *r->at == '\n' || *r->at == '\r')
-    r->at++;
-}
-
-bool msg_mongo_json_take(msg_json_reader *r, const char *token) {
-  skip_space(r);
-  size_t n = 0;
-  while (token[n] && r->at[n] == token[n])
-    n++;
-  r->at += token[n] ? 0 : n;
-  return !token[n];
-}
-
 static unsigned hex4(msg_json_reader *r) {
   unsigned v = 0;
   for (int i = 0; i < 4; i++) {
@@ -118,7 +104,7 @@ static void unescape(msg_json_reader *r, msg_str *out) {
 
 /* A string without escapes needs no memory, so a template cannot fail for the lack of it. */
 static void read_string(msg_json_reader *r, msg_json_string *out) {
-  if (!msg_mongo_json_take(r, "\"")) {
+  if (!msg_mongo_json_take(r, '"')) {
     r->failed = true;
     return;
   }
@@ -191,6 +177,13 @@ static void read_number(msg_json_reader *r, bson_t *doc, const char *key, int le
   r->at += n;
 }
 
+bool msg_mongo_json_take_word(msg_json_reader *r, const char *word) {
+  if (msg_mongo_json_peek(r) != *word || strncmp(r->at, word, strlen(word)) != 0)
+    return false;
+  r->at += strlen(word);
+  return true;
+}
+
 void msg_mongo_json_read_key(msg_json_reader *r, msg_json_container *to, msg_json_string *key) {
   if (to->is_array) {
     key->n = (int)bson_uint32_to_string(to->n++, &key->s, key->digits, sizeof key->digits);
@@ -199,19 +192,19 @@ void msg_mongo_json_read_key(msg_json_reader *r, msg_json_container *to, msg_jso
   read_string(r, key);
   if (key->n == 0)
     refuse(r, "an empty key"); /* libmongoc would refuse the whole batch for it. */
-  else if (memchr(key->s, 0, (size_t)key->n))
+  else if (key->unescaped.s && memchr(key->s, 0, (size_t)key->n))
     refuse(r, "a key with a NUL character");
-  r->failed = r->failed || !msg_mongo_json_take(r, ":");
+  r->failed = r->failed || !msg_mongo_json_take(r, ':');
 }
 
 void msg_mongo_json_read_items(msg_json_reader *r, msg_json_container *to) {
-  const char *close = to->is_array ? "]" : "}";
-  r->failed = r->failed || !msg_mongo_json_take(r, to->is_array ? "[" : "{");
+  const char close = to->is_array ? ']' : '}';
+  r->failed = r->failed || !msg_mongo_json_take(r, to->is_array ? '[' : '{');
   if (r->failed || msg_mongo_json_take(r, close))
     return;
   do
     r->read_item(r, to);
-  while (!r->failed && msg_mongo_json_take(r, ","));
+  while (!r->failed && msg_mongo_json_take(r, ','));
   r->failed = r->failed || !msg_mongo_json_take(r, close);
 }
 
@@ -224,11 +217,11 @@ static void read_text(msg_json_reader *r, bson_t *doc, const char *key, int len)
 }
 
 static void read_word(msg_json_reader *r, bson_t *doc, const char *key, int len) {
-  if (msg_mongo_json_take(r, "true"))
+  if (msg_mongo_json_take_word(r, "true"))
     bson_append_bool(doc, key, len, true);
-  else if (msg_mongo_json_take(r, "false"))
+  else if (msg_mongo_json_take_word(r, "false"))
     bson_append_bool(doc, key, len, false);
-  else if (msg_mongo_json_take(r, "null"))
+  else if (msg_mongo_json_take_word(r, "null"))
     bson_append_null(doc, key, len);
   else
     read_number(r, doc, key, len);
@@ -237,18 +230,18 @@ static void read_word(msg_json_reader *r, bson_t *doc, const char *key, int len)
 void msg_mongo_json_read_value(msg_json_reader *r, msg_json_container *to,
                                const msg_json_string *key) {
   bson_t child;
-  skip_space(r);
+  const char next = msg_mongo_json_peek(r);
   if (to->depth > DEPTH_MAX) {
     refuse(r, "more than 80 levels of nesting");
-  } else if (*r->at == '{') {
+  } else if (next == '{') {
     bson_append_document_begin(to->doc, key->s, key->n, &child);
     msg_mongo_json_read_items(r, &(msg_json_container){&child, false, 0, to->depth + 1});
     bson_append_document_end(to->doc, &child);
-  } else if (*r->at == '[') {
+  } else if (next == '[') {
     bson_append_array_begin(to->doc, key->s, key->n, &child);
     msg_mongo_json_read_items(r, &(msg_json_container){&child, true, 0, to->depth + 1});
     bson_append_array_end(to->doc, &child);
-  } else if (*r->at == '"') {
+  } else if (next == '"') {
     read_text(r, to->doc, key->s, key->n);
   } else {
     read_word(r, to->doc, key->s, key->n);
@@ -265,12 +258,10 @@ static void read_item(msg_json_reader *r, msg_json_container *to) {
 
 int msg_mongo_json_append(bson_t *doc, const char *key, const char *text, msg_err *err) {
   msg_json_reader r = {.at = text, .read_item = read_item};
-  skip_space(&r);
-  r.failed = *r.at != '{' && *r.at != '[';
+  r.failed = msg_mongo_json_peek(&r) != '{' && *r.at != '[';
   if (!r.failed)
     msg_mongo_json_read_value(&r, &(msg_json_container){.doc = doc},
                               &(msg_json_string){.s = key, .n = -1});
-  skip_space(&r);
   if (r.nomem)
     return msg_err_nomem(err);
   if (r.problem)
@@ -278,7 +269,7 @@ int msg_mongo_json_append(bson_t *doc, const char *key, const char *text, msg_er
                        "%s has %s, which MongoDB cannot keep: change it, or send this JSON as the "
                        "value: %s",
                        strcmp(key, "map_value") == 0 ? "map" : key, r.problem, msg_show(text).s);
-  if (r.failed || *r.at)
+  if (r.failed || msg_mongo_json_peek(&r))
     return msg_err_set(err, MSG_INVALID, "%s is no JSON object or array that MongoDB can keep: %s",
                        key, msg_show(text).s);
   return MSG_OK;

@@ -29,8 +29,21 @@ typedef struct msg_json_reader {
   const char *problem; /* This says why well-formed JSON was refused, or is NULL. */
 } msg_json_reader;
 
-/** Skips white space. If `token` comes next, this skips it too and returns true. */
-bool msg_mongo_json_take(msg_json_reader *r, const char *token);
+/** Skips white space, and returns the next character. */
+static inline char msg_mongo_json_peek(msg_json_reader *r) {
+  while (*r->at == ' ' || *r->at == '\t' || *r->at == '\n' || *r->at == '\r')
+    r->at++;
+  return *r->at;
+}
+
+/** If `c` is that character, this skips it too and returns true. */
+static inline bool msg_mongo_json_take(msg_json_reader *r, char c) {
+  const bool is_next = msg_mongo_json_peek(r) == c;
+  r->at += is_next;
+  return is_next;
+}
+
+bool msg_mongo_json_take_word(msg_json_reader *r, const char *word);
 /** Reads an object or an array, whichever `to` is, and adds its items to `to`. */
 void msg_mongo_json_read_items(msg_json_reader *r, msg_json_container *to);
 /** Reads a member's key and colon, or numbers an element. *key must be zeroed. */

@@ -34,8 +34,8 @@ static const char *skip_argument(const char *at) {
 
 /* Returns the next value if the template has reached its placeholder, and otherwise NULL. */
 static const msg_template_value *take_placeholder(reader *r) {
-  if (r->next->kind == MSG_TEMPLATE_END ||
-      !msg_mongo_json_take(&r->json, PLACEHOLDERS[r->next->kind]))
+  const char *name = PLACEHOLDERS[r->next->kind];
+  if (!name || msg_mongo_json_peek(&r->json) != *name || !msg_mongo_json_take_word(&r->json, name))
     return NULL;
   r->json.at = skip_argument(r->json.at);
   return r->next++;
@@ -120,7 +120,7 @@ static void read_key_and_value(reader *r, msg_json_container *to) {
   const msg_template_value *v = to->is_array ? NULL : take_placeholder(r);
   if (v) {
     key = (msg_json_string){.s = r->skips ? "skipped" : v->text, .n = -1};
-    r->json.failed = v->kind != MSG_TEMPLATE_NAME || !msg_mongo_json_take(&r->json, ":");
+    r->json.failed = v->kind != MSG_TEMPLATE_NAME || !msg_mongo_json_take(&r->json, ':');
   } else {
     msg_mongo_json_read_key(&r->json, to, &key);
   }
@@ -128,7 +128,8 @@ static void read_key_and_value(reader *r, msg_json_container *to) {
     msg_mongo_json_read_value(&r->json, to, &key);
   else if (!r->json.failed && !r->skips)
     append_value(r, to->doc, &key, v);
-  msg_str_clear(&key.unescaped);
+  if (key.unescaped.s)
+    msg_str_clear(&key.unescaped);
 }
 
 static void read_item(msg_json_reader *json, msg_json_container *to) {
@@ -142,7 +143,7 @@ static void read_item(msg_json_reader *json, msg_json_container *to) {
     read_item(json, &(msg_json_container){.doc = &dropped, .is_array = to->is_array});
     r->skips = skipped;
     bson_destroy(&dropped);
-  } else if (msg_mongo_json_take(json, "...")) {
+  } else if (msg_mongo_json_peek(json) == '.' && msg_mongo_json_take_word(json, "...")) {
     read_spread(r, to);
   } else {
     read_key_and_value(r, to);
