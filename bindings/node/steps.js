@@ -14,6 +14,12 @@ const { checkCallback, checkCallbackResult, isPromise, NamedSnooze, Snooze } = r
  * @property {boolean} [isComplete] The function has ended before any abort, and has no commit callback.
  * @property {Error} [refusal] The function has called another step. It fails even if it catches this error.
  */
+/**
+ * @typedef {object} Deadline The end of a sleep or a wait.
+ * @property {number} time
+ * @property {Promise<number>} [recorded] An async handler's step is still recording `time`. This gives the time
+ *   that counts, which differs if the record of an earlier attempt arrives first.
+ */
 
 const MAX_NAME_BYTES = 255;
 const MAX_SIGNAL_NAME_BYTES = 200;
@@ -38,12 +44,12 @@ class StepPromise extends Promise {
 }
 
 /**
- * Returns a promise of `result` that also waits for the step `first`. A failure of either has ended the attempt.
- * @param {unknown} first
+ * Returns a promise of `result` that may stay without an await, because a failure has already ended the attempt.
  * @param {unknown} result
+ * @returns {Promise<any>}
  */
-function after(first, result) {
-  const promise = new StepPromise((resolve) => resolve(Promise.all([first, result]).then(([, value]) => value)));
+function awaitable(result) {
+  const promise = new StepPromise((resolve) => resolve(result));
   Promise.prototype.then.call(promise, undefined, () => {});
   return promise;
 }
@@ -112,9 +118,14 @@ class Steps {
    * @param {number | string | Date} until
    */
   sleep(name, until) {
-    const { deadline, recorded } = this.#storeDeadline(name, until, "Sleep");
-    if (deadline > Date.now()) throw this.#end(new NamedSnooze(deadline, { sleep: name }));
-    return this.#attempt.transaction ? undefined : after(recorded, undefined);
+    const deadline = this.#storeDeadline(name, until, "Sleep");
+    /** @param {Deadline} current */
+    const snoozeUnlessOver = (current) => {
+      if (current.time > Date.now()) throw this.#snooze(current, { sleep: name });
+    };
+    snoozeUnlessOver(deadline);
+    if (this.#attempt.transaction) return undefined;
+    return awaitable(deadline.recorded?.then((time) => snoozeUnlessOver({ time })));
   }
 
   /**
@@ -127,46 +138,65 @@ class Steps {
     if (this.#waits.has(signal)) {
       throw this.#end(new Error(`The job has already waited for '${signal}'. In a loop, put the round into the name.`));
     }
-    const { deadline, recorded } = this.#storeDeadline(`signal:${signal}:deadline`, timeoutMs ?? NO_TIMEOUT, "Wait");
+    const deadline = this.#storeDeadline(`signal:${signal}:deadline`, timeoutMs ?? NO_TIMEOUT, "Wait");
     const outcome = this.#outcomeOfWait(signal, deadline);
-    this.#waits.set(signal, this.#attempt.transaction ? outcome : after(recorded, outcome));
+    this.#waits.set(signal, this.#attempt.transaction ? outcome : awaitable(outcome));
     return this.#waits.get(signal);
   }
 
   /**
    * @param {string} signal
-   * @param {number} deadline
+   * @param {Deadline} deadline
    */
   #outcomeOfWait(signal, deadline) {
     const name = `signal:${signal}:outcome`;
     const stored = this.#guard(() => this.#lookUp(name));
     if (stored) return stored.result;
-    const outcome = () => {
-      const isOver = deadline <= Date.now();
+    /** @param {Deadline} current */
+    const outcome = (current) => {
+      const isOver = current.time <= Date.now();
       const found = this.#guard(() => this.#lookUp(signal, LOOK_UP_SIGNAL));
-      if (!found && !isOver) throw this.#end(new NamedSnooze(deadline, { signal }));
+      if (!found && !isOver) throw this.#snooze(current, { signal });
       return found ? found.result : null;
     };
-    outcome(); // The step reads again, because this may see a signal that an ORM's transaction then rolls back.
-    return this.#start({ name }, outcome, false);
+    outcome(deadline); // The step reads again, because this may see a signal that an ORM's transaction then rolls back.
+    const { recorded } = deadline;
+    if (!recorded) return this.#start({ name }, () => outcome(deadline), false);
+    return this.#start({ name }, () => recorded.then((time) => () => outcome({ time })), true);
   }
 
   /**
-   * Returns the stored deadline of a sleep or a wait. Without one, `recorded` is the step that records it.
+   * Ends the attempt until the deadline, and returns the error to throw.
+   * @param {Deadline} deadline
+   * @param {{signal?: string, sleep?: string}} names
+   */
+  #snooze({ time, recorded }, names) {
+    recorded?.then((stored) => stored === time || this.#end(new NamedSnooze(stored, names)), () => {});
+    return this.#end(new NamedSnooze(time, names));
+  }
+
+  /**
+   * Returns the stored deadline of a sleep or a wait. Without one, it starts the step that records `until`.
    * @param {string} name
    * @param {number | string | Date} until
    * @param {"Sleep" | "Wait"} kind
-   * @returns {{deadline: number, recorded: unknown}}
+   * @returns {Deadline}
    */
   #storeDeadline(name, until, kind) {
+    /** @param {any} time */
+    const checked = (time) => {
+      if (Number.isInteger(time) && !Number.isNaN(new Date(time).getTime())) return time;
+      const advice = "Give it a finite time, and a name of its own.";
+      throw this.#end(new RangeError(`${kind} '${name}' has no valid deadline. ${advice}`));
+    };
     return this.#guard(() => {
       this.#check(name);
       const stored = this.#lookUp(name);
-      const time = stored ? stored.result : this.#deadlineOf(`The time of ${kind.toLowerCase()} '${name}'`, until);
-      if (!Number.isInteger(time) || Number.isNaN(new Date(time).getTime())) {
-        throw new RangeError(`${kind} '${name}' has no valid deadline. Give it a finite time, and a name of its own.`);
-      }
-      return { deadline: time, recorded: stored || this.#start({ name }, () => time, false) };
+      if (stored) return { time: checked(stored.result) };
+      const time = checked(this.#deadlineOf(`The time of ${kind.toLowerCase()} '${name}'`, until));
+      const result = this.#start({ name }, () => time, false);
+      if (!isPromise(result)) return { time: checked(result) };
+      return { time, recorded: awaitable(result.then(checked, (error) => Promise.reject(this.#end(error)))) };
     });
   }
 
@@ -432,7 +462,22 @@ class Steps {
       return { result: transaction.commitStep(() => currentStep.run(step, call), record) };
     } catch (error) {
       // Only the function's own error is the handler's to catch.
-      return { error: hasReturned ? this.#end(error) : error };
+      return hasReturned ? this.#adoptOrEnd(step, error) : { error };
+    }
+  }
+
+  /**
+   * Handles a step whose commit has failed and was rolled back. On MongoDB, the record of an earlier attempt can
+   * arrive while the step runs, and that first result counts. Any other error ends the attempt.
+   * @param {Step} step
+   * @param {unknown} error
+   */
+  #adoptOrEnd({ name }, error) {
+    try {
+      const stored = String(error).includes("msg: EXISTS") && this.#lookUp(name);
+      return stored || { error: this.#end(error) };
+    } catch (lookUpError) {
+      return { error: this.#end(lookUpError) };
     }
   }
 

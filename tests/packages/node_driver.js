@@ -1,8 +1,8 @@
 // Gives the tests one way to use the driver that $MSG_DRIVER names. The default is better-sqlite3.
-// It also lets them move the clock of tests/support/clock.py.
+// It also lets them move the clock of tests/support/clock.py, and record a step as an earlier attempt would.
 "use strict";
 const fs = require("node:fs");
-const { getLoadablePath } = require("sqlite-msg");
+const { getLoadablePath, load } = require("sqlite-msg");
 
 const DRIVERS = {
   "better-sqlite3": () => ({
@@ -30,6 +30,7 @@ const CODES = { 5: "SQLITE_BUSY", 8: "SQLITE_READONLY", 13: "SQLITE_FULL", 19: "
 
 const name = process.env.MSG_DRIVER ?? "better-sqlite3";
 const driver = DRIVERS[name]();
+const open = (file, options = driver.options) => new driver.Database(file, options);
 
 // A released library has no controllable clock, so there the tests wait out a short lease in real time.
 const hasClock = fs.readFileSync(getLoadablePath()).includes("MSG_TEST_CLOCK");
@@ -70,14 +71,44 @@ function advance(t, ms) {
   skip(ms);
 }
 
+/**
+ * Stores `result` for the step `step` from another file, after the worker on `db` has found no such step.
+ * That happens `before` the worker's own "INSERT", or its "COMMIT". Call this before `db` has recorded any step.
+ */
+function recordLate(db, { step, result, before = "INSERT" }, target, settings) {
+  function record(id, token) {
+    const other = open(":memory:");
+    load(other, target, settings);
+    const sql = "INSERT INTO msg_steps(id, token, name, result) VALUES (?, ?, ?, ? ->> '$')";
+    other.prepare(sql).run(id, token, step, JSON.stringify(result));
+    other.close();
+  }
+  const prepare = db.prepare.bind(db);
+  db.prepare = (sql) => {
+    const statement = prepare(sql);
+    for (const method of sql.startsWith("INSERT INTO msg_steps") ? ["run", "all"] : []) {
+      const insert = statement[method].bind(statement);
+      statement[method] = (...parameters) => {
+        const [id, token, inserted] = parameters.flat();
+        if (inserted === step && before === "INSERT") record(id, token);
+        const rows = insert(...parameters);
+        if (inserted === step && before === "COMMIT") record(id, token);
+        return rows;
+      };
+    }
+    return statement;
+  };
+}
+
 module.exports = {
   ...driver,
   LEASE_MS,
   advance,
   block,
+  recordLate,
   skip,
   skipOwnClock,
   name,
-  open: (file, options = driver.options) => new driver.Database(file, options),
+  open,
   codeOf: (error) => CODES[error.errcode & 0xff] ?? error.code,
 };

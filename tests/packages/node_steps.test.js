@@ -8,12 +8,13 @@ const { once } = require("node:events");
 const { afterEach, beforeEach, test } = require("node:test");
 const { setTimeout: sleep } = require("node:timers/promises");
 const msg = require("sqlite-msg");
-const { LEASE_MS, block, codeOf, inTransaction, open, skip } = require("./node_driver.js");
+const { LEASE_MS, block, codeOf, inTransaction, open, recordLate, skip } = require("./node_driver.js");
 
 const target = process.env.MSG_TEST_TARGET;
 const isLocal = target === "local";
 const runsAll = Boolean(process.env.MSG_SLOW_TESTS);
 const slowTest = runsAll ? test : test.skip;
+const serverTest = isLocal ? test.skip : test;
 const PATIENCE_MS = 120_000;
 // `other` is a second connection, which sees only what is committed.
 let db, other, topic, errors;
@@ -36,6 +37,7 @@ const jobs = (what) => column(`SELECT ${what} FROM msg_jobs WHERE topic = ? ORDE
 const enqueue = (maxAttempts = 1) => msg.enqueue(db, topic, 1, { maxAttempts });
 const run = (handler, options) =>
   new msg.Worker(db, topic, handler, { idleMs: 0, onError: (e) => errors.push(e), ...options }).run();
+const arriveLate = (late) => recordLate(db, late, target, { queue: "steps" });
 const fail = (message) => {
   throw new Error(message);
 };
@@ -108,6 +110,44 @@ for (const [kind, handlerOf] of Object.entries(KINDS)) {
     assertErrors();
     assert.deepEqual(seen, [[false, null], [false, null], { by: 7 }]);
     assert.equal(msg.status(other, id).wait.sleep, "rest");
+  });
+
+  for (const before of ["INSERT", "COMMIT"]) {
+    serverTest(`a step adopts a late record that arrives before its ${before}: ${kind}`, async () => {
+      enqueue();
+      arriveLate({ step: "charge", result: "first", before });
+      const handler = handlerOf(function* (job, as) {
+        yield job.step("ship", as(write), yield job.step("charge", as(write), "second"));
+      });
+      assert.equal(await run(handler), 1, errors.at(-1));
+      assert.deepEqual(written(), ["first"]);
+    });
+  }
+
+  for (const [method, step] of [["sleep", "go"], ["wait", "signal:go:deadline"]]) {
+    for (const until of [0, "1h"]) {
+      serverTest(`a ${method} of ${until} adopts a late record of its deadline: ${kind}`, async () => {
+        const id = enqueue();
+        const deadline = Date.now() + 1_800_000;
+        arriveLate({ step, result: deadline });
+        await run(handlerOf(function* (job) {
+          yield job[method]("go", until);
+          fail("The handler has gone on.");
+        }));
+        assertErrors();
+        assert.deepEqual(steps(id), [step]);
+        assert.deepEqual(jobs(`abs(deliver_at - ${deadline}) < ${PATIENCE_MS}`), [1]); // The snooze itself takes time.
+      });
+    }
+  }
+
+  serverTest(`a sleep refuses a late record that is no deadline: ${kind}`, async () => {
+    enqueue();
+    arriveLate({ step: "rest", result: "receipt" });
+    await run(handlerOf(function* (job) {
+      yield job.sleep("rest", "1h");
+    }));
+    assertErrors(/Sleep 'rest' has no valid deadline/);
   });
 
   test(`a result is the same on the first run and on a replay: ${kind}`, async () => {

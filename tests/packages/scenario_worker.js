@@ -4,7 +4,7 @@ const { once } = require("node:events");
 const fs = require("node:fs");
 const { setTimeout: sleep } = require("node:timers/promises");
 const msg = require("sqlite-msg");
-const { block, open, skipOwnClock } = require("./node_driver.js");
+const { block, open, recordLate, skipOwnClock } = require("./node_driver.js");
 
 const spec = JSON.parse(process.argv[2]);
 
@@ -18,6 +18,7 @@ function connect() {
 const db = connect();
 const other = connect();
 db.exec("PRAGMA foreign_keys = on");
+if (spec.late) recordLate(db, spec.late, spec.target);
 
 /** Waits while test_scenarios.py moves the clock or begins an outage. */
 function linger() {
@@ -47,7 +48,8 @@ function complete(job, end) {
 }
 
 const write = (job) => void db.prepare("INSERT INTO done VALUES (?)").run(job.value);
-const effect = (job) => fs.appendFileSync(`${spec.file}.effects`, `${job.value}\n`);
+const note = (value) => fs.appendFileSync(`${spec.file}.effects`, `${value}\n`);
+const effect = (job) => note(job.value);
 const charge = (job) => effect(job) ?? write;
 const awaitSignal = ({ signal }) => signal.aborted || once(signal, "abort");
 let hasSnoozed = false;
@@ -66,6 +68,7 @@ const BEFORE_TRANSACTION = {
   outage: linger,
   signal: (job) => msg.signal(other, job.id, "go"),
   step: (job) => job.step("charge", async () => charge(job)),
+  noted_step: (job) => BEFORE_TRANSACTION.step(job).then(note),
   partial_step: (job) => job.step("pages", async () => (await awaitSignal(job)) && write),
   unstorable_step: (job) => job.step("tags", async () => new Set([1])),
   step_beside_failure: (job) =>
@@ -77,6 +80,7 @@ const BEFORE_TRANSACTION = {
   long_sleep: (job) => job.sleep("rest", "1h"),
   past_sleep: (job) => job.sleep("rest", 0),
   wait: (job) => job.wait("go", "1h"),
+  noted_wait: (job) => job.wait("go", 0).then(note),
   caught_wait: (job) => (async () => job.wait("go"))().catch(() => {}),
   complete: (job) => complete(job, "COMMIT"),
   undone_complete: (job) => complete(job, "ROLLBACK"),

@@ -95,9 +95,37 @@ def await_signal(job):
         time.sleep(0.01)
 
 
-def effect(job):
+def note(value):
     with open(f"{spec['file']}.effects", "a") as file:
-        print(job.value, file=file)
+        print(value, file=file)
+
+
+def effect(job):
+    note(job.value)
+
+
+def noted(result):
+    async def later():
+        note(await result)
+
+    return later() if inspect.isawaitable(result) else note(result)
+
+
+def record_late(job, db, step, result, before="INSERT"):
+    """Stores a step from another file, after the worker has found no such step. `before` is the worker's statement."""
+
+    def trace(sql):
+        nonlocal is_inserting
+        is_inserting |= sql.startswith("INSERT INTO msg_steps") and f"'{step}'" in sql
+        if is_inserting and sql.startswith(before):
+            is_inserting = False
+            with closing(sqlite3.connect(":memory:", isolation_level=None)) as other:
+                msg.load(other, spec["target"])
+                insert = "INSERT INTO msg_steps(id, token, name, result) VALUES (?, ?, ?, ?)"
+                other.execute(insert, [job.id, job.token, step, result])
+
+    is_inserting = False
+    db.set_trace_callback(trace)
 
 
 def wrap(action):
@@ -166,6 +194,7 @@ def use_job(step, job, real, db):
 
     actions = {
         "step": lambda: real.step("charge", charge),
+        "noted_step": lambda: noted(real.step("charge", charge)),
         "partial_step": lambda: real.step("pages", stop_early),
         "unstorable_step": lambda: real.step("tags", lambda: {1}),
         "step_beside_failure": fail_beside_step,
@@ -174,10 +203,13 @@ def use_job(step, job, real, db):
         "long_sleep": lambda: real.sleep("rest", "1h"),
         "past_sleep": lambda: real.sleep("rest", 0),
         "wait": lambda: real.wait("go", "1h"),
+        "noted_wait": lambda: noted(real.wait("go", 0)),
         "caught_wait": caught_wait,
         "complete": lambda: complete(job, real, sqlite3.Connection.commit),
         "undone_complete": lambda: complete(job, real, sqlite3.Connection.rollback),
     }
+    if spec["late"]:
+        record_late(job, db, **spec["late"])
     returned = actions[step]()
     return returned if inspect.isawaitable(returned) else None
 

@@ -8,6 +8,9 @@ options     The worker's options.
 outlasts_lease   The clock moves beyond the lease: during the step "linger" or "hang", during "pause" with
             the process stopped, or after "kill". Such a scenario runs alone, because all share the clock.
 deliveries  The worker stops after this many. The default is the number of jobs.
+deliveries_of   The number for a kind of worker that needs another.
+late        The record of an earlier attempt reaches MongoDB while the worker runs this `step`. It has the `result`,
+            and arrives `before` the worker's "INSERT", which is the default, or its "COMMIT".
 max_attempts, rate_per_s   The topic's policy.
 on_full     The policy of the topic that "send" sends to, which is then full.
 only        The workers that have what the scenario uses. The default is all.
@@ -75,7 +78,8 @@ class Scenarios(Case):
         chosen = {name: scenario for name, scenario in SCENARIOS.items() if kind not in scenario.get("except", {})}
         for name, scenario in list(chosen.items()):
             options = scenario.get("options", {})
-            if kind not in scenario.get("only", [kind]) or (self.target == "local" and outages_of(scenario)):
+            needs_server = outages_of(scenario) or "late" in scenario
+            if kind not in scenario.get("only", [kind]) or (self.target == "local" and needs_server):
                 del chosen[name]
             elif kind not in WITH_BATCH:
                 if "batch" in options:
@@ -108,8 +112,9 @@ class Scenarios(Case):
             spec = {"file": str(file), "target": (proxy or self).target, "topic": topic, "jobs": scenario["jobs"]}
             lease = {"lease_ms": LEASE_MS} if scenario.get("outlasts_lease") else {}
             spec["options"] = scenario.get("options", {}) | lease
-            spec["deliveries"] = scenario.get("deliveries", len(scenario["jobs"]))
-            spec["max_attempts"] = scenario.get("max_attempts")
+            deliveries = scenario.get("deliveries", len(scenario["jobs"]))
+            spec["deliveries"] = scenario.get("deliveries_of", {}).get(kind, deliveries)
+            spec["max_attempts"], spec["late"] = scenario.get("max_attempts"), scenario.get("late")
             ended = self.run_worker(db, command, spec, proxy)
             output = ended.stdout + ended.stderr
             self.assertEqual(ended.returncode, expected["exit"], output)
