@@ -13,6 +13,7 @@
 #include "support/host.h"
 
 enum { MESSAGES = 160, QUERIES = 1000, RUNS = 6, PARAMETERS = 12, TEXT = 8192 };
+enum { REFUSAL = PARAMETERS + 1 };
 
 #define COLUMNS                                                                                    \
   "id, topic, value, msg, map, additional, sender, sender_host, recipients, in_answer_to, "        \
@@ -94,7 +95,7 @@ struct query {
   size_t n;
   int parameters;        /* ?1.. */
   bool ordered;          /* the order of rows is part of the result */
-  char bad_bounds[TEXT]; /* These terms are true if a time's bound is a blob or a text. */
+  char bad_bounds[TEXT]; /* note_bound adds a term for each bound of a time column. */
 };
 
 static void put(struct query *q, const char *format, ...) __attribute__((format(printf, 2, 3)));
@@ -202,11 +203,16 @@ static void put_list(struct query *q, bool text) {
   put(q, ")");
 }
 
-/* Notes that the text from `start` on is a bound of the column. */
+/* Notes that the text from `start` on is a bound of the column. The new term is true if that bound
+ * is not a number, and the error in the parameter REFUSAL names it. */
 static void note_bound(struct query *q, const char *column, size_t start) {
   size_t n = strlen(q->bad_bounds);
+  const char *bound = q->text + start;
   if (strstr("deliver_at timestamp until", column))
-    snprintf(q->bad_bounds + n, TEXT - n, " OR CAST(9e999 AS REAL) < %.80s", q->text + start);
+    snprintf(q->bad_bounds + n, TEXT - n,
+             " OR CAST(9e999 AS REAL) < %.80s AND instr(?%d, 'a time column is compared with ' ||"
+             " iif(typeof(%.80s) = 'blob', 'a blob', 'the text ' || quote(%.80s)))",
+             bound, REFUSAL, bound, bound);
 }
 
 /* outer: a table whose columns may be compared with, or NULL. */
@@ -459,18 +465,17 @@ static int by_text(const void *a, const void *b) {
   return strcmp(*(char *const *)a, *(char *const *)b);
 }
 
-/* Returns false if the table has refused to compare a time with a value that is not a number. */
-static bool run(sqlite3_stmt *stmt, struct rows *out, bool ordered) {
+/* Returns NULL, or the statement's error, which the caller frees with sqlite3_free. */
+static char *run(sqlite3_stmt *stmt, struct rows *out, bool ordered) {
   int rc;
   while ((rc = sqlite3_step(stmt)) == SQLITE_ROW)
     add_row(out, stmt);
-  const char *error = sqlite3_errmsg(sqlite3_db_handle(stmt));
-  if (rc != SQLITE_DONE && !strstr(error, "a time column is compared with"))
-    fail_msg("%s: %s", sqlite3_expanded_sql(stmt), error);
+  char *error =
+      rc == SQLITE_DONE ? NULL : sqlite3_mprintf("%s", sqlite3_errmsg(sqlite3_db_handle(stmt)));
   sqlite3_reset(stmt);
   if (!ordered && out->n)
     qsort(out->at, (size_t)out->n, sizeof *out->at, by_text);
-  return rc == SQLITE_DONE;
+  return error;
 }
 
 static void rows_free(struct rows *r) {
@@ -489,15 +494,15 @@ static void print_plan(sqlite3 *db, sqlite3_stmt *of) {
   sqlite3_free(sql);
 }
 
-/* Returns false if the table has refused the statement. */
-static bool compare(sqlite3 *db, sqlite3_stmt *a, sqlite3_stmt *b, bool ordered) {
+/* Returns what run() returns for the table. */
+static char *compare(sqlite3 *db, sqlite3_stmt *a, sqlite3_stmt *b, bool ordered) {
   struct rows x = {0}, y = {0};
-  bool has_run = run(a, &x, ordered);
-  assert_true(run(b, &y, ordered));
+  char *error = run(a, &x, ordered);
+  assert_null(run(b, &y, ordered));
   bool same = x.n == y.n;
   for (int i = 0; same && i < x.n; i++)
     same = strcmp(x.at[i], y.at[i]) == 0;
-  if (has_run && !same) {
+  if (!error && !same) {
     char *sql = sqlite3_expanded_sql(a);
     print_plan(db, a);
     for (int i = 0; i < x.n || i < y.n; i++)
@@ -507,7 +512,7 @@ static bool compare(sqlite3 *db, sqlite3_stmt *a, sqlite3_stmt *b, bool ordered)
   }
   rows_free(&x);
   rows_free(&y);
-  return has_run;
+  return error;
 }
 
 /* How much was left to the store, so that the test does not pass by pushing nothing. */
@@ -563,12 +568,15 @@ static void same_rows_as_a_full_scan(void **state) {
     for (int run_ = 0; run_ < (q.parameters ? RUNS : 1); run_++) {
       bind(a, b, bad, q.parameters, values);
       c.runs++;
-      if (compare(db, a, b, q.ordered))
+      char *error = compare(db, a, b, q.ordered);
+      if (!error)
         continue;
       c.refusals++;
+      sqlite3_bind_text(bad, REFUSAL, error, -1, SQLITE_TRANSIENT);
       if (sqlite3_step(bad) != SQLITE_ROW)
-        fail_msg("the table refuses bounds that are numbers: %s", sqlite3_expanded_sql(a));
+        fail_msg("No bound of %s deserves this error: %s", sqlite3_expanded_sql(a), error);
       sqlite3_reset(bad);
+      sqlite3_free(error);
     }
     sqlite3_finalize(bad);
     sqlite3_finalize(a);
@@ -578,7 +586,7 @@ static void same_rows_as_a_full_scan(void **state) {
   print_message("plans with terms %d, lists %d, limit %d, order %d\n", c.terms, c.lists, c.limits,
                 c.orders);
   print_message("%d of %d runs refused\n", c.refusals, c.runs);
-  assert_true(c.refusals < c.runs / 5);
+  assert_true(c.refusals > 0 && c.refusals < c.runs / 5);
   assert_true(c.terms > QUERIES / 2 && c.lists > 50 && c.limits > 20 && c.orders > 100);
   host_close(db);
 }
