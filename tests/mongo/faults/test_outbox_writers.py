@@ -2,12 +2,14 @@
 
 # test-labels: one-layout
 import sqlite3
+from collections import Counter
 
 from harness import OwnServer, clock, main, support, until
 
 PATIENT = {"write_timeout_ms": 120000}
 # One delivery is held, and the next takes the rest. A relay that takes over can save one, and a late one can add one.
 SHARED_DELIVERIES = (1, 2, 3)
+CLAIM = "SELECT id, token FROM msg_claim('t', 1, '1h')"
 
 
 class Writers(OwnServer):
@@ -18,11 +20,24 @@ class Writers(OwnServer):
         self.other = self.db(path=self.path + ".other")
         self.other.enqueue("t", 0)  # This creates the collection and its indexes.
 
-    def deliveries(self):
-        """Counts the transactions that have written a receipt. Each process's sweep can commit others at any time."""
-        ids = [{field: {"$gt": "outbox:", "$lt": "outbox;"}} for field in ("o._id", "o2._id")]
-        receipt = {"ns": f"{self.database}.msg_keys", "$or": ids}
-        return len(self.admin.find("local", "oplog.rs", {"o.applyOps": {"$elemMatch": receipt}}))
+    def transactions(self):
+        """Counts the committed transactions: all, those that wrote a receipt, and those that decided about the set."""
+
+        def writing(key):
+            write = {"ns": f"{self.database}.msg_keys", "$or": [{"o._id": key}, {"o2._id": key}]}
+            return len(self.admin.find("local", "oplog.rs", {"o.applyOps": {"$elemMatch": write}}))
+
+        # The total is read first, so that a decision that commits meanwhile cannot pass for another transaction.
+        total = self.admin.run("admin", {"serverStatus": 1})["transactions"]["totalCommitted"]
+        receipt = {"$gt": "outbox:", "$lt": "outbox;"}
+        return Counter(total=total, deliveries=writing(receipt), decisions=writing({"set": "s"}))
+
+    def assert_transactions(self, before, deliveries, sweeps=0):
+        """Bounds all transactions since `before`. The relay and `sweeps` processes may each decide once about a set."""
+        new = self.transactions() - before
+        self.assertIn(new["deliveries"], deliveries)
+        self.assertLessEqual(new["decisions"], 1 + sweeps)
+        self.assertLessEqual(new["total"] - new["decisions"], max(deliveries))
 
     def rows(self):
         return self.file.execute("SELECT count(*) FROM app").fetchall()[0][0]
@@ -55,12 +70,27 @@ class Writers(OwnServer):
 
     def test_waiting_commits_share_a_transaction(self):
         workers, insert = self.queue_up(6)
-        before = self.deliveries()
+        before = self.transactions()
         insert.release()
         for worker in workers:
             worker.result()
-        self.assertIn(self.deliveries() - before, SHARED_DELIVERIES)
+        self.assert_transactions(before, SHARED_DELIVERIES)
         self.assertEqual(self.stored(), [1, 2, 3, 4, 5, 6])
+
+    def claim_from_group_and_set(self, workers):
+        """Lets two workers claim the head of a group and the member of a set. One more job waits behind each."""
+        self.other.rows(
+            """INSERT INTO msg_jobs(topic, "group", part_of, wait_for)
+            VALUES ('t', 'g', NULL, NULL), ('t', NULL, 's', NULL), ('t', 'g', NULL, NULL), ('t', NULL, NULL, 's')"""
+        )
+        return [worker.rows(CLAIM)[0] for worker in workers]
+
+    def queue_up_acknowledgements(self, workers, jobs, arrived):
+        for count, (worker, job) in enumerate(zip(workers, jobs, strict=True), 1):
+            worker.rows("PRAGMA busy_timeout = 60000")
+            worker.start("INSERT INTO app VALUES (msg_ack(?, ?))", *job)
+            arrived()
+            until(lambda count=count: self.rows() == count)
 
     def test_waiting_acknowledgements_share_a_transaction(self):
         workers = [self.worker(None, PATIENT) for _ in range(6)]
@@ -68,34 +98,44 @@ class Writers(OwnServer):
         for value in range(4):
             self.other.enqueue("t", value)
         # Only the last two workers meet a group or a set, and another one delivers their acknowledgements.
-        claim = "SELECT id, token FROM msg_claim('t', 1, '1h')"
-        jobs = [worker.rows(claim)[0] for worker in workers[:4]]
-        self.other.rows(
-            """INSERT INTO msg_jobs(topic, "group", part_of, wait_for)
-            VALUES ('t', 'g', NULL, NULL), ('t', NULL, 's', NULL), ('t', 'g', NULL, NULL), ('t', NULL, NULL, 's')"""
-        )
-        jobs += [worker.rows(claim)[0] for worker in workers[4:]]
+        jobs = [worker.rows(CLAIM)[0] for worker in workers[:4]]
+        jobs += self.claim_from_group_and_set(workers[4:])
         update = self.hold("update", "msg_keys")
-        for count, (worker, job) in enumerate(zip(workers, jobs, strict=True), 1):
-            worker.rows("PRAGMA busy_timeout = 60000")
-            worker.start("INSERT INTO app VALUES (msg_ack(?, ?))", *job)
-            update.arrived()
-            until(lambda count=count: self.rows() == count)
-        before = self.deliveries()
+        self.queue_up_acknowledgements(workers, jobs, update.arrived)
+        before = self.transactions()
         update.release()
         for worker in workers:
             worker.result()
         # The relay that has delivered for the others may still be releasing the group and the set.
         self.assertEqual([worker.one("SELECT msg_flush()") for worker in workers], [0] * 6)
         self.assertEqual(self.other.column("SELECT state FROM msg_jobs"), ["ready"] * 2)
-        self.assertIn(self.deliveries() - before, SHARED_DELIVERIES)
+        self.assert_transactions(before, SHARED_DELIVERIES, sweeps=len([*workers, self.other]))
+
+    @support.fresh_database
+    def test_a_shared_delivery_releases_a_group_and_a_set_that_its_process_has_not_met(self):
+        """The workers are dead and the heir's clock stands still, so no periodic check can tell it about either."""
+        self.enterContext(clock.paused())
+        heir, workers = self.worker(None, PATIENT), [self.worker(None, PATIENT) for _ in range(2)]
+        heir.rows("DELETE FROM msg_messages")
+        jobs = self.claim_from_group_and_set(workers)
+        self.other.close()
+        self.queue_up_acknowledgements(workers, jobs, self.stall("update", namespace=f"{self.database}.msg_keys"))
+        for worker in workers:
+            worker.kill()
+        before = self.transactions()
+        self.fail_point("off")
+        clock.advance(1000)
+        self.assertEqual(heir.one("SELECT msg_flush()"), 0)
+        self.assertEqual(heir.rows("SELECT state FROM msg_jobs"), [["ready"]] * 2)
+        self.assert_transactions(before, deliveries=[1], sweeps=1)
 
     def test_interleaved_writers_get_one_receipt_each(self):
         self.abandon(("a", 1), ("b", 2), ("a", 3), ("c", 4), ("b", 5))
         last = self.file.execute("SELECT lower(hex(writer)), max(batch) FROM msg_store_outbox GROUP BY 1").fetchall()
-        before = self.deliveries()
+        before = self.transactions()
         self.assertEqual(self.db().one("SELECT msg_flush()"), 0)
-        self.assertEqual((self.deliveries() - before, self.stored()), (1, [1, 2, 3, 4, 5]))
+        self.assert_transactions(before, deliveries=[1])
+        self.assertEqual(self.stored(), [1, 2, 3, 4, 5])
         receipts = self.find(collection="msg_keys")
         self.assertCountEqual([(r["_id"], r["batch"]) for r in receipts], [("outbox:" + w, b) for w, b in last])
         self.assertEqual([set(r) for r in receipts], [{"_id", "batch", "at"}] * 3)
