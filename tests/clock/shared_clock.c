@@ -8,6 +8,7 @@
 #include <stdio.h>
 #include <stdlib.h>
 #include <sys/mman.h>
+#include <sys/syscall.h>
 #include <unistd.h>
 
 #include "base/clock.h"
@@ -19,13 +20,15 @@
 #define SKIP_POLL_MS 50
 
 struct shared_clock {
-  _Atomic int64_t shift_ms;     /* This is added to the wall clock, as by msg_clock_shift. */
-  _Atomic int64_t paused_at_ms; /* The monotonic clock stays at this time, unless it is 0. */
-  _Atomic int64_t skipped_ms;   /* This is added to the monotonic clock, and never decreases. */
+  _Atomic int64_t shift_ms;       /* This is added to the wall clock, as by msg_clock_shift. */
+  _Atomic int64_t paused_at_ms;   /* The monotonic clock stays at this time, unless it is 0. */
+  _Atomic int64_t skipped_ms;     /* This is added to the monotonic clock, and never decreases. */
+  _Atomic int64_t watched_thread; /* This is 0 or the kernel's id of a thread. */
+  _Atomic int64_t waits; /* This counts the timed waits for a condition that it has begun. */
 };
 
-static const struct shared_clock real_time;
-static const struct shared_clock *shared = &real_time;
+static struct shared_clock real_time;
+static struct shared_clock *shared = &real_time;
 
 int64_t __real_msg_clock_now_ms(void);
 int64_t __real_msg_clock_shifted(void);
@@ -38,8 +41,8 @@ __attribute__((constructor)) static void map_shared_clock(void) {
   const char *path = getenv("MSG_TEST_CLOCK");
   if (!path)
     return;
-  int fd = open(path, O_RDONLY | O_CLOEXEC);
-  shared = mmap(NULL, sizeof *shared, PROT_READ, MAP_SHARED, fd, 0);
+  int fd = open(path, O_RDWR | O_CLOEXEC);
+  shared = mmap(NULL, sizeof *shared, PROT_READ | PROT_WRITE, MAP_SHARED, fd, 0);
   if (shared == MAP_FAILED) {
     fprintf(stderr, "The file %s, which MSG_TEST_CLOCK names, cannot be mapped.\n", path);
     abort();
@@ -80,6 +83,8 @@ void __wrap_msg_gate_sleep(msg_gate *gate, uint32_t seen, int64_t deadline_ms) {
 int __wrap_pthread_cond_timedwait(pthread_cond_t *cond, pthread_mutex_t *mutex,
                                   const struct timespec *until) {
   int64_t ms = kernel_deadline_ms((int64_t)until->tv_sec * 1000 + until->tv_nsec / 1000000);
+  if (shared->watched_thread && shared->watched_thread == syscall(SYS_gettid))
+    shared->waits++;
   return __real_pthread_cond_timedwait(cond, mutex,
                                        &(struct timespec){ms / 1000, ms % 1000 * 1000000});
 }

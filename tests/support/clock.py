@@ -13,7 +13,9 @@ import time
 
 
 class Shared(ctypes.Structure):
-    _fields_ = [("shift_ms", ctypes.c_int64), ("paused_at_ms", ctypes.c_int64), ("skipped_ms", ctypes.c_int64)]
+    _fields_ = [
+        (name, ctypes.c_int64) for name in ("shift_ms", "paused_at_ms", "skipped_ms", "watched_thread", "waits")
+    ]
 
     def elapse(self, ms):
         """Moves the monotonic clock forward, and leaves it stopped."""
@@ -57,6 +59,16 @@ def skip(ms):
     The timeout of a running call elapses too, so skip only while no call that matters is under way.
     """
     shared.skipped_ms += ms
+
+
+def keeps_waiting(thread):
+    """Returns the condition that a thread has read the clock in the extension after this call, and has then waited.
+
+    The thread must poll a condition variable. Its next wait may rest on an earlier reading, so two have to begin.
+    """
+    shared.watched_thread = thread.native_id
+    before = shared.waits
+    return lambda: shared.waits >= before + 2
 
 
 def reset():

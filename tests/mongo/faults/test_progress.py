@@ -1,6 +1,4 @@
 """A call ends after write_timeout_ms, but may take longer if each of its steps makes progress."""
-import time
-
 from harness import Background, Between, OwnServer, clock, date, java_message, main, now_ms, support, until
 from intercept import intercepted
 from stepped import STEP_MS, SteppedWorker
@@ -17,19 +15,27 @@ class Progress(OwnServer):
 
     @support.fresh_database
     def test_a_send_waits_while_another_thread_creates_the_indexes(self):
-        options, sends = {"outbox": False, "write_timeout_ms": 60_000}, []
+        """Each of two steps takes half of the timeout, so the second send lasts only if their progress counts."""
+        options, sends, waited = {"outbox": False, "write_timeout_ms": 60_000}, [], []
+
+        def second_send_waits():
+            thread = sends[0].thread
+            is_waiting = clock.keeps_waiting(thread)
+            until(lambda: is_waiting() or not thread.is_alive())
+            return thread.is_alive()
 
         def step():
             if not sends:
                 sends.append(Background(second.enqueue, "work", 2))
-            time.sleep(0.3)  # No event shows that the second send waits, or that it has read the clock.
+            waited.append(second_send_waits())
             clock.skip(30_000)
-            time.sleep(0.3)
+            waited.append(second_send_waits())
 
         with intercepted(self, "createIndexes", "msg", step), intercepted(self, "createIndexes", "msg_lck", step):
             first, second = self.db("first", options), self.db("second", options)
         first.enqueue("work", 1)
         sends[0].result()
+        self.assertEqual(waited, [True] * 4)
         self.assertEqual(len(self.find()), 2)
 
     @support.fresh_database
