@@ -77,10 +77,13 @@ static int read_option(void *arg, const char *key, const msg_value *v, bool is_b
     return read_select(l, key, v, i == RUN ? &l->run : &l->on_error, err);
   msg_value number = *v;
   msg_coerce_int(key, &number);
+  const char *fault = msg_coerce_duration_fault(key, &number);
+  if (fault)
+    return msg_err_set(err, MSG_INVALID, "%s: option '%s' is '%s', %s", l->worker.function, key,
+                       msg_show(v->p).s, fault);
   if (is_bool || number.type != MSG_INT || number.i < RULES[i].lo || number.i > RULES[i].hi)
-    return msg_err_set(err, MSG_INVALID, "%s: option '%s' takes an integer from %lld to %lld%s",
-                       l->worker.function, key, (long long)RULES[i].lo, (long long)RULES[i].hi,
-                       msg_coerce_hint(key, &number));
+    return msg_err_set(err, MSG_INVALID, "%s: option '%s' takes an integer from %lld to %lld",
+                       l->worker.function, key, (long long)RULES[i].lo, (long long)RULES[i].hi);
   l->option[i] = number.i;
   return MSG_OK;
 }

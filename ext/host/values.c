@@ -134,6 +134,9 @@ int msg_arg_int(sqlite3_value *v, const char *what, int64_t lo, int64_t hi, int6
   if (rc != MSG_OK)
     return rc;
   msg_coerce_int(what, &value);
+  const char *fault = msg_coerce_duration_fault(what, &value);
+  if (fault)
+    return msg_err_set(err, MSG_INVALID, "%s is '%s', %s", what, msg_show(value.p).s, fault);
   if (value.type != MSG_INT)
     return msg_err_set(err, MSG_INVALID, "%s is %s: give it an integer%s", what,
                        msg_type_name(value.type), msg_coerce_hint(what, &value));

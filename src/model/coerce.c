@@ -66,29 +66,42 @@ static bool parse_integer(const char *p, int64_t *out) {
   return !*after_spaces(p);
 }
 
-static bool parse_duration(const char *p, int64_t *out) {
+#define NOT_A_DURATION                                                                             \
+  "which is not a duration: write numbers with the units ms, s, m, h or d, such as '500ms', "      \
+  "'1.5h' or '1h30m'"
+
+/* Returns NULL, or the fault as msg_coerce_duration_fault describes it. A sign or a fraction is the
+ * fault only if the rest of the text is a duration. */
+static const char *parse_duration(const char *p, int64_t *out) {
   static const struct {
     const char *name;
     int64_t ms;
   } UNITS[] = {{"ms", 1},      {"s", 1000},     {"min", 60000}, {"m", 60000},
                {"h", 3600000}, {"d", 86400000}, {NULL, 0}};
+  const char *fault = NULL;
   *out = 0;
   do {
     int64_t whole = 0, billionths = 0;
     size_t unit = 0;
+    if (skip(&p, "-") || skip(&p, "+"))
+      fault = "but a duration cannot have a sign";
     if (!read_digits(&p, strspn(p, DIGITS), INT64_MAX, &whole) ||
         (skip(&p, ".") && !read_fraction(&p, &billionths)))
-      return false;
+      return NOT_A_DURATION;
     p = after_spaces(p);
     while (UNITS[unit].name && !skip(&p, UNITS[unit].name))
       unit++;
     int64_t ms = UNITS[unit].ms;
-    if (ms == 0 || billionths * ms % 1000000000 != 0 || whole >= (INT64_MAX - *out) / ms)
-      return false;
+    if (ms == 0)
+      return NOT_A_DURATION;
+    if (whole >= (INT64_MAX - *out) / ms)
+      return "but a duration cannot be longer than 100 years";
+    if (billionths * ms % 1000000000 != 0)
+      fault = "but a duration cannot have a fraction of a millisecond";
     *out += whole * ms + billionths * ms / 1000000000;
     p = after_spaces(p);
   } while (*p);
-  return true;
+  return fault;
 }
 
 /* Reads YYYY-MM-DD or YYYYMMDD as days since 1970. */
@@ -146,21 +159,21 @@ void msg_coerce_int(const char *name, msg_value *v) {
     return;
   const char *text = after_spaces(v->p);
   if ((is_time(name) && parse_time(text, &number)) || parse_integer(text, &number) ||
-      (is_duration(name) && parse_duration(text, &number)))
+      (is_duration(name) && parse_duration(text, &number) == NULL))
     *v = msg_value_int(number);
 }
 
+const char *msg_coerce_duration_fault(const char *name, const msg_value *v) {
+  int64_t ms = 0;
+  if (v->type != MSG_TEXT || v->json || !is_duration(name))
+    return NULL;
+  return strlen(v->p) == v->n ? parse_duration(after_spaces(v->p), &ms) : NOT_A_DURATION;
+}
+
 const char *msg_coerce_hint(const char *name, const msg_value *v) {
-  if (v->type != MSG_TEXT || v->json)
+  if (v->type != MSG_TEXT || v->json || !is_time(name))
     return "";
-  if (is_time(name))
-    return "; as text, write a time like '2030-01-31 08:00:00' or '2030-01-31T09:00+01:00'";
-  if (!is_duration(name))
-    return "";
-  if (memchr(v->p, '-', v->n) || memchr(v->p, '.', v->n))
-    return "; as text, write a duration like '500ms' or '1.5h', with no sign and no fraction of a "
-           "millisecond";
-  return "; as text, write a duration like '500ms', '5s', '10m', '2h' or '7d'";
+  return "; as text, write a time like '2030-01-31 08:00:00' or '2030-01-31T09:00+01:00'";
 }
 
 /* Reads the whole part of a number. A spreadsheet gives the time of day as a fraction. */

@@ -12,7 +12,11 @@
  *  Any other value stays as it is, for the caller to refuse. */
 void msg_coerce_int(const char *name, msg_value *v);
 
-/** What to append to the error about a value that msg_coerce_int did not convert; may be "". */
+/** Say why msg_coerce_int has not converted the text of a duration. The result completes an error
+ *  that begins "NAME is 'TEXT', ". It is NULL if *v is not text, or if `name` is not a duration. */
+const char *msg_coerce_duration_fault(const char *name, const msg_value *v);
+
+/** What to append to the error about a time that msg_coerce_int did not convert; may be "". */
 const char *msg_coerce_hint(const char *name, const msg_value *v);
 
 /** Check a delivery time as it was given, before msg_coerce_int converts it. Only names that end in

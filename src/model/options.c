@@ -225,6 +225,10 @@ static const char *got(const msg_value *v, bool is_bool) {
 }
 
 static int wrong_type(const struct key *k, const msg_value *v, bool is_bool, msg_err *err) {
+  const char *fault = msg_coerce_duration_fault(k->name, v);
+  if (fault)
+    return msg_err_set(err, MSG_INVALID, "option '%s' is '%s', %s", k->name, msg_show(v->p).s,
+                       fault);
   return msg_err_set(err, MSG_INVALID, "option '%s' takes %s, not %s%s", k->name, takes(k),
                      got(v, is_bool), msg_coerce_hint(k->name, v));
 }

@@ -364,9 +364,13 @@ static int wrong_type(size_t i, const msg_value *v, bool is_bool, msg_err *err) 
       [KIND_TEXT] = "text",          [KIND_WORD] = "text",
       [KIND_BOOL] = "true or false", [KIND_AUTO] = "true, false or 'auto'",
   };
-  return msg_err_set(err, MSG_INVALID, "setting '%s' takes %s, not %s (default %s)%s", INFO[i].name,
+  const char *fault = msg_coerce_duration_fault(INFO[i].name, v);
+  if (fault)
+    return msg_err_set(err, MSG_INVALID, "setting '%s' is '%s', %s (default %s)", INFO[i].name,
+                       msg_show(v->p).s, fault, INFO[i].dflt);
+  return msg_err_set(err, MSG_INVALID, "setting '%s' takes %s, not %s (default %s)", INFO[i].name,
                      TAKES[RULES[i].kind], is_bool ? "boolean" : msg_type_name(v->type),
-                     INFO[i].dflt, msg_coerce_hint(INFO[i].name, v));
+                     INFO[i].dflt);
 }
 
 static int set_int(msg_settings *s, size_t i, const msg_value *v, bool is_bool, msg_err *err) {

@@ -104,10 +104,13 @@ static int set_column(const char *topic, const struct column *c, msg_value v, ms
   }
   if (v.type == MSG_INT && set_integer(out, c, v.i))
     return MSG_OK;
+  const char *fault = msg_coerce_duration_fault(c->name, &v);
+  if (fault)
+    return msg_err_set(err, MSG_INVALID, "policy '%s': %s is '%s', %s", msg_show(topic).s, c->name,
+                       msg_show(v.p).s, fault);
   return msg_err_set(err, MSG_INVALID,
-                     "policy '%s': %s must be an integer from %lld to %lld, or NULL%s",
-                     msg_show(topic).s, c->name, (long long)c->min, (long long)c->max,
-                     msg_coerce_hint(c->name, &v));
+                     "policy '%s': %s must be an integer from %lld to %lld, or NULL",
+                     msg_show(topic).s, c->name, (long long)c->min, (long long)c->max);
 }
 
 int msg_topic_policy_from_row(const char *topic, const msg_value row[MSG_POLICY_COLUMNS],

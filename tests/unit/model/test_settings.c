@@ -178,9 +178,24 @@ static void numbers(void **state) {
              BOUNDS[i].unit);
     bad(name, INT(hi + 1), why);
   }
-  bad("lease_ms", TEXT("30 x"),
-      "setting 'lease_ms' takes an integer, not text (default 30000); as text, write a duration "
-      "like '500ms', '5s', '10m', '2h' or '7d'");
+  static const char *const NO_DURATION = "which is not a duration: write numbers with the units "
+                                         "ms, s, m, h or d, such as '500ms', '1.5h' or '1h30m'";
+  const struct {
+    const char *text, *fault;
+  } durations[] = {{"30 x", NO_DURATION},
+                   {"1.5y", NO_DURATION},
+                   {"-1y", NO_DURATION},
+                   {"1.5msec", NO_DURATION},
+                   {"2030-01-31", NO_DURATION},
+                   {"+1s", "but a duration cannot have a sign"},
+                   {"1h-5m", "but a duration cannot have a sign"},
+                   {"0.0001s", "but a duration cannot have a fraction of a millisecond"},
+                   {"999999999999d", "but a duration cannot be longer than 100 years"}};
+  for (size_t i = 0; i < sizeof durations / sizeof *durations; i++) {
+    snprintf(why, sizeof why, "setting 'lease_ms' is '%s', %s (default 30000)", durations[i].text,
+             durations[i].fault);
+    bad("lease_ms", TEXT(durations[i].text), why);
+  }
   bad("lease_ms", REAL(1.5), "setting 'lease_ms' takes an integer, not real (default 30000)");
   bad("lease_ms", BOOL(1), "setting 'lease_ms' takes an integer, not boolean (default 30000)");
   bad("lease_ms", NOTHING, "setting 'lease_ms' takes an integer, not null (default 30000)");
