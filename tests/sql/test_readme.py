@@ -11,6 +11,7 @@ Comments right before a block change that:
   <!-- mongodb -->                   runs only where the messages are in MongoDB (mongo/test_sql.py), with SERVERS
                                      standing for the server; `mongodb, ` may also precede the notes below
   <!-- file NAME -->                 is saved under that name instead of being run
+  <!-- needs MSG_TARGET -->          console: its commands get `local` for that variable, unless it is set
   <!-- continues -->                 sql: in the database of the sql block before
   <!-- terminal NAME -->             console: in a terminal of its own, kept between blocks ("1" if not named)
   <!-- terminal NAME, waits -->      the same, but its last statement ends only during the next block of another
@@ -223,7 +224,8 @@ class Page:
                     self.shells.pop(name).close()
                 self.shells[name] = Shell(text, self.directory)
             elif kind == "bash":
-                self.compare(line, text, self.command(line, ["bash", "-c", text]), wanted)
+                env = {"MSG_TARGET": "local", **os.environ} if note == "needs MSG_TARGET" else None
+                self.compare(line, text, self.command(line, ["bash", "-c", text], env=env), wanted)
             else:
                 shell = self.shells[name]
                 shell.send(text)
