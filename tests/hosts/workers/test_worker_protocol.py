@@ -655,6 +655,8 @@ class ForPrograms(Case):
             self.me.rows("SELECT msg_duration_ms('1m30s'), msg_duration_ms('250'), msg_duration_ms(NULL)"),
             [(90_000, 250, None)],
         )
+        # The packages convert their own timeouts with it, and accept any length for those.
+        self.assertEqual(self.me.one("SELECT msg_duration_ms('999999d')"), 999_999 * 86_400_000)
         for bad in ("1m30", -1, "", b"1"):
             self.assertFails("INVALID", self.me.rows, "SELECT msg_duration_ms(?)", bad)
 
