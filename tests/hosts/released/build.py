@@ -18,6 +18,7 @@ COMMITS = {
     "3d2d655": "3d2d655adab661f2c456fd12f8fee92b08a25a40",
     "79beee4": "79beee4baed2f8a93cb5228b9719216ca0a16406",
     "ac92d9b": "ac92d9bd1e4feafc338dbf61e4e61dd0e189ba6c",
+    "211da1d": "211da1dd9f5f47dc2f910970e6c7ac40961edc94",
 }
 
 

@@ -17,7 +17,7 @@ from released.package_worker import SIGNALS, STEPS, WAITERS
 DECADES_MS = 80 * 365 * 86_400_000  # Lets a delay, lease or life outlast every run of the tests.
 BRIEF_MS = 3000  # Ends after the data is saved, and before any test reads it.
 # The size of a large claim. On MongoDB, version 0.1.0 writes a lease document for 32 jobs or more.
-BATCH = {"0.1.0": 32, "e213b4c": 32, "e7dbedf": 2, "3d2d655": 2, "79beee4": 2, "ac92d9b": 2}
+BATCH = {"0.1.0": 32, "e213b4c": 32, "e7dbedf": 2, "3d2d655": 2, "79beee4": 2, "ac92d9b": 2, "211da1d": 2}
 SETTINGS = dict.fromkeys(("lease_ms", "default_ttl_ms", "key_window_ms"), DECADES_MS)
 TYPED = ("NULL", "9223372036854775807", "19.99", "'Grüße'", "x'00ff'", "json('[1,{}]')")
 TABLES = {"e213b4c": ["msg_policies", "msg_flow", "msg_schedules", "msg_named_locks", "msg_history"]}
@@ -25,6 +25,7 @@ TABLES["e7dbedf"] = [*TABLES["e213b4c"], "msg_runs", "msg_sets"]
 TABLES["3d2d655"] = [*TABLES["e7dbedf"], "msg_steps"]
 TABLES["79beee4"] = [*TABLES["3d2d655"], "msg_signals"]
 TABLES["ac92d9b"] = [*TABLES["79beee4"], "msg_subscriptions"]
+TABLES["211da1d"] = TABLES["ac92d9b"]
 STORED_HIDDEN_COLUMNS = ("max_attempts", "part_of", "wait_for", "on_failure", "keep_ms", "for_pause", "holds")
 STORED_HIDDEN_COLUMNS += ("result_type", "value_type", "fair_groups", "pauses_new", "event_id", "event_topic")
 
@@ -391,6 +392,19 @@ def fill_paused_pattern(node):
         enqueue(node, f"sms.{value}", value)
 
 
+def event_sql(topic, value, group):
+    return f"SELECT msg_send('{topic}', '{value}', json_object('group', '{group}'))"
+
+
+def fill_grouped_events(shop, worker):
+    """The job of 'a1' is claimed, and that of 'a2' waits behind it. No subscription matches 'memo.sent'."""
+    shop.rows("INSERT INTO msg_subscriptions(name, topic) VALUES ('status', 'ticket.*')")
+    for value in ("a1", "a2", "b1"):
+        shop.rows(event_sql("ticket.changed", value, value[0]))
+    assert worker.one("SELECT value FROM msg_claim('status')") == "a1"
+    shop.rows(event_sql("memo.sent", "unmatched", "a"))
+
+
 def commit(node, *statements):
     """Runs the statements in a transaction that writes the host's file, and therefore its outbox."""
     for sql in ("BEGIN IMMEDIATE", "CREATE TABLE app(x)", *statements, "COMMIT"):
@@ -458,14 +472,30 @@ class Record(support.Case):
 
     def test_ac92d9b(self):
         self.release = "ac92d9b"
+        files = self.record(*self.start_messaging(), self.outboxes_since_0_6_0())
+        if support.MONGODB:  # Each order event is marked as having its jobs.
+            self.assertEqual(files[dump.DUMP].count('"fanout": true'), 5)
+        self.write(files)
+
+    def test_211da1d(self):
+        self.release = "211da1d"
+        shop, worker = self.start_messaging()
+        fill_grouped_events(shop, worker)
+        files = self.record(shop, worker, [*self.outboxes_since_0_6_0(), self.grouped_event_outbox])
+        if support.MONGODB:  # The grouped event without a subscription is marked as getting no jobs.
+            self.assertEqual(files[dump.DUMP].count('"fanout": false'), 1)
+        self.write(files)
+
+    def start_messaging(self):
+        """Writes what every release since 0.6.0 has besides messages. Returns the two nodes."""
         shop, worker = self.start_signals()
         fill_subscriptions(shop, worker)
         fill_calls(self.node("caller"), worker)
         fill_paused_pattern(shop)
-        files = self.record(shop, worker, [*self.outboxes_since_0_5_0(), self.messaging_outbox])
-        if support.MONGODB:  # Each order event is marked as having its jobs.
-            self.assertEqual(files[dump.DUMP].count('"fanout": true'), 5)
-        self.write(files)
+        return shop, worker
+
+    def outboxes_since_0_6_0(self):
+        return [*self.outboxes_since_0_5_0(), self.messaging_outbox]
 
     def start_signals(self):
         """Writes what every release since 0.5.0 has besides messages. Returns the two nodes."""
@@ -684,6 +714,18 @@ class Record(support.Case):
         def finish():
             commit(node, *statements)
             return self.save_outboxes(messaging=len(statements) + 1)
+
+        return finish
+
+    def grouped_event_outbox(self, shop):
+        """The waiting rows of this file have two events of one group, and one of another."""
+        node = self.host("events")
+        shop.rows("INSERT INTO msg_subscriptions(name, topic) VALUES ('ledger', 'account.*')")
+        statements = [event_sql("account.changed", value, value[0]) for value in ("a1", "a2", "b1")]
+
+        def finish():
+            commit(node, *statements)
+            return self.save_outboxes(events=len(statements))
 
         return finish
 

@@ -68,15 +68,22 @@ class ReleasedData(support.Case):
         self.check_release("79beee4", [*self.checks_since_0_5_0(), *self.checks_after_decades()])
 
     def test_ac92d9b(self):
-        checks = [*self.checks_since_0_5_0(), self.check_paused_pattern, self.check_event_marks]
-        checks += [self.check_subscription_jobs, self.check_subscriptions, self.check_calls]
+        self.check_release("ac92d9b", [*self.checks_since_0_6_0(), *self.checks_after_decades()])
+
+    def test_211da1d(self):
+        checks = [*self.checks_since_0_6_0(), self.check_grouped_events]
         if support.MONGODB:
-            checks += [self.check_messaging_outbox]
-        self.check_release("ac92d9b", [*checks, *self.checks_after_decades()])
+            checks += [self.check_grouped_event_outbox]
+        self.check_release("211da1d", [*checks, *self.checks_after_decades()])
 
     def checks_after_decades(self):
         """These checks come last, because they move the clock past every recorded lifetime."""
         return [self.check_expiry_of_runs, self.check_sleep_ends, self.check_wait_ends]
+
+    def checks_since_0_6_0(self):
+        checks = [*self.checks_since_0_5_0(), self.check_paused_pattern, self.check_event_marks]
+        checks += [self.check_subscription_jobs, self.check_subscriptions, self.check_calls]
+        return [*checks, self.check_messaging_outbox] if support.MONGODB else checks
 
     def checks_since_0_5_0(self):
         checks = [self.check_name_of_sleep, *self.checks_since_0_4_0(), self.check_pause, self.check_fair_groups]
@@ -589,6 +596,22 @@ class ReleasedData(support.Case):
         pause = "SELECT paused, for_pause, pauses_new FROM msg_policies WHERE topic = 'push.*'"
         self.assertEqual(shop.rows(pause), [(1, 1, 1)])
         node.close()
+
+    def check_grouped_events(self, worker, shop):
+        """A new event goes behind the recorded ones of its group. A new subscription gets no copy without the group."""
+        shop.rows("INSERT INTO msg_subscriptions(name, topic) VALUES ('status', 'memo.*')")
+        shop.send("ticket.changed", "a3", group="a")
+        self.assertEqual(self.work_off(worker, "status"), ["b1"])
+        self.assertEqual(worker.one("SELECT msg_ack(id, token) FROM msg_locks WHERE topic = 'status'"), 1)
+        self.assertEqual(self.work_off(worker, "status", 2), ["a2", "a3"])
+        self.assert_states(shop, "status")
+
+    def check_grouped_event_outbox(self, worker, shop):
+        self.assert_states(shop, "ledger")
+        self.assertEqual(self.open_outbox("events").one("SELECT msg_flush(20000)"), 0)
+        jobs = """SELECT value, "group", state FROM msg_jobs WHERE topic = 'ledger' ORDER BY value"""
+        self.assertEqual(shop.rows(jobs), [("a1", "a", "ready"), ("a2", "a", "blocked"), ("b1", "b", "ready")])
+        self.assertEqual(self.work_off(worker, "ledger", 3), ["a1", "b1", "a2"])
 
     def check_expiry_of_runs(self, _worker, shop):
         """The recorded runs last for the keep_ms that applied when they ended."""

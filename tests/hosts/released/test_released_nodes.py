@@ -368,6 +368,23 @@ class MixedVersionsWithSubscriptions(MixedVersionsWithSignals):
         self.assertEqual([job["value"] for job in claim(a, "sms.eu", 10)], [1])
 
 
+class MixedVersionsWithGroupedEvents(MixedVersionsWithSubscriptions):
+    """This release also keeps the events of a group in order."""
+
+    release = "211da1d"
+
+    def check_all(self, a, start_b):
+        b = super().check_all(a, start_b)
+        a.rows("INSERT INTO msg_subscriptions(name, topic) VALUES ('status', 'ticket.*')")
+        for value, node in enumerate((a, b, a)):
+            node.rows("SELECT msg_send('ticket.changed', ?, json_object('group', 'g'))", value)
+        for value, node in enumerate((b, a, b)):
+            jobs = claim(node, "status", 10)
+            self.assertEqual([job["value"] for job in jobs], [value])
+            self.assertEqual(ack(node, jobs), 1)
+        return b
+
+
 @support.fresh_database
 class NewerFeatures(support.Case):
     """A released node leaves alone what it does not know."""

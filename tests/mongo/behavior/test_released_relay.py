@@ -56,19 +56,29 @@ class ReleasedRelay(OwnServer):
             new.close()
             self.assertEqual((other.state(job), runs(other, job)), (None, recorded))
 
-    def test_version_0_6_0_refuses_a_grouped_event_instead_of_dropping_its_group(self):
+    def leave_grouped_event(self):
+        """Leaves an event with a group in the outbox, and returns a node on another file."""
         worker, other = self.worker(), self.db(path=self.path + ".other")
         other.rows("INSERT INTO msg_subscriptions(name, topic) VALUES ('billing', 'order')")
         worker.rows("BEGIN")
         worker.rows("CREATE TABLE orders(x)")
         worker.rows("SELECT msg_send('order', 1, json_object('group', 'g'))")
         self.kill_in_commit(worker)
+        return other
 
+    def test_version_0_6_0_refuses_a_grouped_event_instead_of_dropping_its_group(self):
+        other = self.leave_grouped_event()
         released = released_worker(self, release="ac92d9b")
         self.assertEqual(released.one("SELECT msg_flush(15000)"), 1)
         self.assertEqual(other.rows("SELECT id FROM msg_messages"), [])
         released.close()
         self.assertEqual(self.db().one("SELECT msg_flush(15000)"), 0)
+        self.assertEqual(other.rows('SELECT topic, "group" FROM msg_jobs'), [("billing", "g")])
+
+    def test_version_0_7_0_delivers_a_grouped_event(self):
+        other = self.leave_grouped_event()
+        self.assertEqual(other.rows("SELECT id FROM msg_messages"), [])
+        self.assertEqual(released_worker(self, release="211da1d").one("SELECT msg_flush(15000)"), 0)
         self.assertEqual(other.rows('SELECT topic, "group" FROM msg_jobs'), [("billing", "g")])
 
     def test_version_0_3_0_delivers_results_sets_kept_keys_and_schedules(self):
@@ -82,6 +92,9 @@ class ReleasedRelay(OwnServer):
 
     def test_version_0_6_0_delivers_results_sets_kept_keys_and_schedules(self):
         self.check_results_sets_kept_keys_and_schedules("ac92d9b")
+
+    def test_version_0_7_0_delivers_results_sets_kept_keys_and_schedules(self):
+        self.check_results_sets_kept_keys_and_schedules("211da1d")
 
     def check_results_sets_kept_keys_and_schedules(self, release):
         other = self.db(path=self.path + ".other")
@@ -152,6 +165,9 @@ class ReleasedRelay(OwnServer):
     def test_version_0_6_0_delivers_steps(self):
         self.check_steps("ac92d9b")
 
+    def test_version_0_7_0_delivers_steps(self):
+        self.check_steps("211da1d")
+
     def check_steps(self, release):
         other = self.db(path=self.path + ".other")
         other.enqueue("t")
@@ -174,6 +190,9 @@ class ReleasedRelay(OwnServer):
 
     def test_version_0_6_0_delivers_signals_waits_and_a_pause(self):
         self.check_signals_waits_and_a_pause("ac92d9b")
+
+    def test_version_0_7_0_delivers_signals_waits_and_a_pause(self):
+        self.check_signals_waits_and_a_pause("211da1d")
 
     def check_signals_waits_and_a_pause(self, release):
         other, worker = self.db(path=self.path + ".other"), self.worker()
@@ -201,6 +220,12 @@ class ReleasedRelay(OwnServer):
         self.assertEqual(other.rows(paused), [("mail.eu", 1, 1)])
 
     def test_version_0_6_0_delivers_subscriptions_calls_and_a_paused_pattern(self):
+        self.check_subscriptions_calls_and_a_paused_pattern("ac92d9b")
+
+    def test_version_0_7_0_delivers_subscriptions_calls_and_a_paused_pattern(self):
+        self.check_subscriptions_calls_and_a_paused_pattern("211da1d")
+
+    def check_subscriptions_calls_and_a_paused_pattern(self, release):
         other, worker = self.db("caller", path=self.path + ".other"), self.worker()
         answered, failed = (other.enqueue("price", call_timeout_ms=HOUR_MS) for _ in range(2))
         worker.rows("SELECT id FROM msg_claim('price', 2, ?)", HOUR_MS)
@@ -213,7 +238,7 @@ class ReleasedRelay(OwnServer):
         self.kill_in_commit(worker)
         self.assertEqual(other.column("SELECT state FROM msg_messages"), ["claimed"] * 2)
 
-        self.assertEqual(released_worker(self, release="ac92d9b").one("SELECT msg_flush(15000)"), 0)
+        self.assertEqual(released_worker(self, release=release).one("SELECT msg_flush(15000)"), 0)
         subscriptions = other.rows("SELECT name, topic, ttl_ms FROM msg_subscriptions")
         self.assertEqual(subscriptions, [("billing", "order.*", HOUR_MS)])
         jobs = other.rows("SELECT topic, value, event_id FROM msg_jobs ORDER BY topic")

@@ -52,5 +52,9 @@ class SharedTableOf060(SharedTable):
     release = "ac92d9b"
 
 
+class SharedTableOf070(SharedTable):
+    release = "211da1d"
+
+
 if __name__ == "__main__":
     main()
