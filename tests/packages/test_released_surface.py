@@ -1,6 +1,6 @@
 """The packages keep their released names, parameters, defaults and flags, even those that no other test uses.
 
-released_surface.txt is the output of `surface.py bindings/node/index.d.ts` for version 0.6.0. Change a line there
+released_surface.txt is the output of `surface.py bindings/node/index.d.ts` for version 0.7.0. Change a line there
 only if every released call still works, for example because a required parameter has become optional.
 """
 
