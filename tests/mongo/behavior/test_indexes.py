@@ -37,6 +37,14 @@ class OnDemand(Listing):
         n.enqueue("t", "x", key="k", on_duplicate="replace")
         self.assertEqual(self.ours(), few | {"sq_direct", "sq_group", "sq_answer", "sq_key"})
 
+    def test_a_claim_restores_a_dropped_index_however_long_its_query_is(self):
+        n = self.db("n")
+        for topic in "t", "t" * 100:
+            n.enqueue(topic, "x")
+            self.admin.run(self.database, {"dropIndexes": "msg", "index": "sq_claim"})
+            self.assertEqual(n.claim(topic)["value"], "x")
+            self.assertIn("sq_claim", self.ours())
+
     def test_a_mark_and_an_ack_touch_few(self):
         n = self.db("n", {"indexes": "lean"})
         n.enqueue("t", "x")

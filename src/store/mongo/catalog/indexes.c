@@ -371,8 +371,8 @@ bool msg_mongo_is_indexed(msg_mongo_session *s) {
   return is;
 }
 
-bool msg_mongo_lost_indexes(msg_mongo_session *s, const msg_err *err) {
-  bool lost = err->rc == MSG_BACKEND && err->native == 2 && strstr(err->text, "hint");
+bool msg_mongo_lost_indexes(msg_mongo_session *s, const msg_mongo_use *u, const msg_err *err) {
+  bool lost = u->lacks_index && err->rc == MSG_BACKEND && err->native == MSG_MONGO_BAD_VALUE;
   if (!lost)
     return false;
   msg_mongo_forget_indexes(s);

@@ -39,6 +39,6 @@ bool msg_mongo_is_indexed(msg_mongo_session *s);
 void msg_mongo_forget_indexes(msg_mongo_session *s);
 /** After the error of a query that named one: were they dropped, or are they still being built?
  *  Then they are forgotten: try again, which makes or waits for them. */
-bool msg_mongo_lost_indexes(msg_mongo_session *s, const msg_err *err);
+bool msg_mongo_lost_indexes(msg_mongo_session *s, const msg_mongo_use *u, const msg_err *err);
 
 #endif

@@ -6,6 +6,7 @@
 
 /* These are codes of the server. */
 enum {
+  MSG_MONGO_BAD_VALUE = 2,
   MSG_MONGO_UNAUTHORIZED = 13,
   MSG_MONGO_WRITE_CONFLICT = 112,
   MSG_MONGO_NO_SUCH_TRANSACTION = 251,

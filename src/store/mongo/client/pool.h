@@ -24,6 +24,7 @@ typedef struct msg_mongo_use {
   msg_mongo_attempt attempt;
   size_t upload_bytes; /* The next transaction is expected to upload about this much. */
   bool delivers;       /* The caller finds out by itself whether a timeout was an outage. */
+  bool lacks_index;    /* The server has refused the last query, which named an index. */
   bool compensates;    /* The server may finish these writes long after the client's timeout. */
   bool yields;  /* A transaction that meets another fails with MSG_LOCKED, and is not repeated. */
   bson_t *opts; /* This is the last result of msg_mongo_session_opts. */

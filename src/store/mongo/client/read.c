@@ -53,6 +53,7 @@ int msg_mongo_query(msg_mongo_use *u, const char *collection, const char *what, 
   if (!opts && msg_mongo_is_pipeline(query))
     opts = defaults = MSG_BSON({"allowDiskUse": true, "batchSize": Int32(INT32_MAX)});
   const msg_mongo_retry retry = msg_mongo_retry_begin(&u->timeout);
+  u->lacks_index = false;
   for (int immediate = 0;; mongoc_cursor_destroy(*cursor)) {
     bson_error_t error;
     const bson_t *reply = NULL;
@@ -61,6 +62,8 @@ int msg_mongo_query(msg_mongo_use *u, const char *collection, const char *what, 
       return MSG_OK;
     if (!mongoc_cursor_error_document(*cursor, &error, &reply))
       return MSG_NOTFOUND;
+    u->lacks_index = error.domain == MONGOC_ERROR_SERVER && error.code == MSG_MONGO_BAD_VALUE &&
+                     opts && bson_has_field(opts, "hint");
     const enum msg_mongo_repeat repeat =
         u->attempt.session ? MSG_MONGO_REPEAT_NOTHING
                            : msg_mongo_classify(&error, reply, MSG_MONGO_READ).repeat;

@@ -380,7 +380,7 @@ static int claim_with(msg_mongo_session *s, msg_mongo_claiming *c, void *out, ms
 
 /* The spot that failed has lost its indexes: nothing was claimed yet. */
 static bool has_lost(const msg_mongo_claiming *c, const msg_err *err) {
-  return c->spot_count && msg_mongo_lost_indexes(c->s, err);
+  return c->spot_count && msg_mongo_lost_indexes(c->s, c->u, err);
 }
 
 int msg_mongo_claiming_run(msg_session *base, msg_mongo_claiming *c, const char *what,

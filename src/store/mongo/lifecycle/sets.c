@@ -76,7 +76,7 @@ static int query(msg_mongo_session *s, msg_mongo_use *u, msg_mongo_place *place,
   MSG_BSON_APPEND(opts, {If(place->kind != MSG_MONGO_LANES) "hint": Name(index),
                          If(order) "sort": {Name(order): 1}});
   int rc = msg_mongo_each(u, place->at.messages, WHAT, filter, opts, row, arg, err);
-  if (rc != MSG_OK && msg_mongo_lost_indexes(&at, err)) {
+  if (rc != MSG_OK && msg_mongo_lost_indexes(&at, u, err)) {
     msg_mongo_need_sets(&at);
     u->attempt.again = msg_mongo_indexes(&at, u, NULL) == MSG_OK;
   }

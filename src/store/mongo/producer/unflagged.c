@@ -16,7 +16,7 @@
 #include "store/mongo/producer/subscriptions.h"
 
 #define WHAT "copy events"
-enum { READ_ROWS = 1000, READ_BYTES = 16 << 20, BAD_VALUE = 2, BLOCKED_MS = 5000 };
+enum { READ_ROWS = 1000, READ_BYTES = 16 << 20, BLOCKED_MS = 5000 };
 
 typedef struct reading {
   msg_mongo_store *store;
@@ -142,7 +142,7 @@ static int read_place(msg_mongo_session *at, msg_mongo_use *u, void *arg, msg_er
     return MSG_OK;
   const bool is_indexed = at->place->event_index_due_ms == MSG_NEVER;
   int rc = query(at, u, r, is_indexed, err);
-  if (!is_indexed || rc != MSG_BACKEND || err->native != BAD_VALUE)
+  if (rc == MSG_OK || !u->lacks_index)
     return rc;
   at->place->event_index_due_ms = 0; /* The index was dropped, or is still being built. */
   return query(at, u, r, false, err);
