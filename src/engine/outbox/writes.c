@@ -6,7 +6,6 @@
 #include "base/str.h"
 #include "engine/outbox/barrier.h"
 #include "model/subscription.h"
-#include "store/settled_items.h"
 
 #define LEASE_EXTENSION_MS 5000
 
@@ -325,9 +324,14 @@ int msg_channel_check_leases(msg_channel *channel, const struct msg_unit_settle 
                              size_t count, msg_err *err) {
   if (count == 0 || (count == 1 && settles->how.verb == MSG_SETTLE_FREE))
     return MSG_OK;
-  size_t n;
+  size_t n = 0;
+  for (size_t i = 0; i < count; i++)
+    n += settles[i].n;
   msg_list claims = MSG_LIST_INIT;
-  msg_settle_item *items = msg_settled_items(settles, count, &n);
+  msg_settle_item *items = msg_alloc(n * sizeof *items), *next = items;
+  for (size_t i = 0; items && i < count; i++)
+    for (size_t k = 0; k < settles[i].n; k++)
+      *next++ = settles[i].items[k];
   int rc = items ? msg_channel_read_claims(channel, items, n, &claims, err) : msg_err_nomem(err);
   for (size_t i = 0; rc == MSG_OK && i < count; i++)
     rc = check_settle(channel, &settles[i], &claims, err);

@@ -1,7 +1,6 @@
 #include "store/mongo/catalog/settle_split.h"
 
 #include "base/mem.h"
-#include "store/settled_items.h"
 
 /* If the collection has `all` the messages, no id needs to be looked up. */
 static int add_piece(msg_mongo_split *out, const msg_unit *unit, const msg_mongo_spot *spot,

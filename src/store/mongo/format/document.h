@@ -41,7 +41,7 @@
 #include "store/mongo/format/driver.h"
 
 #define MSG_MONGO_CLASS   "de.caluga.morphium.messaging.Msg"
-#define MSG_MONGO_DELAYED "~delayed"
+#define MSG_MONGO_DELAYED "~delayed" /* Templates spell out these three names. */
 #define MSG_MONGO_BLOCKED "~fifo"
 #define MSG_MONGO_DEAD    "~dead"
 /* Largest document: the server takes 16 MiB; marks and claims come on top. */

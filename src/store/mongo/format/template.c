@@ -34,11 +34,13 @@ static const char *skip_argument(const char *at) {
 
 /* Returns the next value if the template has reached its placeholder, and otherwise NULL. */
 static const msg_template_value *take_placeholder(reader *r) {
-  const char *name = PLACEHOLDERS[r->next->kind];
+  const msg_template_value *value = r->next;
+  const char *name = PLACEHOLDERS[value->kind];
   if (!name || msg_mongo_json_peek(&r->json) != *name || !msg_mongo_json_take_word(&r->json, name))
     return NULL;
   r->json.at = skip_argument(r->json.at);
-  return r->next++;
+  r->next = value + 1;
+  return value;
 }
 
 static void append_id(bson_t *doc, const msg_json_string *key, const msg_oid *id) {

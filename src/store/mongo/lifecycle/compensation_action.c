@@ -75,8 +75,8 @@ static int repair_groups(msg_mongo_session *s, msg_mongo_use *u, void *arg, msg_
 }
 
 static int find_sends(msg_mongo_session *s, msg_mongo_use *u, void *arg, msg_err *err) {
-  (void)s;
   struct running *r = arg;
+  (void)s;
   bson_t *filter = own_sends(r->action);
   r->stored.n = 0;
   int rc = find_ids(u, r, filter, &r->stored, err);
@@ -145,8 +145,8 @@ static int reorder_groups(msg_mongo_session *s, msg_mongo_use *u, void *arg, msg
 }
 
 static int release_claims(msg_mongo_session *s, msg_mongo_use *u, void *arg, msg_err *err) {
-  (void)s;
   const struct running *r = arg;
+  (void)s;
   bson_t *claimed = filter_of("_id", &r->action->ids), *change = msg_mongo_change_unclaim("claim");
   BCON_APPEND(claimed, "sq.state", "claimed", "sq.token", BCON_UTF8(r->action->claim.token));
   int rc = update(u, r, claimed, change, err);

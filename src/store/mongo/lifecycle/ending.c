@@ -358,8 +358,8 @@ static int check_indexes(msg_mongo_session *s, msg_mongo_use *u, msg_err *err) {
   if (rc != MSG_OK)
     warn(s, "old runs may never be removed", &cause);
   s->queue->run_indexes_due_ms = msg_clock_mono_ms() + INDEX_CHECK_MS;
-  u->attempt.restarts =
-      true; /* The server aborts a transaction that is older than the collection. */
+  /* The server aborts a transaction that is older than the collection. */
+  u->attempt.restarts = true;
   return MSG_OK;
 }
 
@@ -505,9 +505,9 @@ int msg_mongo_end_all(msg_mongo_session *s, msg_mongo_use *u, const msg_mongo_en
   matched = matched ? matched : &ignored;
   if (may_have_runs(e))
     return msg_mongo_end_each(s, u, e, 1, matched, err);
-  return n > 0
-             ? msg_mongo_update_batch(s, u, e->what, n, e->filter, e->change, matched, err)
-             : msg_mongo_update(u, s->names.messages, e->what, e->filter, e->change, matched, err);
+  if (n == 0)
+    return msg_mongo_update(u, s->names.messages, e->what, e->filter, e->change, matched, err);
+  return msg_mongo_update_batch(s, u, e->what, n, e->filter, e->change, matched, err);
 }
 
 /* --- policies -------------------------------------------------------------------------------- */

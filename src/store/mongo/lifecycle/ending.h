@@ -38,7 +38,7 @@ int msg_mongo_end(msg_mongo_session *s, msg_mongo_use *u, const msg_mongo_ending
 size_t msg_mongo_bulk_length(const msg_mongo_ending *endings, size_t count);
 
 /** Write an ending in transactions of its own, each of a limited size. Without history this is
- *  msg_mongo_write_batch for `n` documents, or msg_mongo_update if n is 0. *matched is also set
+ *  msg_mongo_update_batch for `n` documents, or msg_mongo_update if n is 0. *matched is also set
  *  after an error, and `matched` may be NULL. */
 int msg_mongo_end_all(msg_mongo_session *s, msg_mongo_use *u, const msg_mongo_ending *ending,
                       size_t n, int64_t *matched, msg_err *err);

@@ -284,8 +284,8 @@ static int overwrite(msg_mongo_session *s, msg_mongo_use *u, struct entering *wi
   int rc = msg_mongo_update(u, s->names.keys, "send", filter, NULL, NULL, err);
   if (rc == MSG_OK)
     rc = insert_new(s, u, winners, err);
-  return rc == MSG_EXISTS && !u->attempt.session ? MSG_OK
-                                                 : rc; /* A rival has entered the key again. */
+  /* Without a transaction, a rival may have entered the key again. */
+  return rc == MSG_EXISTS && !u->attempt.session ? MSG_OK : rc;
 }
 
 typedef int (*batch_fn)(msg_mongo_session *s, msg_mongo_use *u, struct entering *batch,
