@@ -87,6 +87,11 @@ class Places(Layout):
         self.assertFails("share lane 'msg_dm_nodeA1'", self.node, "dual", "NODE_a1")
         self.assertIsNotNone(a.send("t", "1"))
 
+    def test_an_id_that_cannot_name_a_lane(self):
+        for layout in "dual", "multi":
+            self.assertFails(f"sender id '$x': in layout '{layout}'", self.node, layout, "$x")
+        self.assertEqual(self.find({"_id": "$x"}, "msg_participants"), [])
+
     def test_patterns_pick_up_topics_that_come_later(self):
         nodes = {pattern: self.node("multi") for pattern in ("orders.*", "/^orders[.](new|old)$/")}
         sender = self.node("multi")

@@ -53,6 +53,11 @@ int msg_mongo_lane_make(msg_mongo_session *s, msg_mongo_use *u, const char *node
   msg_mongo_session at = msg_mongo_session_at(s, p);
   msg_mongo_forget_indexes(&at); /* another process may have dropped it */
   int rc = msg_mongo_indexes(&at, u, err);
+  if (rc == MSG_BACKEND && strchr(node, '$'))
+    return msg_err_set(err, MSG_INVALID,
+                       "sender id '%s': in layout '%s' it names a collection, which cannot contain "
+                       "'$': choose another name",
+                       msg_show(node).s, s->queue->layout->name);
   return rc == MSG_OK && !s->queue->layout->topics ? msg_mongo_alone(&at, u, put_keeper, NULL, err)
                                                    : rc;
 }
