@@ -23,6 +23,9 @@
 .timeout 10000
 -- A job that moves is not cancelled. The WHERE keeps the statement from printing a row.
 SELECT 1 WHERE msg_config('record_deletes', 0) IS NULL;
+-- The script edits inside transactions, and can be repeated after any of them. It restores safe updates at its end.
+CREATE TEMP TABLE IF NOT EXISTS migrate_safe AS SELECT msg_safe_updates() AS was_on;
+SELECT 1 WHERE msg_safe_updates(0) IS NULL;
 CREATE TABLE IF NOT EXISTS main.migrate_copied(id TEXT PRIMARY KEY, until INTEGER) WITHOUT ROWID;
 
 -- Do both sides show the same message? Then there is nothing to move: start the programs with the new layout.
@@ -162,7 +165,8 @@ INSERT INTO msg_messages(id, topic, value, msg, map, additional, sender, sender_
          deliver_at + CASE WHEN exclusive AND (state <> 'dead' OR in_transit) AND deliver_at < 20000000000000
                       THEN 200000000000000 ELSE 0 END,
          CASE WHEN NOT in_transit THEN delete_at WHEN timing_out AND ttl THEN max(deliver_at, timestamp) + ttl END,
-         attempts - in_transit, CASE WHEN state = 'dead' AND NOT in_transit THEN reason END, max_attempts, 'new'
+         attempts - in_transit, CASE WHEN state = 'dead' AND NOT in_transit THEN coalesce(nullif(reason, ''), 'rejected') END,
+         max_attempts, 'new'
   FROM migrate_row INDEXED BY migrate_row_order WHERE id NOT IN (SELECT id FROM migrate_there) ORDER BY timestamp, seq;
 -- What is removed once taken leaves no trace: remembered here.
 INSERT OR IGNORE INTO main.migrate_copied SELECT id, delete_at FROM migrate_row WHERE NOT exclusive AND delete_after_processing;
@@ -197,6 +201,8 @@ UPDATE msg_messages SET deliver_at = strftime('%Y-%m-%d %H:%M:%f', (deliver_at -
 COMMIT;
 
 SELECT 1 WHERE msg_config('record_deletes', 1) IS NULL;
+SELECT 1 FROM migrate_safe WHERE msg_safe_updates(was_on) IS NULL;
+DROP TABLE temp.migrate_safe;
 WITH remedy(cause, reason, remedy) AS (VALUES
   ('signal', 'it waits for a signal', 'send the signal on the old side, and keep a worker there until the job is done'),
   ('set', 'a set cannot span two queues', 'keep a worker on the old side until the set is done'),

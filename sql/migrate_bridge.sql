@@ -28,6 +28,9 @@
 .timeout 10000
 -- A job that moves is not cancelled. The WHERE keeps the statement from printing a row.
 SELECT 1 WHERE msg_config('record_deletes', 0) IS NULL;
+-- The script edits inside transactions, and can be repeated after any of them. It restores safe updates at its end.
+CREATE TEMP TABLE IF NOT EXISTS migrate_safe AS SELECT msg_safe_updates() AS was_on;
+SELECT 1 WHERE msg_safe_updates(0) IS NULL;
 CREATE TABLE IF NOT EXISTS main.migrate_copied(id TEXT PRIMARY KEY, until INTEGER) WITHOUT ROWID;
 
 -- Do both sides show the same message?
@@ -187,6 +190,8 @@ DELETE FROM migrate_told WHERE id NOT IN (SELECT id FROM migrate_side);
 DELETE FROM main.migrate_copied WHERE until < (julianday('now') - 2440587.5) * 86400000 - 60000;
 
 SELECT 1 WHERE msg_config('record_deletes', 1) IS NULL;
+SELECT 1 FROM migrate_safe WHERE msg_safe_updates(was_on) IS NULL;
+DROP TABLE temp.migrate_safe;
 CREATE TEMP TABLE IF NOT EXISTS migrate_reported AS SELECT 0 AS members, 0 AS waiting;
 CREATE TEMP VIEW IF NOT EXISTS migrate_staying AS
   SELECT count(part_of) AS members, count(wait_for) AS waiting FROM migrate_side

@@ -5,6 +5,7 @@
 #include "engine/outbox/channel.h"
 #include "ext/connection/connection.h"
 #include "ext/connection/nested.h"
+#include "ext/connection/statement.h"
 #include "ext/connection/undo.h"
 
 /* Closed nodes remembered for the text of an error. */
@@ -42,6 +43,8 @@ struct msg_connection {
   bool open_failed;    /* See msg_connection_open_failed. */
   char *closed[MSG_CLOSED_NAMES];
   unsigned closed_next;
+  bool has_safe_updates;
+  msg_statement statement;
   msg_nested nested;
   msg_undo_journal undo;
   msg_txn txn;

@@ -39,7 +39,7 @@ int msg_run_unlock(msg_invocation *in, msg_err *err) {
   if (rc == MSG_OK)
     rc = msg_in_call(in, NULL, MSG_CALL_WRITE, &o, &call, err);
   if (rc == MSG_OK)
-    rc = msg_named_lock_release(o->node, &call, name, false, &released, err);
+    rc = msg_named_lock_release(o->node, &call, name, 0, &released, err);
   if (rc == MSG_OK)
     sqlite3_result_int(in->ctx, released);
   return rc;

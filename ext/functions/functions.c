@@ -142,6 +142,8 @@ static const msg_function FUNCTIONS[] = {
     {"msg_resume_topic", 1, 1, DIRECT | GIVES_JSON, false, msg_run_pause_topic,
      "msg_resume_topic(topic)",
      "Lets all workers claim a topic or pattern again after msg_pause_topic."},
+    {"msg_safe_updates", 0, 1, DIRECT, 0, msg_run_safe_updates, "msg_safe_updates([on])",
+     "Refuses edits without a condition, and those that ROLLBACK would not undo."},
     {"msg_purge", 1, 1, DIRECT, 0, msg_run_purge, "msg_purge(topic)",
      "Removes all unclaimed messages of a topic, both waiting jobs and dead letters."},
     {"msg_redrive", 1, 1, DIRECT, 0, msg_run_redrive, "msg_redrive(topic)",

@@ -36,6 +36,8 @@ int msg_run_version(msg_invocation *in, msg_err *err);
 int msg_run_connection_state(msg_invocation *in, msg_err *err);
 int msg_run_write_transaction(msg_invocation *in, msg_err *err);
 int msg_run_wake(msg_invocation *in, msg_err *err);
+/* safe_updates.c */
+int msg_run_safe_updates(msg_invocation *in, msg_err *err);
 /* file_fault.c */
 int msg_run_file_fault(msg_invocation *in, msg_err *err);
 int msg_run_disk_full(msg_invocation *in, msg_err *err);

@@ -5,6 +5,7 @@
 #include "base/str.h"
 #include "engine/node/policies.h"
 #include "engine/write/edit.h"
+#include "ext/connection/statement.h"
 #include "ext/convert/json.h"
 #include "ext/functions/functions.h"
 #include "ext/host/values.h"
@@ -142,6 +143,8 @@ static int sweep(msg_invocation *in, const msg_pattern *pattern, bool purge, msg
   msg_call call;
   int64_t count;
   int rc = msg_in_call(in, NULL, MSG_CALL_WRITE, &o, &call, err);
+  if (rc == MSG_OK)
+    rc = msg_check_undoable(in->c, o, in->name, err);
   if (rc == MSG_OK)
     rc = (purge ? msg_edit_purge : msg_edit_redrive)(o->node, &call, pattern, &count, err);
   if (rc == MSG_OK)

@@ -35,7 +35,7 @@ int msg_value_read(sqlite3_value *v, msg_value *out, msg_err *err) {
   }
 }
 
-static bool same(const msg_value *a, const msg_value *b) {
+bool msg_value_same(const msg_value *a, const msg_value *b) {
   if (a->type != b->type)
     return false;
   switch (a->type) {
@@ -49,7 +49,7 @@ static bool same(const msg_value *a, const msg_value *b) {
 int msg_value_holds(const msg_value *now, sqlite3_value *v, bool *out, msg_err *err) {
   msg_value given;
   int rc = msg_value_read(v, &given, err);
-  *out = rc == MSG_OK && same(now, &given);
+  *out = rc == MSG_OK && msg_value_same(now, &given);
   return rc;
 }
 

@@ -95,8 +95,8 @@ static int update(msg_session *s, const msg_actor *a, const msg_oid *id, const m
   STEPPING(admin.update, a, id, u);
 }
 
-static int remove_message(msg_session *s, const msg_actor *a, const msg_oid *id,
-                          enum msg_expect expect, msg_err *err) {
+static int remove_message(msg_session *s, const msg_actor *a, const msg_oid *id, msg_expect expect,
+                          msg_err *err) {
   STEPPING(admin.remove, a, id, expect);
 }
 

@@ -1,9 +1,8 @@
 #include "ext/vtab/browse.h"
 
 #include "base/mem.h"
-#include "engine/write/edit.h"
 #include "ext/connection/state.h"
-#include "ext/vtab/plan.h"
+#include "ext/vtab/browse_write.h"
 
 int msg_browse_disconnect(sqlite3_vtab *table) {
   msg_rowids_clear(&((msg_browse_table *)table)->rowids);
@@ -18,6 +17,8 @@ int msg_browse_open(sqlite3_vtab *table, size_t size, sqlite3_vtab_cursor **out)
   if (!b)
     return SQLITE_NOMEM;
   b->eof = true;
+  msg_browse_flush(t); /* An earlier statement of the same trigger may have left a batch. */
+  b->is_writer = msg_statement_join(t->table.c);
   if (t->cursors++ == 0) {
     t->has_read = t->mixed = false;
     msg_rowids_clear(&t->rowids);
@@ -44,7 +45,12 @@ static void stop(msg_browse *b) {
 
 int msg_browse_close(sqlite3_vtab_cursor *cursor) {
   msg_browse *b = (msg_browse *)cursor;
-  ((msg_browse_table *)cursor->pVtab)->cursors--;
+  msg_browse_table *t = (msg_browse_table *)cursor->pVtab;
+  t->cursors--;
+  if (b->is_writer) {
+    msg_browse_flush(t);
+    msg_statement_leave(t->table.c);
+  }
   stop(b);
   msg_free(b);
   return SQLITE_OK;
@@ -69,14 +75,61 @@ int msg_browse_eof(sqlite3_vtab_cursor *cursor) {
   return ((msg_browse *)cursor)->eof;
 }
 
+/* --- what a statement relies on ------------------------------------------------------------ */
+
+/* SQLite does not show us its expressions. If a DELETE reads the state or the claim in one, a job
+ * must stay as claimed or unclaimed as it was. An UPDATE reads all fields, which tells nothing. */
+static msg_expect expect_of_scan(const msg_browse *b) {
+  const msg_message *m = &b->m;
+  const unsigned claimed = 1U << MSG_STATE_CLAIMED, read = b->unused ? ~b->unused : 0;
+  const unsigned of_claim = MSG_TERM_OF_CLAIM | MSG_FIELD_BIT(TOKEN) | MSG_FIELD_BIT(ATTEMPTS);
+  const bool reads_claim = b->plan.has_claim || (read & of_claim);
+  msg_expect expect = m->state == MSG_STATE_DEAD         ? MSG_EXPECT_DEAD
+                      : msg_message_is_unfinished_job(m) ? MSG_EXPECT_UNFINISHED_JOB
+                                                         : MSG_EXPECT_ANY;
+  if (b->states)
+    expect.refused |= MSG_STATES_ALL & ~b->states;
+  if (reads_claim || (!b->states && (read & MSG_FIELD_BIT(STATE))))
+    expect.refused |= m->state == MSG_STATE_CLAIMED ? MSG_STATES_ALL & ~claimed : claimed;
+  if (reads_claim && m->state == MSG_STATE_CLAIMED)
+    msg_oid_parse(m->token, &expect.token);
+  return expect;
+}
+
+/* With LIMIT, SQLite selects the rowids first, and then scans for them without the user's terms. A
+ * later scan can therefore only add to what the first one expects. */
+msg_rowid *msg_browse_record(msg_browse *b) {
+  msg_browse_table *t = (msg_browse_table *)b->base.pVtab;
+  const int64_t statement = t->table.c->statement.serial;
+  msg_rowid *row = msg_rowids_assign(&t->rowids, &b->m, msg_session_is_local(b->opened->session));
+  if (!row || !b->is_writer)
+    return row;
+  if (t->writes.statement != statement)
+    t->writes = (struct msg_browse_writes){.statement = statement};
+  t->writes.is_unrestricted =
+      !b->plan.has_rowid && (t->writes.is_unrestricted || !b->plan.is_restricted);
+  t->writes.has_one_id |= b->plan.has_one_id;
+  const msg_expect expect = expect_of_scan(b);
+  if (row->statement == statement) {
+    row->expect.refused |= expect.refused;
+    if (msg_oid_is_zero(&row->expect.token))
+      row->expect.token = expect.token;
+    return row;
+  }
+  t->writes.asked++;
+  row->statement = statement;
+  row->is_written = false;
+  row->uses_sets = msg_message_uses_sets(&b->m);
+  row->has_group = b->m.group != NULL;
+  row->state = b->m.state;
+  row->expect = expect;
+  return row;
+}
+
 int msg_browse_rowid(sqlite3_vtab_cursor *cursor, sqlite3_int64 *out) {
-  msg_browse_table *t = (msg_browse_table *)cursor->pVtab;
-  const msg_message *m = &((msg_browse *)cursor)->m;
-  int64_t number;
-  if (msg_rowids_assign(&t->rowids, m, &number) != MSG_OK)
-    return SQLITE_NOMEM;
-  *out = number;
-  return SQLITE_OK;
+  const msg_rowid *row = msg_browse_record((msg_browse *)cursor);
+  *out = row ? row->number : 0;
+  return row ? SQLITE_OK : SQLITE_NOMEM;
 }
 
 /* --- which node ---------------------------------------------------------------------------- */
@@ -88,12 +141,16 @@ static void remember(msg_browse_table *t, msg_opened *o) {
   t->through = o;
 }
 
-static int start(msg_browse *b, msg_opened *o, msg_call *call, const msg_filter *f, msg_err *err) {
-  remember((msg_browse_table *)b->base.pVtab, o);
-  if (f->none)
-    return MSG_OK;
-  int rc = call->session->ops->admin.find(call->session, f, &b->find, err);
-  if (rc != MSG_OK)
+static int start(msg_browse *b, msg_opened *o, msg_call *call, msg_filter *f, msg_err *err) {
+  msg_browse_table *t = (msg_browse_table *)b->base.pVtab;
+  remember(t, o);
+  b->states = f->states;
+  b->unused = f->unused;
+  if (!t->mixed &&
+      msg_rowids_narrow(&t->rowids, &b->plan.rowids, msg_session_is_local(o->session), f) != MSG_OK)
+    return msg_err_nomem(err);
+  int rc = f->none ? MSG_OK : call->session->ops->admin.find(call->session, f, &b->find, err);
+  if (rc != MSG_OK || (f->none && !b->is_writer)) /* A writer keeps the node open for its batch. */
     return rc;
   b->opened = o;
   o->readers++;
@@ -107,75 +164,22 @@ int msg_browse_filter(sqlite3_vtab_cursor *cursor, int number, const char *plan,
   msg_filter f;
   msg_opened *o;
   msg_call call;
-  const char *node = NULL;
+  msg_browse *b = (msg_browse *)cursor;
   (void)argc;
-  stop((msg_browse *)cursor);
+  stop(b);
+  b->plan = (msg_plan_facts){.is_restricted = t->topic != NULL};
   msg_frame frame = msg_frame_enter(t->table.c);
   msg_filter_init(&f);
   f.jobs = t->jobs;
-  int rc = msg_plan_filter(t->table.c, number, plan, argv, &f, &node, &err);
+  int rc = msg_plan_filter(t->table.c, number, plan, argv, &f, &b->plan, &err);
   if (rc == MSG_OK && t->topic && msg_filter_add_topic(&f, t->topic) != MSG_OK)
     rc = msg_err_nomem(&err);
   if (rc == MSG_OK)
-    rc = msg_table_call(&t->table, node ? node : t->node, MSG_CALL_READ, &o, &call, &err);
+    rc = msg_table_call(&t->table, b->plan.node ? b->plan.node : t->node, MSG_CALL_READ, &o, &call,
+                        &err);
   if (rc == MSG_OK)
-    rc = start((msg_browse *)cursor, o, &call, &f, &err);
+    rc = start(b, o, &call, &f, &err);
+  msg_term_clear(&b->plan.rowids);
   msg_filter_clear(&f);
   return msg_table_leave(cursor->pVtab, &frame, rc, &err);
-}
-
-/* --- writing ------------------------------------------------------------------------------- */
-
-/* Through the node that the rows being written were read by; the current one where none was. */
-static int find_through(msg_browse_table *t, msg_opened **out, msg_err *err) {
-  if (t->mixed)
-    return msg_err_set(
-        err, MSG_MISUSE,
-        "rows are being read through two nodes at once, so it is not clear whose row to "
-        "change: finish the other statement, or collect the ids first");
-  *out = t->through;
-  return t->through ? msg_connection_again(t->table.c, t->through, err)
-                    : msg_connection_node(t->table.c, NULL, out, err);
-}
-
-/* Fills in everything but target->m. A local statement holds the write lock, so only its own sweep
- * could end a job after the scan. That job would have been the statement's without the sweep. */
-static int find_row(msg_browse_table *t, sqlite3_value *rowid, msg_target *target, msg_oid *id,
-                    msg_err *err) {
-  int rc = find_through(t, &target->opened, err);
-  if (rc == MSG_OK)
-    rc = msg_connection_call(t->table.c, target->opened, MSG_CALL_WRITE, &target->call, err);
-  if (rc != MSG_OK)
-    return rc;
-  const struct msg_rowid *row = msg_rowids_find(&t->rowids, sqlite3_value_int64(rowid));
-  if (!row)
-    return MSG_NOTFOUND;
-  *id = row->id;
-  target->expect = msg_session_is_local(target->call.session) ? MSG_EXPECT_ANY : row->scanned;
-  return MSG_OK;
-}
-
-int msg_browse_target(msg_browse_table *t, sqlite3_value *rowid, msg_target *target, msg_err *err) {
-  msg_oid id;
-  msg_filter f;
-  msg_filter_init(&f);
-  f.bare = true; /* processed_by is costly, and a write does not need it. */
-  int rc = find_row(t, rowid, target, &id, err);
-  return rc == MSG_OK ? msg_find_by_id(target->call.session, f, &id, &target->m, err) : rc;
-}
-
-int msg_browse_remove(msg_browse_table *t, sqlite3_value *rowid, msg_err *err) {
-  const msg_connection *c = t->table.c;
-  msg_target target;
-  msg_settings settings;
-  msg_oid id;
-  int rc = find_row(t, rowid, &target, &id, err);
-  /* The current node's setting counts, because a script cannot configure another node. */
-  if (rc == MSG_OK)
-    rc = msg_node_settings((c->current ? c->current : target.opened)->node, &settings, err);
-  if (rc != MSG_OK)
-    return rc;
-  bool records = settings.record_deletes;
-  msg_settings_clear(&settings);
-  return msg_edit_remove(target.opened->node, &target.call, &id, target.expect, records, err);
 }

@@ -4,6 +4,8 @@
 #ifndef MSG_EXT_BROWSE_H
 #define MSG_EXT_BROWSE_H
 
+#include "engine/write/edit.h"
+#include "ext/vtab/plan.h"
 #include "ext/vtab/rowids.h"
 #include "ext/vtab/tables.h"
 
@@ -18,6 +20,15 @@ typedef struct msg_browse_table {
   bool has_read;       /* An open cursor has set `through`. */
   bool mixed;          /* cursors open at the same time read through different nodes */
   msg_rowids rowids;
+  struct msg_browse_writes { /* These describe the statement with the number `statement`. */
+    int64_t statement;
+    size_t asked, written; /* It has asked for so many distinct rowids, and written so many. */
+    bool is_unrestricted;  /* The rows come from a scan that msg_safe_updates refuses. */
+    bool has_one_id;       /* They were selected by `id =`. */
+    bool may_unblock;      /* One of its writes may have let a blocked job go on. */
+  } writes;
+  msg_edit_batch batch;
+  msg_err failure; /* xSync reports this error of a batch, which xClose could not report. */
 } msg_browse_table;
 
 /* First member of its cursors. */
@@ -27,6 +38,9 @@ typedef struct msg_browse {
   msg_find *find;
   msg_message m; /* the current row, unless eof */
   bool eof;
+  bool is_writer;          /* It has joined a writing statement. */
+  unsigned states, unused; /* These are from the filter of its scan. */
+  msg_plan_facts plan;     /* Only the flags outlast xFilter. */
 } msg_browse;
 
 /** xDisconnect and xDestroy. */
@@ -42,17 +56,8 @@ int msg_browse_rowid(sqlite3_vtab_cursor *cursor, sqlite3_int64 *out);
 int msg_browse_filter(sqlite3_vtab_cursor *cursor, int number, const char *plan, int argc,
                       sqlite3_value **argv);
 
-/** What an UPDATE or DELETE acts on: the message of a row, through the node it was read by. */
-typedef struct msg_target {
-  msg_opened *opened;
-  msg_call call;
-  msg_message m;
-  enum msg_expect expect; /* The write must skip a job that has ended since the scan. */
-} msg_target;
-/** Owns:   target->m is the caller's. Errors: MSG_NOTFOUND the message is gone; MSG_MISUSE it is
- *          not clear which node it was read by, or that was closed. */
-int msg_browse_target(msg_browse_table *t, sqlite3_value *rowid, msg_target *target, msg_err *err);
-/** DELETE of one row. MSG_NOTFOUND when it is gone already. */
-int msg_browse_remove(msg_browse_table *t, sqlite3_value *rowid, msg_err *err);
+/** Returns the record of the cursor's row, after noting what a writing statement relies on. It is
+ *  NULL without memory. */
+msg_rowid *msg_browse_record(msg_browse *b);
 
 #endif

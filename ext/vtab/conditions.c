@@ -137,7 +137,7 @@ int msg_conditions_compile(msg_connection *c, const char *plan, sqlite3_value **
       return msg_err_nomem(err);
     bool bounds_time =
         t.field < MSG_FIELD_COUNT && (MSG_TERM_TIMES >> t.field & 1) && msg_is_bound(t.op);
-    if (bounds_time && msg_time_bounds_check(argv, 1, err) != MSG_OK)
+    if (bounds_time && msg_time_bounds_check(c, argv, 1, err) != MSG_OK)
       return err->rc;
     if (has_operand(t.op))
       rc = read_values(&t, *argv++, &out->hash);

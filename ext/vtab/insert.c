@@ -272,7 +272,7 @@ static const enum msg_field OF_COPY[] = {MSG_FIELD_SENDER,   MSG_FIELD_SENDER_HO
 static int copy_text(sqlite3_value **fields, enum msg_field f, char **out, msg_err *err) {
   char what[64];
   const char *text;
-  if (is_null(fields[f]))
+  if (is_unset(fields[f]))
     return MSG_OK;
   sqlite3_snprintf((int)sizeof what, what, "column %s", msg_field_name(f));
   int rc = msg_arg_text(fields[f], what, &text, err);
@@ -284,7 +284,7 @@ static int copy_text(sqlite3_value **fields, enum msg_field f, char **out, msg_e
 static int read_seen(msg_connection *c, sqlite3_value *v, msg_message *m, msg_err *err) {
   msg_value array;
   msg_texts nodes = {0};
-  if (is_null(v))
+  if (is_unset(v))
     return MSG_OK;
   int rc = msg_value_read(v, &array, err);
   if (rc == MSG_OK)
@@ -313,7 +313,7 @@ static int read_numbers(sqlite3_value **fields, msg_message *m, msg_err *err) {
   sqlite3_value_numeric_type(fields[MSG_FIELD_TIMESTAMP]);
   int rc = msg_arg_int(fields[MSG_FIELD_TIMESTAMP], "column timestamp", 1, MSG_TIME_MAX_MS,
                        &m->timestamp_ms, err);
-  if (rc == MSG_OK && !is_null(fields[MSG_FIELD_ATTEMPTS]))
+  if (rc == MSG_OK && !is_unset(fields[MSG_FIELD_ATTEMPTS]))
     rc = msg_arg_int(fields[MSG_FIELD_ATTEMPTS], "column attempts", 0, INT32_MAX, &attempts, err);
   m->attempts = (int32_t)attempts;
   return rc;
@@ -321,9 +321,9 @@ static int read_numbers(sqlite3_value **fields, msg_message *m, msg_err *err) {
 
 /* A row with a timestamp is a copy; one with a reason, a dead letter. */
 static int read_copy(msg_connection *c, sqlite3_value **fields, msg_message *m, msg_err *err) {
-  m->copied = !is_null(fields[MSG_FIELD_TIMESTAMP]);
+  m->copied = !is_unset(fields[MSG_FIELD_TIMESTAMP]);
   for (size_t i = 0; !m->copied && i < sizeof OF_COPY / sizeof OF_COPY[0]; i++)
-    if (!is_null(fields[OF_COPY[i]]))
+    if (!is_unset(fields[OF_COPY[i]]))
       return msg_err_set(err, MSG_INVALID,
                          "column %s is of a copy of a message: give its timestamp too, or leave "
                          "both out",
@@ -347,7 +347,7 @@ static int read_copy(msg_connection *c, sqlite3_value **fields, msg_message *m, 
 
 static int check_read_only(sqlite3_value **fields, msg_err *err) {
   for (int f = 0; f < MSG_FIELD_COUNT; f++)
-    if (msg_field_read_only((enum msg_field)f) && !is_null(fields[f]))
+    if (msg_field_read_only((enum msg_field)f) && !is_unset(fields[f]))
       return msg_err_set(err, MSG_INVALID,
                          "column %s is read only: the store sets it, leave it out",
                          msg_field_name((enum msg_field)f));
@@ -380,7 +380,7 @@ static bool is_idle(int f, sqlite3_value **fields) {
 /* A copy keeps its stored delivery time, even one that a send would refuse for its unit. */
 static bool read_copied_time(sqlite3_value **fields, int64_t *out) {
   msg_value time;
-  if (is_null(fields[MSG_FIELD_TIMESTAMP]) ||
+  if (is_unset(fields[MSG_FIELD_TIMESTAMP]) ||
       msg_value_read(fields[MSG_FIELD_DELIVER_AT], &time, NULL) != MSG_OK ||
       msg_coerce_check_unit("deliver_at", &time, NULL) == MSG_OK)
     return false;

@@ -3,7 +3,7 @@
 #define MSG_EXT_MARKS_H
 
 #include "base/texts.h"
-#include "ext/vtab/browse.h"
+#include "ext/vtab/browse_write.h"
 
 /** Add the sender ids of a JSON array to *out, each once. On failure some may be there.
  *  Errors: MSG_INVALID no such array; MSG_NOMEM. */

@@ -7,14 +7,16 @@
  * messages that have one owner, and its INSERT enqueues. */
 #include <string.h>
 
+#include "base/hash.h"
 #include "base/mem.h"
 #include "ext/convert/field.h"
 #include "ext/host/values.h"
-#include "ext/vtab/browse.h"
+#include "ext/vtab/browse_write.h"
 #include "ext/vtab/insert.h"
 #include "ext/vtab/marks.h"
 #include "ext/vtab/plan.h"
 #include "ext/vtab/revive.h"
+#include "model/rpc.h"
 
 typedef struct messages_table {
   msg_browse_table browse;
@@ -171,6 +173,77 @@ static int messages_column(sqlite3_vtab_cursor *cursor, sqlite3_context *ctx, in
   return SQLITE_OK;
 }
 
+/* --- what an UPDATE has read --------------------------------------------------------------- */
+
+/* An UPDATE ... FROM and many ORMs give every column, also those that they leave as they were read.
+ * A column changes only if it differs from the scan, because the message may be different by now. */
+typedef struct msg_scanned_columns {
+  uint32_t hashes[MSG_COLUMN_COUNT];
+  int64_t priority, deliver_at_ms, ttl_ms, delete_at_ms;
+  bool is_job, is_call;
+} scanned_columns;
+
+static uint32_t hash_of(const msg_value *v) {
+  const uint64_t seed = MSG_HASH_INIT + v->type;
+  const uint64_t hash = v->type == MSG_INT ? msg_hash_bytes(seed, &v->i, sizeof v->i)
+                        : v->type == MSG_REAL
+                            ? msg_hash_bytes(seed, &v->r, sizeof v->r)
+                            : msg_hash_bytes(seed, v->p, v->type == MSG_NULL ? 0 : v->n);
+  return (uint32_t)(hash ^ hash >> 32);
+}
+
+static int note_columns(const msg_browse *b, scanned_columns *out, msg_err *err) {
+  const msg_message *m = &b->m;
+  *out = (scanned_columns){.priority = m->priority,
+                           .deliver_at_ms = msg_message_field(m, MSG_FIELD_DELIVER_AT).i,
+                           .ttl_ms = msg_message_field(m, MSG_FIELD_TTL).i,
+                           .delete_at_ms = m->delete_at_ms,
+                           .is_job = m->exclusive,
+                           .is_call = msg_rpc_is_call(m)};
+  for (int column = 0; column < MSG_COLUMN_COUNT; column++) {
+    msg_value v = extra_value(b->opened, m, column);
+    if (column < MSG_FIELD_COUNT && msg_field_value(((msg_table *)b->base.pVtab)->c, m,
+                                                    (enum msg_field)column, &v, err) != MSG_OK)
+      return err->rc;
+    out->hashes[column] = hash_of(&v);
+    msg_value_clear(&v);
+  }
+  return MSG_OK;
+}
+
+/* The scan of an UPDATE reads all fields. */
+static int messages_rowid(sqlite3_vtab_cursor *cursor, sqlite3_int64 *out) {
+  msg_browse *b = (msg_browse *)cursor;
+  msg_err err = MSG_ERR_INIT;
+  msg_rowid *row = msg_browse_record(b);
+  if (!row)
+    return SQLITE_NOMEM;
+  *out = row->number;
+  if (!b->is_writer || b->unused)
+    return SQLITE_OK;
+  if (!row->columns && !(row->columns = msg_alloc(sizeof *row->columns)))
+    return SQLITE_NOMEM;
+  return note_columns(b, row->columns, &err) == MSG_OK ? SQLITE_OK
+                                                       : msg_vtab_error(cursor->pVtab, &err);
+}
+
+/* Sets *out unless the UPDATE gives the column a value that differs from the scanned one. */
+static int is_as_scanned(const scanned_columns *scanned, int column, sqlite3_value *v, bool *out,
+                         msg_err *err) {
+  msg_value given;
+  *out = sqlite3_value_nochange(v);
+  const int rc = *out ? MSG_OK : msg_value_read(v, &given, err);
+  if (*out || rc != MSG_OK)
+    return rc;
+  const int64_t *exact = column == MSG_FIELD_PRIORITY     ? &scanned->priority
+                         : column == MSG_FIELD_DELIVER_AT ? &scanned->deliver_at_ms
+                         : column == MSG_FIELD_TTL        ? &scanned->ttl_ms
+                                                          : NULL;
+  *out = hash_of(&given) == scanned->hashes[column] &&
+         (!exact || given.type != MSG_INT || given.i == *exact);
+  return MSG_OK;
+}
+
 /* --- writing ------------------------------------------------------------------------------- */
 
 static int refuse_change(const char *column, msg_err *err) {
@@ -182,29 +255,6 @@ static int refuse_change(const char *column, msg_err *err) {
                      "column %s of a message cannot be changed: only priority, deliver_at, ttl, "
                      "state and processed_by can",
                      column);
-}
-
-static bool may_change(int f) {
-  return f == MSG_FIELD_PRIORITY || f == MSG_FIELD_DELIVER_AT || f == MSG_FIELD_TTL;
-}
-
-static int holds_already(msg_connection *c, const msg_message *m, int f, sqlite3_value *v,
-                         bool *out, msg_err *err) {
-  msg_value now;
-  int rc = msg_field_value(c, m, (enum msg_field)f, &now, err);
-  if (rc != MSG_OK)
-    return rc;
-  rc = msg_value_holds(&now, v, out, err);
-  msg_value_clear(&now);
-  return rc;
-}
-
-/* Setting a column to what it holds already is no change. */
-static int check_unchanged(msg_connection *c, const msg_message *m, int f, sqlite3_value *v,
-                           msg_err *err) {
-  bool is_same;
-  int rc = holds_already(c, m, f, v, &is_same, err);
-  return rc != MSG_OK || is_same ? rc : refuse_change(msg_field_name((enum msg_field)f), err);
 }
 
 static int set_change(msg_update *u, int f, sqlite3_value *v, msg_err *err) {
@@ -230,65 +280,93 @@ static int set_change(msg_update *u, int f, sqlite3_value *v, msg_err *err) {
   return rc;
 }
 
-/* A ttl that is named begins anew, though it is the same; but an UPDATE ... FROM gives every
- * column, whether it names it or not. */
-static int read_change(msg_connection *c, const msg_message *m, int f, sqlite3_value **columns,
-                       msg_update *u, msg_err *err) {
-  bool is_same = false, from = !sqlite3_value_nochange(columns[MSG_FIELD_ID]);
-  int rc = MSG_OK;
-  const char *state = f == MSG_FIELD_STATE ? (const char *)sqlite3_value_text(columns[f]) : NULL;
-  if (state && strcmp(state, msg_state_name(MSG_STATE_READY)) == 0) {
-    u->makes_ready = m->state == MSG_STATE_DEAD || m->state == MSG_STATE_DELAYED;
-    return MSG_OK;
-  }
-  if (!may_change(f))
-    return check_unchanged(c, m, f, columns[f], err);
-  if (f != MSG_FIELD_TTL || from)
-    rc = holds_already(c, m, f, columns[f], &is_same, err);
-  return rc != MSG_OK || is_same ? rc : set_change(u, f, columns[f], err);
+static int read_change(const msg_rowid *row, int column, sqlite3_value *v, msg_update *u,
+                       msg_err *err) {
+  if (column == MSG_FIELD_PRIORITY || column == MSG_FIELD_DELIVER_AT || column == MSG_FIELD_TTL)
+    return set_change(u, column, v, err);
+  const char *state = column == MSG_FIELD_STATE ? (const char *)sqlite3_value_text(v) : NULL;
+  if (!state || strcmp(state, msg_state_name(MSG_STATE_READY)) != 0)
+    return refuse_change(column_name(column), err);
+  u->makes_ready = row->state == MSG_STATE_DEAD || row->state == MSG_STATE_DELAYED;
+  return MSG_OK;
 }
 
-/* columns: the values of the row's columns, hidden ones included. */
-static int read_changes(msg_connection *c, const msg_target *target, sqlite3_value **columns,
-                        msg_update *u, msg_err *err) {
+/* A ttl that is named begins anew, though it is the same; but an UPDATE ... FROM gives every
+ * column, whether it names it or not. */
+static int read_changes(const msg_rowid *row, sqlite3_value **columns, msg_update *u,
+                        bool *adds_marks, msg_err *err) {
+  const bool renews = sqlite3_value_nochange(columns[MSG_FIELD_ID]) &&
+                      !sqlite3_value_nochange(columns[MSG_FIELD_TTL]);
   int rc = MSG_OK;
-  for (int f = 0; rc == MSG_OK && f < MSG_FIELD_COUNT; f++) {
-    if (sqlite3_value_nochange(columns[f]) || f == MSG_FIELD_PROCESSED_BY)
-      continue;
-    rc = read_change(c, &target->m, f, columns, u, err);
+  for (int column = 0; rc == MSG_OK && column < MSG_COLUMN_COUNT; column++) {
+    bool is_same;
+    rc = is_as_scanned(row->columns, column, columns[column], &is_same, err);
+    if (column == MSG_FIELD_PROCESSED_BY)
+      *adds_marks = !is_same;
+    else if (rc == MSG_OK && (!is_same || (column == MSG_FIELD_TTL && renews)))
+      rc = read_change(row, column, columns[column], u, err);
   }
-  for (int column = MSG_FIELD_COUNT; rc == MSG_OK && column < MSG_COLUMN_COUNT; column++) {
-    msg_value now = extra_value(target->opened, &target->m, column);
-    bool is_same = true;
-    if (!sqlite3_value_nochange(columns[column]))
-      rc = msg_value_holds(&now, columns[column], &is_same, err);
-    if (rc == MSG_OK && !is_same)
-      rc = refuse_change(column_name(column), err);
-  }
-  if (rc == MSG_OK && u->ttl_ms > 0 && target->m.part_of)
-    return msg_dependency_refuse_lifetime(target->m.part_of, err);
   return rc;
+}
+
+/* A message that is postponed to its expiry or beyond gets its whole lifetime from the new time. A
+ * call keeps its expiry, because its caller waits no longer than that. */
+static void keep_alive_until_due(const msg_rowid *row, msg_update *u) {
+  const scanned_columns *scanned = row->columns;
+  const int64_t ttl_ms = u->has_ttl ? u->ttl_ms : scanned->ttl_ms;
+  if (!u->has_deliver_at || u->deliver_at_ms <= scanned->deliver_at_ms || scanned->is_call ||
+      ttl_ms <= 0 || ttl_ms > MSG_DURATION_MAX_MS)
+    return;
+  if (u->deliver_at_ms >= (u->has_ttl ? msg_clock_now_ms() + ttl_ms : scanned->delete_at_ms))
+    u->min_delete_at_ms = u->deliver_at_ms + ttl_ms;
+}
+
+/* Marks and the jobs of sets need the whole message, and are written one by one. So is a change
+ * that is going to fail, so that the statement ends at its row. */
+static int change_target(messages_table *t, msg_target *target, sqlite3_value **columns,
+                         msg_err *err) {
+  const msg_rowid *row = target->row;
+  const struct msg_browse_writes *writes = &t->browse.writes;
+  msg_update u = {.expect = target->expect};
+  bool adds_marks = false;
+  /* An expired job counts as cancelled, so a new lifetime must not bring it back. */
+  if (row->columns->is_job && row->state == MSG_STATE_EXPIRED)
+    return MSG_NOTFOUND;
+  int rc = read_changes(row, columns, &u, &adds_marks, err);
+  const bool edits = u.has_priority || u.has_deliver_at || u.has_ttl || u.makes_ready;
+  if (rc != MSG_OK || (!edits && !adds_marks))
+    return rc;
+  keep_alive_until_due(row, &u);
+  /* A claimed job cannot be moved. Only a statement that has picked just this job fails for that. */
+  const bool may_fail = u.has_deliver_at && (row->state == MSG_STATE_CLAIMED ||
+                                             (writes->has_one_id && writes->asked == 1));
+  if (u.has_deliver_at && !may_fail)
+    u.expect.refused |= 1U << MSG_STATE_CLAIMED;
+  if (!adds_marks && !row->uses_sets && !(may_fail && writes->asked > 1))
+    return msg_edit_add(&t->browse.batch, target->opened->node, &target->call,
+                        &(msg_edit){row->id, false, u}, false, err);
+  rc = msg_target_read(&t->browse, target, err);
+  if (rc == MSG_OK && u.ttl_ms > 0 && target->m.part_of)
+    rc = msg_dependency_refuse_lifetime(target->m.part_of, err);
+  if (rc == MSG_OK && adds_marks)
+    rc = msg_marks_add(t->browse.table.c, target, columns[MSG_FIELD_PROCESSED_BY], err);
+  return rc == MSG_OK && edits
+             ? msg_revive_in_order(&t->postponed, &t->browse.rowids, target, u, err)
+             : rc;
 }
 
 static int change(msg_browse_table *t, sqlite3_value **argv, msg_err *err) {
-  sqlite3_value *seen_by = argv[2 + MSG_FIELD_PROCESSED_BY];
   msg_target target;
   if (sqlite3_value_int64(argv[0]) != sqlite3_value_int64(argv[1]))
     return refuse_change("rowid", err);
-  int rc = msg_browse_target(t, argv[0], &target, err);
-  if (rc != MSG_OK)
-    return rc;
-  msg_update u = {.expect = target.expect};
-  /* An expired job counts as cancelled, so a new lifetime must not bring it back. */
-  bool has_ended = (target.m.exclusive && target.m.state == MSG_STATE_EXPIRED) ||
-                   (u.expect != MSG_EXPECT_ANY && u.expect != msg_expect_of(&target.m));
-  rc = has_ended ? MSG_NOTFOUND : read_changes(t->table.c, &target, argv + 2, &u, err);
-  if (rc == MSG_OK && !sqlite3_value_nochange(seen_by))
-    rc = msg_marks_add(t->table.c, &target, seen_by, err);
-  if (rc == MSG_OK && (u.has_priority || u.has_deliver_at || u.has_ttl || u.makes_ready))
-    rc = msg_revive_in_order(&((messages_table *)t)->postponed, &t->rowids, &target, u, err);
-  msg_message_clear(&target.m);
-  return rc;
+  int rc = msg_target_begin(t, argv[0], "UPDATE", &target, err);
+  if (rc == MSG_OK)
+    rc = target.row->columns
+             ? change_target((messages_table *)t, &target, argv + 2, err)
+             : msg_err_set(
+                   err, MSG_UNSUPPORTED,
+                   "this SQLite has not read all columns for an UPDATE: use another version");
+  return msg_target_end(t, &target, rc, err);
 }
 
 static int read_topic(msg_options *o, sqlite3_value *v, msg_err *err) {
@@ -355,10 +433,12 @@ static const sqlite3_module MODULE = {
     .xNext = msg_browse_next,
     .xEof = msg_browse_eof,
     .xColumn = messages_column,
-    .xRowid = msg_browse_rowid,
+    .xRowid = messages_rowid,
     .xUpdate = messages_update,
     .xBegin = msg_table_begin,
+    .xSync = msg_browse_sync,
     .xCommit = msg_table_commit,
+    .xRollback = msg_browse_rollback,
 };
 
 int msg_table_messages_register(msg_connection *c) {

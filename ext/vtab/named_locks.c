@@ -37,12 +37,14 @@ static int load(msg_table *table, msg_rows *rows, msg_err *err) {
   return call.session->ops->records.list(call.session, &all, add_row, &l, err);
 }
 
-static int remove_row(msg_table *table, const char *name, msg_err *err) {
+static int remove_row(msg_table *table, const msg_value *row, msg_err *err) {
   msg_opened *o;
   msg_call call;
   bool released;
   int rc = msg_table_call(table, NULL, MSG_CALL_WRITE, &o, &call, err);
-  return rc == MSG_OK ? msg_named_lock_release(o->node, &call, name, true, &released, err) : rc;
+  return rc == MSG_OK
+             ? msg_named_lock_release(o->node, &call, row[NAME].p, row[FENCE].i, &released, err)
+             : rc;
 }
 
 int msg_table_named_locks_register(msg_connection *c) {

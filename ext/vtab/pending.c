@@ -65,11 +65,11 @@ static int load(msg_table *t, msg_rows *rows, msg_err *err) {
 }
 
 /* SQLite passes back a key that add_row has made. */
-static int discard(msg_table *t, const char *key, msg_err *err) {
+static int discard(msg_table *t, const msg_value *row, msg_err *err) {
   msg_opened *o;
   msg_call call;
   char *end;
-  int64_t file = strtoll(key, &end, DECIMAL);
+  int64_t file = strtoll(row[ENTRY].p, &end, DECIMAL);
   int64_t seq = strtoll(end + 1, &end, DECIMAL);
   int64_t batch = strtoll(end + 1, &end, DECIMAL);
   int rc = msg_table_call(t, NULL, MSG_CALL_OUTBOX, &o, &call, err);

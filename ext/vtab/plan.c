@@ -39,7 +39,7 @@ struct best {
   bool exact; /* the store applies every term, if its value turns out to have the column's type */
   int text_bounds, literal_bounds;
   double examined, rows;
-  bool finds_one;
+  bool finds_one, has_rowid;
   int limit, offset; /* constraint index, or -1 */
 };
 
@@ -132,6 +132,17 @@ static void add_term(struct best *b, int i, int column, enum msg_term_op op) {
     b->exact = false;
 }
 
+/* On MongoDB, a rowid alone leads only to the second of its message. A join should therefore not
+ * look rows up by it. A list usually comes from a scan of this table, which knows the ids. */
+static void add_rowid(struct best *b, int i) {
+  const bool is_list = sqlite3_vtab_in(b->info, i, 1);
+  add_argument(b, i, is_list ? "rowid[]" : "rowid=");
+  b->has_rowid = true;
+  b->exact = false;
+  b->rows *= is_list ? 1e-4 : 1;
+  b->examined *= is_list ? 1e-4 : 1;
+}
+
 static int look_at(struct best *b, int i) {
   const struct sqlite3_index_constraint *term = &b->info->aConstraint[i];
   int column = column_at(b, term->iColumn);
@@ -144,6 +155,9 @@ static int look_at(struct best *b, int i) {
       return SQLITE_CONSTRAINT;
     add_argument(b, i, "node=");
     b->info->aConstraintUsage[i].omit = 1;
+  } else if (term->usable && term->iColumn < 0 && term->op == SQLITE_INDEX_CONSTRAINT_EQ &&
+             !b->has_rowid) {
+    add_rowid(b, i);
   } else if (term->usable && operator_of(term->op, &op) && store_compares(column, op) &&
              sqlite3_stricmp(sqlite3_vtab_collation(b->info, i), "BINARY") == 0) {
     add_term(b, i, column, op);

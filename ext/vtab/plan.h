@@ -30,10 +30,19 @@ bool msg_plan_is_text(int column);
 /** xBestIndex. `columns` describes the table's `count` columns. */
 int msg_plan_best(sqlite3_index_info *info, const unsigned char *columns, int count);
 
-/** xFilter: narrow *f, which is initialised, by the plan's values. *node: borrowed from argv, NULL
- *  if not named.
+/* What a plan says besides its filter. A zeroed one is empty. */
+typedef struct msg_plan_facts {
+  const char *node;   /* This is borrowed from argv, and is NULL if the plan names no node. */
+  msg_term rowids;    /* Unless this is empty, no other row is wanted. The caller clears it. */
+  bool has_rowid;     /* The plan has a term on the rowid. */
+  bool has_one_id;    /* It has the term `id =`. */
+  bool has_claim;     /* It has a term on the claim. */
+  bool is_restricted; /* It has one of the terms that msg_safe_updates demands. */
+} msg_plan_facts;
+
+/** xFilter: narrow *f, which is initialised, by the plan's values.
  *  Errors: MSG_NOMEM, MSG_INVALID a node that is not text, MSG_BACKEND. */
 int msg_plan_filter(msg_connection *c, int number, const char *plan, sqlite3_value **argv,
-                    msg_filter *f, const char **node, msg_err *err);
+                    msg_filter *f, msg_plan_facts *facts, msg_err *err);
 
 #endif

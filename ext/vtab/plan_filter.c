@@ -14,7 +14,7 @@ struct scan {
   bool literal_bounds;
   bool exact; /* every term so far */
   int64_t limit;
-  const char *node;
+  msg_plan_facts *facts;
 };
 
 /* --- xFilter: values ----------------------------------------------------------------------- */
@@ -196,7 +196,27 @@ static int node_term(struct scan *s, sqlite3_value *v, msg_err *err) {
   if (sqlite3_value_type(v) != SQLITE_TEXT)
     return msg_err_set(err, MSG_INVALID,
                        "column node takes the sender id of an open node, as text");
-  return msg_arg_text(v, "column node", &s->node, err);
+  return msg_arg_text(v, "column node", &s->facts->node, err);
+}
+
+static int rowid_term(struct scan *s, bool is_list, sqlite3_value *v, msg_err *err) {
+  msg_term *t = &s->facts->rowids;
+  *t = (msg_term){.field = MSG_FIELD_SEQ, .op = MSG_TERM_IN};
+  s->facts->has_rowid = s->facts->is_restricted = true;
+  const int rc = is_list ? add_list(t, v, err) : add_value(t, v);
+  s->f->none = s->f->none || (rc == MSG_OK && t->n == 0);
+  if (rc != MSG_OK)
+    msg_term_clear(t);
+  return rc == MSG_NOMEM ? msg_err_nomem(err) : rc == MSG_NOTFOUND ? MSG_OK : rc;
+}
+
+static void note_term(msg_plan_facts *facts, const msg_term *t, bool is_list) {
+  const unsigned restricting = MSG_FIELD_BIT(ID) | MSG_FIELD_BIT(SEQ) | MSG_FIELD_BIT(KEY) |
+                               MSG_FIELD_BIT(GROUP) | MSG_FIELD_BIT(TOPIC) | MSG_FIELD_BIT(STATE);
+  const bool is_set = t->field >= MSG_FIELD_COUNT;
+  facts->is_restricted |= is_set || (restricting >> t->field & 1);
+  facts->has_claim |= !is_set && (MSG_TERM_OF_CLAIM >> t->field & 1);
+  facts->has_one_id |= t->field == MSG_FIELD_ID && t->op == MSG_TERM_IN && !is_list;
 }
 
 /* word: "topic=" and so on. */
@@ -205,9 +225,10 @@ static int term(struct scan *s, const char *word, size_t n, sqlite3_value *v, ms
   msg_term t = {.field = (enum msg_field)column_named(word, length), .op = MSG_TERM_NOT_NULL};
   while (t.op > MSG_TERM_IN && !is_word(word + length, n - length, msg_plan_operators[t.op]))
     t.op--;
+  note_term(s->facts, &t, word[length] == '[');
   bool is_time = t.field < MSG_FIELD_COUNT && (MSG_TERM_TIMES >> t.field & 1);
   bool is_bound = t.op >= MSG_TERM_LT && t.op <= MSG_TERM_GE;
-  int rc = is_time && is_bound ? msg_time_bounds_check(&v, 1, err) : MSG_OK;
+  int rc = is_time && is_bound ? msg_time_bounds_check(s->c, &v, 1, err) : MSG_OK;
   if (rc == MSG_OK && t.op < MSG_TERM_IS_NULL)
     rc = word[length] == '[' ? add_list(&t, v, err) : add_value(&t, v);
   if (rc == MSG_OK)
@@ -241,9 +262,10 @@ static void add_offset(struct scan *s, int64_t offset) {
 }
 
 int msg_plan_filter(msg_connection *c, int number, const char *plan, sqlite3_value **argv,
-                    msg_filter *f, const char **node, msg_err *err) {
+                    msg_filter *f, msg_plan_facts *facts, msg_err *err) {
   struct scan s = {.c = c,
                    .f = f,
+                   .facts = facts,
                    .literal_bounds = number & MSG_PLAN_LITERAL_BOUNDS,
                    .exact = true,
                    .limit = -1};
@@ -256,6 +278,8 @@ int msg_plan_filter(msg_connection *c, int number, const char *plan, sqlite3_val
       add_offset(&s, sqlite3_value_int64(*argv++));
     else if (is_word(word, n, "node="))
       rc = node_term(&s, *argv++, err);
+    else if (is_word(word, n, "rowid=") || is_word(word, n, "rowid[]"))
+      rc = rowid_term(&s, word[n - 1] == ']', *argv++, err);
     else if (word[n - 1] == ')')
       read_fields(f, word + strlen("fields("));
     else if (!read_order(f, word, n))
@@ -264,7 +288,5 @@ int msg_plan_filter(msg_connection *c, int number, const char *plan, sqlite3_val
   }
   if (rc == MSG_OK && s.exact && s.limit >= 0)
     f->limit = s.limit;
-  if (rc == MSG_OK)
-    *node = s.node;
   return rc;
 }

@@ -23,7 +23,7 @@ static int encode(const msg_record_row *row, char **body, msg_err *err) {
   msg_pattern *pattern = NULL;
   int rc = msg_pattern_new(row->name, &pattern, err);
   for (int k = 0; rc == MSG_OK && k < MSG_POLICY_COLUMNS; k++) {
-    if (row->updates && sqlite3_value_nochange(row->columns[1 + k]))
+    if (!msg_record_row_gives(row, 1 + k))
       values[k] = msg_topic_policy_column(&old, k);
     else
       rc = msg_value_read(row->columns[1 + k], &values[k], err);

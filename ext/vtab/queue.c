@@ -14,7 +14,7 @@
 #include "base/mem.h"
 #include "ext/convert/field.h"
 #include "ext/host/values.h"
-#include "ext/vtab/browse.h"
+#include "ext/vtab/browse_write.h"
 #include "ext/vtab/insert.h"
 #include "ext/vtab/payload.h"
 #include "ext/vtab/plan.h"
@@ -278,7 +278,9 @@ static const sqlite3_module MODULE = {
     .xRowid = msg_browse_rowid,
     .xUpdate = queue_update,
     .xBegin = queue_begin,
+    .xSync = msg_browse_sync,
     .xCommit = msg_table_commit,
+    .xRollback = msg_browse_rollback,
     .xRename = queue_rename,
 };
 

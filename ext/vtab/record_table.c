@@ -184,12 +184,57 @@ static int find_writing_node(record_table *t, int argc, sqlite3_value **argv, co
   return MSG_OK;
 }
 
+/* A DELETE skips a row if a column that it has read is different by now. */
+static int check_as_scanned(const record_table *t, view v, const msg_value *scanned,
+                            const char *body, msg_err *err) {
+  msg_rows now = {.columns = t->base.def->columns};
+  const int64_t unused = scanned[now.columns + MSG_SCANNED_UNUSED].i;
+  v.rows = &now;
+  add_row(&v, scanned->p, body);
+  int rc = now.nomem ? msg_err_nomem(err) : MSG_OK;
+  for (int i = 0; rc == MSG_OK && i < now.columns; i++)
+    if (!(unused >> i & 1) && !msg_value_same(&now.cells[i], &scanned[i]))
+      rc = MSG_NOTFOUND;
+  msg_rows_clear(&now);
+  return rc;
+}
+
+/* An UPDATE ... FROM gives every column, even the node. Writing back those that it has only read
+ * would undo what others have changed since. */
+static int find_kept(msg_record_row *row, const msg_value *scanned, int count, msg_err *err) {
+  const bool gives_all = !sqlite3_value_nochange(row->columns[count - 1]);
+  int rc = MSG_OK;
+  for (int i = 0; rc == MSG_OK && i < count; i++) {
+    bool is_kept = sqlite3_value_nochange(row->columns[i]);
+    if (!is_kept && gives_all)
+      rc = msg_value_holds(&scanned[i], row->columns[i], &is_kept, err);
+    row->kept |= (unsigned)is_kept << i;
+  }
+  return rc;
+}
+
+static int write_given(const view *v, const msg_change *old, const msg_value *scanned,
+                       msg_record_row row, msg_err *err) {
+  char *made_name = NULL;
+  int rc = row.updates ? find_kept(&row, scanned, v->def->snapshot.columns, err) : MSG_OK;
+  if (rc == MSG_OK && v->def->make_name) {
+    rc = v->def->make_name(&row, &made_name, err);
+    row.name = made_name;
+  } else if (rc == MSG_OK && msg_record_row_gives(&row, 0)) {
+    rc = msg_arg_text(row.columns[0], v->def->key_column, &row.name, err);
+  }
+  if (rc == MSG_OK)
+    rc = put_row(v, old, &row, err);
+  msg_free(made_name);
+  return rc;
+}
+
 static int write_row(sqlite3_vtab *table, int argc, sqlite3_value **argv, msg_err *err) {
   record_table *t = (record_table *)table;
-  const char *key_column = t->def->key_column;
+  const msg_value *scanned = NULL;
   view v;
   msg_change old = {.kind = t->def->kind};
-  char *old_body = NULL, *made_name = NULL;
+  char *old_body = NULL;
   const char *node = NULL;
   int rc = find_writing_node(t, argc, argv, &node, err);
   if (rc == MSG_OK)
@@ -197,7 +242,9 @@ static int write_row(sqlite3_vtab *table, int argc, sqlite3_value **argv, msg_er
   if (rc == MSG_OK)
     rc = use_copy(t, &v, err);
   if (rc == MSG_OK && sqlite3_value_type(argv[0]) != SQLITE_NULL)
-    rc = msg_arg_text(argv[0], key_column, &old.name, err);
+    rc = msg_arg_text(argv[0], t->def->key_column, &old.name, err);
+  if (rc == MSG_OK && old.name)
+    rc = msg_snapshot_scanned(&t->base, argv[0], &scanned, err);
   if (rc == MSG_OK && old.name)
     rc = msg_records_get(&v.call, t->def->kind, old.name, &old_body, err);
   if (rc != MSG_OK)
@@ -206,7 +253,9 @@ static int write_row(sqlite3_vtab *table, int argc, sqlite3_value **argv, msg_er
     return MSG_NOTFOUND;
   old.previous = old_body;
   if (argc == 1) {
-    rc = msg_node_write(v.node, &v.call, &(msg_unit){.changes = &old, .change_count = 1}, err);
+    rc = check_as_scanned(t, v, scanned, old_body, err);
+    if (rc == MSG_OK)
+      rc = msg_node_write(v.node, &v.call, &(msg_unit){.changes = &old, .change_count = 1}, err);
   } else {
     msg_record_row row = {.c = t->base.table.c,
                           .node = v.node,
@@ -214,20 +263,12 @@ static int write_row(sqlite3_vtab *table, int argc, sqlite3_value **argv, msg_er
                           .name = old.name,
                           .columns = argv + 2,
                           .updates = old.name != NULL};
-    if (t->def->make_name) {
-      rc = t->def->make_name(&row, &made_name, err);
-      row.name = made_name;
-    } else if (msg_record_row_gives(&row, 0)) {
-      rc = msg_arg_text(row.columns[0], key_column, &row.name, err);
-    }
-    if (rc == MSG_OK)
-      rc = put_row(&v, &old, &row, err);
+    rc = write_given(&v, &old, scanned, row, err);
   }
   if (rc == MSG_OK) {
     t->written = v.node;
     t->changes = total_changes(t);
   }
-  msg_free(made_name);
   msg_free(old_body);
   return rc;
 }

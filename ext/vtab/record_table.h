@@ -14,13 +14,14 @@ typedef struct msg_record_row {
   const char *name;
   sqlite3_value **columns;
   const char *old_body; /* The record that is updated or replaced, or NULL. */
-  bool updates;         /* Columns for which sqlite3_value_nochange is true keep their value. */
+  unsigned kept;        /* Bit i is set if column i keeps its value. */
+  bool updates;
   bool renames;
 } msg_record_row;
 
 /** Tells whether the statement gives the column a value, which may be NULL. */
 static inline bool msg_record_row_gives(const msg_record_row *row, int column) {
-  return !row->updates || !sqlite3_value_nochange(row->columns[column]);
+  return !(row->kept >> column & 1U);
 }
 
 typedef struct msg_record_table_def {

@@ -4,7 +4,6 @@
 
 #include "base/mem.h"
 #include "base/texts.h"
-#include "engine/write/edit.h"
 
 void msg_postponed_clear(msg_postponed *postponed) {
   while (postponed->n > 0)
@@ -34,6 +33,12 @@ static int find_dead_member(msg_session *session, const msg_rowids *rows, char *
   return rc;
 }
 
+static int update_now(const msg_target *target, const msg_oid *id, msg_update update,
+                      msg_err *err) {
+  return msg_edit_now(target->opened->node, &target->call, &(msg_edit){*id, false, update}, false,
+                      err);
+}
+
 static int postpone(msg_postponed *p, const msg_message *m, msg_err *err) {
   if (msg_grow(&p->at, &p->cap, p->n + 1, sizeof *p->at) != MSG_OK)
     return msg_err_nomem(err);
@@ -61,7 +66,7 @@ static int revive_postponed(msg_postponed *p, const msg_rowids *rows, const msg_
       if (rc == MSG_OK)
         break;
       if (rc == MSG_NOTFOUND)
-        rc = msg_edit_update(target->opened->node, &target->call, &job->id, &revival, err);
+        rc = update_now(target, &job->id, revival, err);
       if (rc != MSG_OK && rc != MSG_NOTFOUND)
         return rc;
       if (job->part_of && msg_texts_add(sets, job->part_of) != MSG_OK)
@@ -86,7 +91,7 @@ int msg_revive_in_order(msg_postponed *postponed, const msg_rowids *rows, const 
     if (rc != MSG_OK && rc != MSG_NOTFOUND)
       return rc;
   }
-  int rc = msg_edit_update(target->opened->node, &target->call, &m->id, &update, err);
+  int rc = update_now(target, &m->id, update, err);
   if (rc != MSG_OK || !update.makes_ready || !m->part_of)
     return rc;
   msg_texts sets = {0};

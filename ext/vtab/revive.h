@@ -4,7 +4,7 @@
 #ifndef MSG_EXT_REVIVE_H
 #define MSG_EXT_REVIVE_H
 
-#include "ext/vtab/browse.h"
+#include "ext/vtab/browse_write.h"
 
 /* The jobs that the running statement has postponed. A zeroed one is empty. */
 typedef struct msg_postponed {

@@ -5,9 +5,13 @@
 #include "base/err.h"
 #include "base/mem.h"
 
+static int64_t seconds_of(const msg_oid *id) {
+  return (int64_t)id->b[0] << 24 | id->b[1] << 16 | id->b[2] << 8 | id->b[3];
+}
+
 int64_t msg_rowid_of(const msg_message *m) {
   const uint8_t *b = m->id.b;
-  int64_t seconds = (int64_t)b[0] << 24 | b[1] << 16 | b[2] << 8 | b[3];
+  int64_t seconds = seconds_of(&m->id);
   int64_t counter = b[9] << 16 | b[10] << 8 | b[11];
   if (m->seq != 0 && m->seq != (seconds << 24 | counter))
     return m->seq;
@@ -21,7 +25,7 @@ int64_t msg_rowid_of(const msg_message *m) {
 }
 
 /* The slot that holds `number`, or the empty one where it belongs. */
-static struct msg_rowid *find_slot(const msg_rowids *l, int64_t number) {
+static msg_rowid *find_slot(const msg_rowids *l, int64_t number) {
   size_t i = (size_t)((uint64_t)number * UINT64_C(0x9E3779B97F4A7C15) >> 32) & (l->cap - 1);
   while (l->at[i].used && l->at[i].number != number)
     i = (i + 1) & (l->cap - 1);
@@ -41,27 +45,59 @@ static int grow(msg_rowids *l) {
   return MSG_OK;
 }
 
-int msg_rowids_assign(msg_rowids *l, const msg_message *m, int64_t *out) {
+msg_rowid *msg_rowids_assign(msg_rowids *l, const msg_message *m, bool is_local) {
   if (4 * l->n >= 3 * l->cap && grow(l) != MSG_OK)
-    return MSG_NOMEM;
-  int64_t number = msg_rowid_of(m);
-  struct msg_rowid *slot = find_slot(l, number);
-  for (int64_t attempt = 1; slot->used && msg_oid_cmp(&slot->id, &m->id) != 0; attempt++) {
-    number = -(int64_t)(msg_oid_hash(&m->id) >> 2) - attempt;
+    return NULL;
+  int64_t number = is_local ? m->seq : msg_rowid_of(m);
+  msg_rowid *slot = find_slot(l, number);
+  for (uint64_t attempt = 1; slot->used && msg_oid_cmp(&slot->id, &m->id) != 0; attempt++) {
+    number = -(seconds_of(&m->id) << 31 | (int64_t)((msg_oid_hash(&m->id) + attempt) & INT32_MAX));
     slot = find_slot(l, number);
   }
-  l->n += !slot->used;
-  *slot = (struct msg_rowid){number, m->id, msg_expect_of(m), true};
-  *out = number;
-  return MSG_OK;
+  if (!slot->used) {
+    l->n++;
+    *slot = (msg_rowid){.number = number, .id = m->id, .used = true};
+  }
+  return slot;
 }
 
-const struct msg_rowid *msg_rowids_find(const msg_rowids *l, int64_t number) {
-  const struct msg_rowid *slot = l->n ? find_slot(l, number) : NULL;
+msg_rowid *msg_rowids_find(const msg_rowids *l, int64_t number) {
+  msg_rowid *slot = l->n ? find_slot(l, number) : NULL;
   return slot && slot->used ? slot : NULL;
 }
 
+/* Returns the values of seq that the message with this rowid can have. */
+static msg_range seq_range(int64_t number, bool is_local) {
+  if (is_local)
+    return (msg_range){number, number};
+  const int64_t seconds = (int64_t)((number < 0 ? -(uint64_t)number : (uint64_t)number) >> 31);
+  return (msg_range){seconds << 24, ((seconds + 1) << 24) - 1};
+}
+
+int msg_rowids_narrow(const msg_rowids *l, const msg_term *wanted, bool is_local, msg_filter *f) {
+  if (wanted->n == 0 || f->id_count > 0)
+    return MSG_OK;
+  msg_range all = {INT64_MAX, INT64_MIN};
+  bool knows_all = true;
+  for (size_t i = 0; i < wanted->n; i++) {
+    const msg_rowid *row = msg_rowids_find(l, wanted->values[i].i);
+    const msg_range one = seq_range(wanted->values[i].i, is_local);
+    all = (msg_range){one.lo < all.lo ? one.lo : all.lo, one.hi > all.hi ? one.hi : all.hi};
+    knows_all = knows_all && row;
+    if (knows_all && msg_filter_add_id(f, &row->id) != MSG_OK)
+      return MSG_NOMEM;
+  }
+  if (!knows_all) {
+    f->id_count = 0;
+    msg_range_cut(&f->seq, all.lo, all.hi);
+    f->none = f->none || f->seq.lo > f->seq.hi;
+  }
+  return MSG_OK;
+}
+
 void msg_rowids_clear(msg_rowids *l) {
+  for (size_t i = 0; i < l->cap; i++)
+    msg_free(l->at[i].columns);
   msg_free(l->at);
   *l = (msg_rowids){0};
 }

@@ -6,16 +6,25 @@
 #ifndef MSG_EXT_ROWIDS_H
 #define MSG_EXT_ROWIDS_H
 
+#include "model/filter.h"
 #include "store/types.h"
+
+/* A message to which a rowid was given, and what a writing statement has seen of it. */
+typedef struct msg_rowid {
+  int64_t number;
+  msg_oid id;
+  bool used;
+  bool is_written;
+  bool uses_sets, has_group;
+  enum msg_state state; /* This and `expect` are from the first scan of the statement. */
+  msg_expect expect;
+  int64_t statement;                   /* This is the serial number of that statement, or 0. */
+  struct msg_scanned_columns *columns; /* An UPDATE allocates these. */
+} msg_rowid;
 
 /* A hash table by rowid. A zeroed one is empty. */
 typedef struct msg_rowids {
-  struct msg_rowid {
-    int64_t number;
-    msg_oid id;
-    enum msg_expect scanned; /* This is what the message was when its row was read. */
-    bool used;
-  } * at;
+  msg_rowid *at;
   size_t n, cap;
 } msg_rowids;
 
@@ -23,10 +32,14 @@ typedef struct msg_rowids {
  *  id and, within one sending process, its counter. There, a job with wait_for has a negative
  *  rowid. */
 int64_t msg_rowid_of(const msg_message *m);
-/** Hand out the usual rowid, or a negative one if another message has that. Errors: MSG_NOMEM. */
-int msg_rowids_assign(msg_rowids *l, const msg_message *m, int64_t *out);
+/** Hands out the usual rowid, or a negative one if another message has that. The result is valid
+ *  until the next call, and is NULL without memory. */
+msg_rowid *msg_rowids_assign(msg_rowids *l, const msg_message *m, bool is_local);
 /** The message behind a rowid, or NULL if that was not handed out. */
-const struct msg_rowid *msg_rowids_find(const msg_rowids *l, int64_t number);
+msg_rowid *msg_rowids_find(const msg_rowids *l, int64_t number);
+/** Narrows the filter to a superset of the messages with the rowids in `wanted`.
+ *  Errors: MSG_NOMEM. */
+int msg_rowids_narrow(const msg_rowids *l, const msg_term *wanted, bool is_local, msg_filter *f);
 void msg_rowids_clear(msg_rowids *l);
 
 #endif

@@ -31,6 +31,7 @@ typedef struct cursor {
   msg_opened *opened; /* Its `readers` keep it open while there is a listing. */
   msg_runs *runs;     /* NULL at the end. */
   msg_run run;
+  bool is_writer; /* It has joined a writing statement. */
 } cursor;
 
 static int runs_connect(sqlite3 *db, void *aux, int argc, const char *const *argv,
@@ -102,8 +103,8 @@ static int runs_best_index(sqlite3_vtab *table, sqlite3_index_info *info) {
 }
 
 /* Errors: MSG_NOTFOUND if no row can meet the condition. */
-static int narrow(msg_run_filter *filter, msg_oid *id, enum condition condition, sqlite3_value *arg,
-                  msg_err *err) {
+static int narrow(msg_connection *c, msg_run_filter *filter, msg_oid *id, enum condition condition,
+                  sqlite3_value *arg, msg_err *err) {
   msg_value v;
   int rc = msg_value_read(arg, &v, err);
   if (rc != MSG_OK)
@@ -122,7 +123,7 @@ static int narrow(msg_run_filter *filter, msg_oid *id, enum condition condition,
     filter->outcome = msg_outcome_parse(v.type == MSG_TEXT ? v.p : NULL);
     return filter->outcome == MSG_OUTCOME_NONE ? MSG_NOTFOUND : MSG_OK;
   }
-  if (condition != AT && (rc = msg_time_bounds_check(&arg, 1, err)) != MSG_OK)
+  if (condition != AT && (rc = msg_time_bounds_check(c, &arg, 1, err)) != MSG_OK)
     return rc;
   int type = sqlite3_value_numeric_type(arg);
   if (type != SQLITE_INTEGER && type != SQLITE_FLOAT)
@@ -146,13 +147,18 @@ static void stop(cursor *c) {
 }
 
 static int runs_open(sqlite3_vtab *table, sqlite3_vtab_cursor **out) {
-  (void)table;
-  *out = msg_zalloc(sizeof(cursor));
-  return *out ? SQLITE_OK : SQLITE_NOMEM;
+  cursor *c = msg_zalloc(sizeof *c);
+  if (!c)
+    return SQLITE_NOMEM;
+  c->is_writer = msg_statement_join(((msg_table *)table)->c);
+  *out = &c->base;
+  return SQLITE_OK;
 }
 
 static int runs_close(sqlite3_vtab_cursor *base) {
   stop((cursor *)base);
+  if (((cursor *)base)->is_writer)
+    msg_statement_leave(((msg_table *)base->pVtab)->c);
   msg_free(base);
   return SQLITE_OK;
 }
@@ -172,6 +178,7 @@ static int runs_next(sqlite3_vtab_cursor *base) {
 }
 
 static int start(cursor *c, unsigned plan, int argc, sqlite3_value **argv, msg_err *err) {
+  msg_table *table = (msg_table *)c->base.pVtab;
   msg_run_filter filter = MSG_RUN_FILTER_INIT;
   msg_oid id;
   msg_call call;
@@ -184,10 +191,11 @@ static int start(cursor *c, unsigned plan, int argc, sqlite3_value **argv, msg_e
   int rc = MSG_OK, used = 0;
   for (enum condition condition = BY_ID; rc == MSG_OK && condition < CONDITIONS; condition++)
     if (plan & 1U << condition)
-      rc = narrow(&filter, &id, condition, argv[used++], err);
-  if (rc != MSG_OK || (rc = msg_time_bounds_check(argv + used, argc - used, err)) != MSG_OK)
+      rc = narrow(table->c, &filter, &id, condition, argv[used++], err);
+  if (rc != MSG_OK ||
+      (rc = msg_time_bounds_check(table->c, argv + used, argc - used, err)) != MSG_OK)
     return rc;
-  rc = msg_table_call((msg_table *)c->base.pVtab, NULL, MSG_CALL_READ, &c->opened, &call, err);
+  rc = msg_table_call(table, NULL, MSG_CALL_READ, &c->opened, &call, err);
   if (rc != MSG_OK)
     return rc;
   rc = call.session->ops->history.find(call.session, &filter, &c->runs, err);

@@ -4,6 +4,7 @@
 
 #include "base/mem.h"
 #include "base/thread.h"
+#include "ext/connection/state.h"
 #include "ext/host/values.h"
 #include "ext/vtab/time_bounds.h"
 
@@ -19,6 +20,7 @@ typedef struct snapshot_cursor {
   msg_rows rows;
   bool loaded; /* `rows` has all rows of the table. */
   bool has_run;
+  bool is_writer;    /* It has joined a writing statement. */
   msg_opened *named; /* The last run has named this node, unless this is NULL. */
   size_t at;
 } snapshot_cursor;
@@ -191,6 +193,8 @@ static int snapshot_open(sqlite3_vtab *table, sqlite3_vtab_cursor **out) {
   snapshot_table *t = (snapshot_table *)table;
   if (t->cursors++ == 0)
     t->has_read = t->mixed = false;
+  t->scanned.columns = t->def->columns + MSG_SCANNED_CELLS;
+  c->is_writer = msg_statement_join(t->table.c);
   *out = &c->base;
   return SQLITE_OK;
 }
@@ -198,8 +202,13 @@ static int snapshot_open(sqlite3_vtab *table, sqlite3_vtab_cursor **out) {
 static int snapshot_close(sqlite3_vtab_cursor *cursor) {
   msg_rows_clear(&((snapshot_cursor *)cursor)->rows);
   snapshot_table *t = (snapshot_table *)cursor->pVtab;
-  if (--t->cursors == 0)
+  if (((snapshot_cursor *)cursor)->is_writer)
+    msg_statement_leave(t->table.c);
+  if (--t->cursors == 0) {
     msg_row_numbers_clear(&t->numbers);
+    msg_row_numbers_clear(&t->scanned_keys);
+    msg_rows_clear(&t->scanned);
+  }
   msg_free(cursor);
   return SQLITE_OK;
 }
@@ -246,7 +255,8 @@ static int choose_node(snapshot_cursor *c, sqlite3_value *value, const char **na
 static int run(snapshot_cursor *c, int number, int argc, sqlite3_value **argv, msg_err *err) {
   const msg_snapshot_def *def = ((snapshot_table *)c->base.pVtab)->def;
   int bounds = def->can_load_from ? argc : number / BOUNDS_UNIT; /* That key is a bound too. */
-  int rc = msg_time_bounds_check(argv + argc - bounds, bounds, err);
+  int rc =
+      msg_time_bounds_check(((msg_table *)c->base.pVtab)->c, argv + argc - bounds, bounds, err);
   argc -= number / BOUNDS_UNIT;
   const char *node = NULL;
   if (rc == MSG_OK)
@@ -286,11 +296,39 @@ static int snapshot_eof(sqlite3_vtab_cursor *cursor) {
   return c->at >= c->rows.n;
 }
 
+/* Copies a row for the statement's write, which gets only its key. The first scan counts, because
+ * a subquery may have chosen the row by what it saw. */
+static int keep_row(const snapshot_cursor *c, const msg_value *row) {
+  snapshot_table *t = (snapshot_table *)c->base.pVtab;
+  const int64_t statement = t->table.c->statement.serial;
+  const size_t number = (size_t)msg_row_number(&t->scanned_keys, row, row);
+  if (number == 0 || t->scanned.nomem || (number > t->scanned.n && !msg_rows_add(&t->scanned)))
+    return SQLITE_NOMEM;
+  msg_value *copy = &t->scanned.cells[(number - 1) * (size_t)t->scanned.columns];
+  msg_value *more = copy + t->def->columns;
+  if (more[MSG_SCANNED_STATEMENT].i == statement) {
+    more[MSG_SCANNED_UNUSED].i &= c->rows.unused;
+    return SQLITE_OK;
+  }
+  for (int i = 0; i < t->def->columns; i++) {
+    msg_value_clear(&copy[i]);
+    if (msg_value_copy(&copy[i], &row[i]) != MSG_OK)
+      return SQLITE_NOMEM;
+  }
+  more[MSG_SCANNED_UNUSED] = msg_value_int(c->rows.unused);
+  more[MSG_SCANNED_STATEMENT] = msg_value_int(statement);
+  return SQLITE_OK;
+}
+
 static int snapshot_column(sqlite3_vtab_cursor *cursor, sqlite3_context *ctx, int column) {
   const snapshot_cursor *c = (const snapshot_cursor *)cursor;
-  if (column < c->rows.columns && !sqlite3_vtab_nochange(ctx))
-    msg_result_value(ctx, &c->rows.cells[c->at * (size_t)c->rows.columns + (size_t)column]);
-  return SQLITE_OK;
+  const msg_value *row = &c->rows.cells[c->at * (size_t)c->rows.columns];
+  if (column >= c->rows.columns || sqlite3_vtab_nochange(ctx))
+    return SQLITE_OK;
+  msg_result_value(ctx, &row[column]);
+  const bool may_change =
+      cursor->pVtab->pModule->xUpdate && !((snapshot_table *)cursor->pVtab)->def->insert;
+  return column == 0 && c->is_writer && may_change ? keep_row(c, row) : SQLITE_OK;
 }
 
 static int snapshot_rowid(sqlite3_vtab_cursor *cursor, sqlite3_int64 *out) {
@@ -305,45 +343,37 @@ static int snapshot_rowid(sqlite3_vtab_cursor *cursor, sqlite3_int64 *out) {
 
 /* --- writing ------------------------------------------------------------------------------- */
 
-static const msg_value *find_row(const msg_rows *rows, const char *key) {
-  for (size_t i = 0; i < rows->n; i++) {
-    const msg_value *row = &rows->cells[i * (size_t)rows->columns];
-    if (row->type == MSG_TEXT && strcmp(row->p, key) == 0)
-      return row;
-  }
-  return NULL;
+int msg_snapshot_scanned(snapshot_table *t, sqlite3_value *key, const msg_value **row,
+                         msg_err *err) {
+  msg_value name;
+  const int rc = msg_value_read(key, &name, err);
+  if (rc != MSG_OK)
+    return rc;
+  const size_t number = (size_t)msg_row_number(&t->scanned_keys, &name, &name);
+  if (number == 0)
+    return msg_err_nomem(err);
+  if (number > t->scanned.n)
+    return MSG_NOTFOUND;
+  *row = &t->scanned.cells[(number - 1) * (size_t)t->scanned.columns];
+  return MSG_OK;
 }
 
 /* A column that an UPDATE does not name arrives as "no change"; in an UPDATE ... FROM every column
- * arrives as it is. */
-static int check_others(snapshot_table *t, const char *key, sqlite3_value **columns, msg_err *err) {
-  msg_rows rows = {.columns = t->def->columns};
-  bool is_same = true;
-  int rc = MSG_OK;
-  for (int i = 0; rc == MSG_OK && is_same && i < t->def->columns; i++) {
-    if (i == t->def->changing || sqlite3_value_nochange(columns[i]))
-      continue;
-    if (!rows.cells)
-      rc = t->def->load(&t->table, &rows, err);
-    if (rc == MSG_OK && rows.nomem)
-      rc = msg_err_nomem(err);
-    const msg_value *row = rc == MSG_OK ? find_row(&rows, key) : NULL;
-    is_same = row != NULL;
-    if (row)
-      rc = msg_value_holds(&row[i], columns[i], &is_same, err);
-  }
-  msg_rows_clear(&rows);
-  if (rc != MSG_OK || is_same)
-    return rc;
-  return msg_err_set(err, MSG_INVALID, "%s: only value can be changed", t->def->name);
-}
-
-static int update(snapshot_table *t, const char *key, sqlite3_value **columns, msg_err *err) {
+ * arrives as it was read. */
+static int update(snapshot_table *t, const msg_value *row, sqlite3_value **columns, msg_err *err) {
   if (!t->def->update)
     return msg_err_set(err, MSG_INVALID, "%s shows what is there: rows cannot be changed",
                        t->def->name);
-  int rc = check_others(t, key, columns, err);
-  return rc == MSG_OK ? t->def->update(&t->table, key, columns[t->def->changing], err) : rc;
+  for (int i = 0; i < t->def->columns; i++) {
+    bool is_same = i == t->def->changing || sqlite3_value_nochange(columns[i]);
+    const int rc = is_same ? MSG_OK : msg_value_holds(&row[i], columns[i], &is_same, err);
+    if (rc != MSG_OK)
+      return rc;
+    if (!is_same)
+      return msg_err_set(err, MSG_INVALID, "%s: only value can be changed", t->def->name);
+  }
+  sqlite3_value *value = columns[t->def->changing];
+  return sqlite3_value_nochange(value) ? MSG_OK : t->def->update(&t->table, row->p, value, err);
 }
 
 static int write(sqlite3_vtab *table, int argc, sqlite3_value **argv, msg_err *err) {
@@ -357,13 +387,14 @@ static int write(sqlite3_vtab *table, int argc, sqlite3_value **argv, msg_err *e
   if (inserts)
     return msg_err_set(err, MSG_INVALID, "%s shows what is there: rows cannot be inserted",
                        t->def->name);
-  const char *key = (const char *)sqlite3_value_text(argv[0]);
-  if (!key)
-    return msg_err_nomem(err);
+  const msg_value *row = NULL;
+  const int rc = msg_snapshot_scanned(t, argv[0], &row, err);
+  if (rc != MSG_OK)
+    return rc;
   if (argc > 1)
-    return update(t, key, argv + 2, err);
+    return update(t, row, argv + 2, err);
   if (t->def->remove)
-    return t->def->remove(&t->table, key, err);
+    return t->def->remove(&t->table, row, err);
   return msg_err_set(err, MSG_INVALID, "rows of %s cannot be deleted", t->def->name);
 }
 

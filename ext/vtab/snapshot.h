@@ -42,8 +42,9 @@ typedef struct msg_snapshot_def {
   int (*load)(msg_table *t, msg_rows *rows, msg_err *err);
   /** Unless this is NULL, the table takes INSERTs and no other write. OR IGNORE has no effect. */
   int (*insert)(msg_table *t, sqlite3_value **columns, msg_err *err);
-  /** DELETE by key. NULL with `update`: read only. MSG_NOTFOUND: gone already. */
-  int (*remove)(msg_table *t, const char *key, msg_err *err);
+  /** Deletes the row, whose cells are as the statement has read them. It returns MSG_NOTFOUND if the
+   *  row is gone or has been replaced. If this and `update` are NULL, the table is read only. */
+  int (*remove)(msg_table *t, const msg_value *row, msg_err *err);
   /** UPDATE of `value`, column `changing`, the only one that may be; NULL: none may. */
   int (*update)(msg_table *t, const char *key, sqlite3_value *value, msg_err *err);
   int changing;
@@ -77,8 +78,19 @@ typedef struct msg_snapshot_table {
   msg_opened *through;
   bool has_read, mixed;    /* `mixed` says that they have read through different nodes. */
   msg_row_numbers numbers; /* They last while a cursor is open. */
+  /* These are the rows whose key a writing statement has read, in the order of `scanned_keys`. Each
+   * has the further cells MSG_SCANNED_*. */
+  msg_rows scanned;
+  msg_row_numbers scanned_keys;
 } msg_snapshot_table;
 sqlite3_module msg_snapshot_module(void);
+
+/* The first cell has a bit for each column that the statement does not read. */
+enum { MSG_SCANNED_UNUSED, MSG_SCANNED_STATEMENT, MSG_SCANNED_CELLS };
+/** Finds the row with this key as the running statement has first read it.
+ *  Errors: MSG_NOTFOUND, MSG_NOMEM. */
+int msg_snapshot_scanned(msg_snapshot_table *t, sqlite3_value *key, const msg_value **row,
+                         msg_err *err);
 
 /* ---- the tables, for status.c ---- */
 extern const msg_snapshot_def msg_process_tables[]; /* process.c: this process' own */

@@ -93,6 +93,8 @@ static int load_topics(msg_table *t, msg_rows *rows, msg_err *err) {
 
 /* --- msg_locks ----------------------------------------------------------------------------- */
 
+enum { TOKEN_COLUMN = 3 };
+
 static void add_lock(msg_rows *rows, const msg_message *m) {
   char hex[MSG_OID_HEX + 1];
   msg_value *row = msg_rows_add(rows);
@@ -102,7 +104,7 @@ static void add_lock(msg_rows *rows, const msg_message *m) {
   msg_rows_text(rows, &row[0], hex);
   msg_rows_text(rows, &row[1], m->topic);
   msg_rows_text(rows, &row[2], m->owner);
-  msg_rows_text(rows, &row[3], m->token[0] ? m->token : NULL);
+  msg_rows_text(rows, &row[TOKEN_COLUMN], m->token[0] ? m->token : NULL);
   row[4] = time_of(m->since_ms);
   row[5] = time_of(m->until_ms);
 }
@@ -131,12 +133,13 @@ static int load_locks(msg_table *t, msg_rows *rows, msg_err *err) {
   return rc == MSG_NOTFOUND ? MSG_OK : rc;
 }
 
-static int free_lock(msg_table *t, const char *key, msg_err *err) {
+/* The lock of a Java node has no token. The empty one then matches none of our claims. */
+static int free_lock(msg_table *t, const msg_value *row, msg_err *err) {
   const msg_settle how = {.verb = MSG_SETTLE_FREE};
-  msg_settle_item item = {0};
+  msg_settle_item item = {.token = row[TOKEN_COLUMN].p ? row[TOKEN_COLUMN].p : ""};
   msg_opened *o;
   msg_call call;
-  if (!msg_oid_parse(key, &item.id))
+  if (!msg_oid_parse(row->p, &item.id))
     return MSG_NOTFOUND;
   int rc = begin_write(t, &o, &call, err);
   return rc == MSG_OK ? msg_node_settle(o->node, &call, &how, &item, 1, err) : rc;
@@ -144,7 +147,7 @@ static int free_lock(msg_table *t, const char *key, msg_err *err) {
 
 /* --- msg_participants ---------------------------------------------------------------------- */
 
-enum { SERVES_COLUMN = 10 };
+enum { ALIVE_COLUMN = 8, SERVES_COLUMN = 10 };
 
 static void add_serves(struct reading *r, const msg_participant *p, msg_value *cell) {
   msg_str list = MSG_STR_INIT;
@@ -175,7 +178,7 @@ static int add_participant(void *arg, const msg_participant *p) {
   row[5] = time_of(p->started_at_ms);
   row[6] = time_of(p->last_seen_ms);
   row[7] = age(r, p->last_seen_ms);
-  row[8] = msg_value_int(p->alive);
+  row[ALIVE_COLUMN] = msg_value_int(p->alive);
   row[9] = msg_value_int(p->automatic);
   add_serves(r, p, &row[SERVES_COLUMN]);
   return msg_rows_status(r->rows);
@@ -199,16 +202,20 @@ static int load_participants(msg_table *t, msg_rows *rows, msg_err *err) {
   return add_participant(&r, &self) == MSG_OK ? MSG_OK : msg_err_nomem(err);
 }
 
-static int withdraw_participant(msg_table *t, const char *key, msg_err *err) {
+/* A node that has come back since the scan is skipped. */
+static int withdraw_participant(msg_table *t, const msg_value *row, msg_err *err) {
   msg_opened *o;
   msg_call call;
   int rc = begin_write(t, &o, &call, err);
-  return rc == MSG_OK
-             ? call.session->ops->membership.presence_withdraw(call.session, key, true, err)
-             : rc;
+  if (rc != MSG_OK)
+    return rc;
+  rc = call.session->ops->membership.presence_withdraw(call.session, row->p, true, err);
+  return rc == MSG_MISUSE && !row[ALIVE_COLUMN].i ? MSG_NOTFOUND : rc;
 }
 
 /* --- msg_lanes ----------------------------------------------------------------------------- */
+
+enum { DEPTH_COLUMN = 2, OWNER_ALIVE_COLUMN = 4 };
 
 static int add_lane(void *arg, const msg_lane *lane) {
   struct reading *r = arg;
@@ -217,9 +224,9 @@ static int add_lane(void *arg, const msg_lane *lane) {
     return MSG_NOMEM;
   msg_rows_text(r->rows, &row[0], lane->lane);
   msg_rows_text(r->rows, &row[1], lane->owner);
-  row[2] = msg_value_int(lane->depth);
+  row[DEPTH_COLUMN] = msg_value_int(lane->depth);
   row[3] = age(r, lane->oldest_ms);
-  row[4] = msg_value_int(lane->owner_alive);
+  row[OWNER_ALIVE_COLUMN] = msg_value_int(lane->owner_alive);
   row[5] = msg_value_int(lane->orphan);
   row[6] = msg_value_int(lane->indexed);
   return msg_rows_status(r->rows);
@@ -232,11 +239,15 @@ static int load_lanes(msg_table *t, msg_rows *rows, msg_err *err) {
                       : rc;
 }
 
-static int drop_lane(msg_table *t, const char *key, msg_err *err) {
+/* A lane that has come into use since the scan is skipped. */
+static int drop_lane(msg_table *t, const msg_value *row, msg_err *err) {
   msg_opened *o;
   msg_call call;
   int rc = begin_write(t, &o, &call, err);
-  return rc == MSG_OK ? call.session->ops->membership.lane_drop(call.session, key, err) : rc;
+  if (rc != MSG_OK)
+    return rc;
+  rc = call.session->ops->membership.lane_drop(call.session, row->p, err);
+  return rc == MSG_MISUSE && !row[DEPTH_COLUMN].i && !row[OWNER_ALIVE_COLUMN].i ? MSG_NOTFOUND : rc;
 }
 
 /* --- msg_listeners ------------------------------------------------------------------------- */

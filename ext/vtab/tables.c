@@ -141,7 +141,9 @@ int msg_table_update(sqlite3_vtab *table, int argc, sqlite3_value **argv, sqlite
   msg_frame frame = msg_frame_enter(c);
   msg_err err = MSG_ERR_INIT;
   c->table_reports_commit = table->pModule->xCommit == msg_table_commit;
-  int rc = write(table, argc, argv, &err);
+  int rc = sqlite3_value_type(argv[0]) == SQLITE_NULL ? MSG_OK : msg_statement_write(c, &err);
+  if (rc == MSG_OK)
+    rc = write(table, argc, argv, &err);
   c->table_reports_commit = false;
   *rowid = frame.last_rowid;
   int code = msg_table_leave(table, &frame, rc == MSG_NOTFOUND ? MSG_OK : rc, &err);

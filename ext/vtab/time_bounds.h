@@ -8,8 +8,7 @@
 #include <stdbool.h>
 #include <stdint.h>
 
-#include "base/err.h"
-#include "ext/host/sqlite.h"
+#include "ext/connection/connection.h"
 
 /** Call this at the end of xBestIndex. Bit i of `times` is set if column i is a time. Each bound on
  *  such a column that is not yet an argument of xFilter becomes one, after all the others.
@@ -20,7 +19,8 @@ int msg_time_bounds_plan(sqlite3_index_info *info, uint64_t times);
 bool msg_is_bound(int op);
 
 /** Checks values that xFilter has received as bounds on times. A number in text becomes a number.
+ *  One that looks like seconds is noted, so that the statement's UPDATE or DELETE fails.
  *  Errors: MSG_INVALID, MSG_NOMEM. */
-int msg_time_bounds_check(sqlite3_value **bounds, int count, msg_err *err);
+int msg_time_bounds_check(msg_connection *c, sqlite3_value **bounds, int count, msg_err *err);
 
 #endif

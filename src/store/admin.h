@@ -25,7 +25,11 @@ struct msg_admin_ops {
   /** Errors: MSG_NOTFOUND; MSG_MISUSE deliver_at of a claimed message. */
   int (*update)(msg_session *, const msg_actor *, const msg_oid *id, const msg_update *, msg_err *);
   /** Remove the message and free its key. Errors: MSG_NOTFOUND, which leaves the key taken. */
-  int (*remove)(msg_session *, const msg_actor *, const msg_oid *id, enum msg_expect, msg_err *);
+  int (*remove)(msg_session *, const msg_actor *, const msg_oid *id, msg_expect, msg_err *);
+  /** Does what `update` and `remove` do for each of the distinct messages, with few commands, and
+   *  skips those that are not found. Jobs of sets may be written out of order. After an error, any
+   *  of the edits may have been made. Only with MSG_CAP_SERVER and MSG_CAP_WHOLE. */
+  int (*edit_batch)(msg_session *, const msg_actor *, const msg_edit *, size_t n, msg_err *);
   /** Remove everything of the topic(s) that is not claimed. */
   int (*purge)(msg_session *, const msg_actor *, const msg_pattern *, int64_t *count, msg_err *);
   /** Dead letters back to ready, attempts 0. */

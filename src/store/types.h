@@ -93,7 +93,7 @@ enum msg_settle_verb {
 
 typedef struct msg_settle_item {
   msg_oid id;
-  const char *token;       /* NULL: this node's own claim */
+  const char *token;       /* NULL: this node's own claim, or with FREE any claim */
   bool done;               /* out: false when the lease is no longer theirs */
   const msg_value *result; /* ACK: the result for the job's run, or NULL. */
   int64_t keep_ms;         /* In transaction.apply: how long the run is kept; 0 if there is none. */
@@ -198,14 +198,25 @@ typedef struct msg_unit {
 } msg_unit;
 
 /* What an update or a removal expects of its message. The store tests this and writes in one step,
- * and treats a message that is anything else as not found. */
-enum msg_expect { MSG_EXPECT_ANY, MSG_EXPECT_UNFINISHED_JOB, MSG_EXPECT_DEAD };
+ * and treats a message that is anything else as not found. A zeroed one admits every message. */
+typedef struct msg_expect {
+  /* This has the bit 1 << state for each state that the message must not have. A store with
+   * MSG_CAP_HOST_TXN only tells claimed and dead messages from the others. */
+  unsigned refused;
+  bool is_job;
+  msg_oid token; /* Unless this is zero, a server expects the claim with this token. */
+} msg_expect;
 
-/** Returns the narrowest expectation that the message meets. */
-static inline enum msg_expect msg_expect_of(const msg_message *m) {
-  if (m->state == MSG_STATE_DEAD)
-    return MSG_EXPECT_DEAD;
-  return msg_message_is_unfinished_job(m) ? MSG_EXPECT_UNFINISHED_JOB : MSG_EXPECT_ANY;
+enum {
+  MSG_STATES_ALL = (1U << MSG_STATE_COUNT) - 1,
+  MSG_STATES_ENDED = 1U << MSG_STATE_PROCESSED | 1U << MSG_STATE_DEAD | 1U << MSG_STATE_EXPIRED
+};
+#define MSG_EXPECT_ANY            ((msg_expect){0})
+#define MSG_EXPECT_UNFINISHED_JOB ((msg_expect){.refused = MSG_STATES_ENDED, .is_job = true})
+#define MSG_EXPECT_DEAD           ((msg_expect){.refused = MSG_STATES_ALL & ~(1U << MSG_STATE_DEAD)})
+
+static inline bool msg_expect_admits(msg_expect expect, enum msg_state state) {
+  return !(expect.refused >> state & 1U);
 }
 
 /* Change of one message; only what is set. */
@@ -217,8 +228,17 @@ typedef struct msg_update {
   int32_t priority;
   int64_t deliver_at_ms;
   int64_t ttl_ms; /* new life from now; 0: no expiry */
-  enum msg_expect expect;
+  /* If the message expires before this time, even after a change of ttl, it expires then instead. */
+  int64_t min_delete_at_ms;
+  msg_expect expect;
 } msg_update;
+
+/* An update or a removal of one message. A removal uses only the expectation of `update`. */
+typedef struct msg_edit {
+  msg_oid id;
+  bool removes;
+  msg_update update;
+} msg_edit;
 
 /* Counts of one topic or one queue.
  * depth = everything that waits: ready + delayed + claimed + blocked. */

@@ -219,7 +219,7 @@ static void remove_in_any_state(void **state) {
 }
 
 /* Returns whether an update and a removal with this expectation find the message. */
-static bool is_edited(contract *k, const msg_oid *id, enum msg_expect expect) {
+static bool is_edited(contract *k, const msg_oid *id, msg_expect expect) {
   msg_actor actor = contract_actor(k, "operator");
   int updated = update_rc(k, id, &(msg_update){.has_priority = true, .expect = expect});
   int removed = k->s->ops->admin.remove(k->s, &actor, id, expect, &k->err);

@@ -194,8 +194,11 @@ PASS(update, admin.update,
      (msg_session * s, const msg_actor *a, const msg_oid *id, const msg_update *u, msg_err *err), a,
      id, u, err)
 PASS(remove, admin.remove,
-     (msg_session * s, const msg_actor *a, const msg_oid *id, enum msg_expect expect, msg_err *err),
-     a, id, expect, err)
+     (msg_session * s, const msg_actor *a, const msg_oid *id, msg_expect expect, msg_err *err), a,
+     id, expect, err)
+PASS(edit_batch, admin.edit_batch,
+     (msg_session * s, const msg_actor *a, const msg_edit *edits, size_t n, msg_err *err), a, edits,
+     n, err)
 PASS(purge, admin.purge,
      (msg_session * s, const msg_actor *a, const msg_pattern *p, int64_t *count, msg_err *err), a,
      p, count, err)
@@ -443,6 +446,7 @@ static const struct msg_session_ops SESSION_OPS = {
     .admin.find = pass_find,
     .admin.update = pass_update,
     .admin.remove = pass_remove,
+    .admin.edit_batch = pass_edit_batch,
     .admin.purge = pass_purge,
     .admin.redrive = pass_redrive,
     .admin.topics = pass_topics,

@@ -38,7 +38,7 @@ typedef struct change {
   msg_node *node;
   const char *name;
   int64_t lease_ms; /* 0 frees the lock. */
-  bool force;
+  int64_t fence;    /* Unless this is 0, the lock with this number is freed, whoever holds it. */
   /* read_lock sets the remaining members. */
   msg_named_lock lock;
   int64_t version, now_ms;
@@ -54,7 +54,9 @@ static int read_lock(msg_session *session, change *c, msg_err *err) {
     rc = msg_named_lock_decode(&(msg_named_record){.name = c->name, .body = body}, &c->lock, err);
   c->now_ms = session->ops->records.now_ms(session);
   bool ours = c->lock.process == this_process() && strcmp(c->lock.owner, c->node->id) == 0;
-  c->allowed = c->lock.until_ms > c->now_ms ? ours || c->force : c->lease_ms > 0;
+  c->allowed = c->lock.until_ms <= c->now_ms ? c->lease_ms > 0
+               : c->fence                    ? c->fence == c->lock.fence
+                                             : ours;
   c->lock.owner = NULL;
   msg_free(body);
   return rc;
@@ -123,9 +125,9 @@ int msg_named_lock_acquire(msg_node *node, msg_call *call, const char *name, int
   return rc;
 }
 
-int msg_named_lock_release(msg_node *node, const msg_call *call, const char *name, bool force,
+int msg_named_lock_release(msg_node *node, const msg_call *call, const char *name, int64_t fence,
                            bool *released, msg_err *err) {
-  change c = {.node = node, .name = name, .force = force};
+  change c = {.node = node, .name = name, .fence = fence};
   int rc = msg_session_run(call->session, compare_and_set, &c, err);
   if (rc == MSG_OK)
     *released = c.allowed;

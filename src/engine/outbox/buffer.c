@@ -84,7 +84,7 @@ int msg_buffer_add(msg_buffer *buffer, msg_write *write, msg_err *err) {
 const msg_write *msg_buffer_find_id(const msg_buffer *buffer, const msg_store *store,
                                     const msg_oid *id, bool settles) {
   const msg_write *w = buffer->cap ? *id_bucket(buffer, id) : NULL;
-  while (w && (w->store != store || w->record.settles != settles ||
+  while (w && (w->store != store || w->record.settles != settles || w->is_obsolete ||
                msg_oid_cmp(&w->record.message.id, id) != 0))
     w = w->chain[MSG_BY_ID];
   return w;

@@ -148,7 +148,7 @@ int msg_channel_read_claims(msg_channel *channel, const msg_settle_item *items, 
 static const msg_message *find_claim(const msg_list *claims, const msg_settle_item *item,
                                      enum msg_settle_verb verb, const char *node) {
   const msg_message *m = msg_channel_find_message(claims, &item->id);
-  if (!m || verb == MSG_SETTLE_FREE)
+  if (!m || (verb == MSG_SETTLE_FREE && (!item->token || strcmp(item->token, m->token) == 0)))
     return m;
   bool matches =
       item->token ? strcmp(item->token, m->token) == 0 : m->owner && strcmp(m->owner, node) == 0;

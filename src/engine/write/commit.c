@@ -23,7 +23,7 @@ typedef struct plan {
 } plan;
 
 static bool belongs(const msg_write *w, const msg_store *store, bool applied) {
-  return w->store == store && !w->discard_file && w->applied == applied;
+  return w->store == store && !w->discard_file && !w->is_obsolete && w->applied == applied;
 }
 
 static int build_unit(const msg_channel *channel, size_t from, bool applied, msg_unit_builder *out,
@@ -176,7 +176,7 @@ static int send_unrecorded(msg_txn *txn, const plan *plans, size_t n, msg_err *e
 static int make_plans(const msg_buffer *buffer, plan *plans, size_t *n, msg_err *err) {
   for (size_t i = 0; i < buffer->n; i++) {
     const msg_write *w = buffer->at[i];
-    if (w->discard_file || w->applied)
+    if (w->discard_file || w->is_obsolete || w->applied)
       continue;
     if (w->repeats_id) {
       char hex[MSG_OID_HEX + 1];

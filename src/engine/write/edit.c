@@ -1,16 +1,17 @@
 #include "engine/write/edit.h"
 
 #include "base/clock.h"
+#include "base/mem.h"
 #include "engine/dispatch/handoff.h"
 #include "engine/outbox/barrier.h"
 
-enum { MAJORITY_PAUSE_MS = 10 };
+enum { MAJORITY_PAUSE_MS = 10, BATCH_EDITS = 1000 };
 
 typedef struct edit {
   enum { UPDATE, REMOVE, CANCEL, PURGE, REDRIVE } kind;
   const msg_oid *id; /* This is NULL for an edit of whole topics. */
   const msg_update *update;
-  enum msg_expect expect;
+  msg_expect expect;
   const msg_pattern *pattern;
   int64_t *count;
   bool records; /* The removed jobs get runs. */
@@ -55,34 +56,52 @@ static int call_store(msg_use *u, msg_session *s, const edit *e, msg_err *err) {
   }
 }
 
+static const msg_write *find_own_settlement(const msg_call *call, const msg_oid *id) {
+  const msg_channel *channel = call->channel;
+  return channel ? msg_buffer_find_id(&channel->txn->buffer, channel->store, id, true) : NULL;
+}
+
 /* Returns MSG_NOTFOUND if the open transaction ends the job, or the outbox acknowledges it. */
 static int await_outbox(const msg_call *call, const msg_oid *id, msg_err *err) {
   msg_channel *channel = call->channel;
+  if (!channel)
+    return MSG_OK;
   if (!id)
     return msg_barrier_wait(channel, call, (msg_barrier){.kind = MSG_BARRIER_SETTLEMENTS}, err);
-  const msg_write *own = msg_buffer_find_id(&channel->txn->buffer, channel->store, id, true);
+  const msg_write *own = find_own_settlement(call, id);
   if (own && msg_record_ends_job(&own->record))
     return MSG_NOTFOUND;
   return msg_barrier_wait(channel, call, (msg_barrier){MSG_BARRIER_JOB, .job = id}, err);
 }
 
-static int store_in_order(msg_use *u, const msg_call *call, const edit *e, msg_err *err) {
-  msg_policies *policies = NULL;
-  /* An edit needs the server, so even an offline node reads the policies. */
+/* An edit needs the server, so even an offline node reads the policies. */
+static int acquire_policies(msg_node *node, const msg_call *call, msg_policies **out,
+                            msg_err *err) {
   msg_call online = *call;
   online.offline = false;
-  int rc = call->channel ? await_outbox(call, e->id, err) : MSG_OK;
+  return msg_policies_acquire(node, &online, out, err);
+}
+
+static int store_in_order(msg_use *u, const msg_call *call, const edit *e, msg_err *err) {
+  msg_policies *policies = NULL;
+  int rc = await_outbox(call, e->id, err);
   if (rc == MSG_OK && e->records)
-    rc = msg_policies_acquire(u->node, &online, &policies, err);
+    rc = acquire_policies(u->node, call, &policies, err);
   if (rc != MSG_OK)
     return rc;
   u->actor.policies = policies;
   rc = call_store(u, call->session, e, err);
   u->actor.policies = NULL;
   msg_policies_release(policies);
-  if (rc == MSG_OK)
-    msg_deliver_doubt(u->node->store);
-  return rc;
+  if (rc != MSG_OK)
+    return rc;
+  msg_deliver_doubt(u->node->store);
+  /* The commit would fail for a release whose job is gone. */
+  msg_write *own =
+      e->kind == REMOVE || e->kind == CANCEL ? (msg_write *)find_own_settlement(call, e->id) : NULL;
+  if (own)
+    own->is_obsolete = true;
+  return MSG_OK;
 }
 
 /* A worker's commit checks its claim on the server and then writes the outbox, both under the write
@@ -119,17 +138,54 @@ static int check_not_running(const msg_call *call, const msg_oid *id, msg_err *e
                      "because the worker acknowledges the job");
 }
 
-int msg_edit_update(msg_node *node, const msg_call *call, const msg_oid *id,
-                    const msg_update *update, msg_err *err) {
-  return run(node, call, (edit){UPDATE, id, .update = update}, err);
+int msg_edit_now(msg_node *node, const msg_call *call, const msg_edit *one, bool records,
+                 msg_err *err) {
+  if (!one->removes)
+    return run(node, call, (edit){UPDATE, &one->id, .update = &one->update}, err);
+  const int rc = check_not_running(call, &one->id, err);
+  if (rc != MSG_OK)
+    return rc;
+  return run(node, call, (edit){REMOVE, &one->id, .expect = one->update.expect, .records = records},
+             err);
 }
 
-int msg_edit_remove(msg_node *node, const msg_call *call, const msg_oid *id, enum msg_expect expect,
-                    bool records, msg_err *err) {
-  int rc = check_not_running(call, id, err);
-  return rc == MSG_OK
-             ? run(node, call, (edit){REMOVE, id, .expect = expect, .records = records}, err)
-             : rc;
+int msg_edit_add(msg_edit_batch *batch, msg_node *node, const msg_call *call, const msg_edit *one,
+                 bool records, msg_err *err) {
+  if (!msg_store_has(node->store, MSG_CAP_SERVER) || !msg_store_has(node->store, MSG_CAP_WHOLE) ||
+      find_own_settlement(call, &one->id))
+    return msg_edit_now(node, call, one, records, err);
+  int rc = one->removes ? check_not_running(call, &one->id, err) : MSG_OK;
+  if (rc != MSG_OK || (rc = await_outbox(call, &one->id, err)) != MSG_OK)
+    return rc;
+  if (records && !batch->policies &&
+      (rc = acquire_policies(node, call, &batch->policies, err)) != MSG_OK)
+    return rc;
+  /* A join can give a row twice. As in SQLite's own tables, the last change counts. */
+  size_t i = 0;
+  while (i < batch->n && msg_oid_cmp(&batch->at[i].id, &one->id) != 0)
+    i++;
+  if (msg_grow(&batch->at, &batch->cap, i + 1, sizeof *batch->at) != MSG_OK)
+    return msg_err_nomem(err);
+  batch->at[i] = *one;
+  batch->n += i == batch->n;
+  batch->node = node;
+  batch->session = call->session;
+  return batch->n < BATCH_EDITS ? MSG_OK : msg_edit_flush(batch, err);
+}
+
+int msg_edit_flush(msg_edit_batch *batch, msg_err *err) {
+  msg_use u;
+  int rc = batch->n > 0 ? msg_use_begin(&u, batch->node, err) : MSG_OK;
+  if (rc == MSG_OK && batch->n > 0) {
+    u.actor.policies = batch->policies;
+    rc = MSG_STORE(&u, batch->session, admin.edit_batch, &u.actor, batch->at, batch->n, err);
+    msg_deliver_doubt(batch->node->store);
+    msg_use_end(&u);
+  }
+  msg_policies_release(batch->policies);
+  msg_free(batch->at);
+  *batch = (msg_edit_batch){0};
+  return rc;
 }
 
 int msg_edit_cancel(msg_node *node, const msg_call *call, const msg_oid *id, msg_err *err) {

@@ -7,15 +7,31 @@
 
 #include "engine/node/node.h"
 
-/** Errors: MSG_NOTFOUND if the message is gone or not as expected; those of admin.update. */
-int msg_edit_update(msg_node *node, const msg_call *call, const msg_oid *id,
-                    const msg_update *update, msg_err *err);
-/** With `records`, a job gets a cancelled run if its topic keeps history.
- *  Errors: MSG_NOTFOUND as above; MSG_MISUSE for the job of the running handler. */
-int msg_edit_remove(msg_node *node, const msg_call *call, const msg_oid *id, enum msg_expect expect,
-                    bool records, msg_err *err);
+/** With `records`, a removed job gets a cancelled run if its topic keeps history.
+ *  Errors: MSG_NOTFOUND if the message is gone or not as expected; MSG_MISUSE for removing the job
+ *  of the running handler; those of admin.update. */
+int msg_edit_now(msg_node *node, const msg_call *call, const msg_edit *one, bool records,
+                 msg_err *err);
+
+/* Edits of one statement that wait to be written together. A zeroed one is empty. */
+typedef struct msg_edit_batch {
+  msg_node *node;
+  msg_session *session;
+  struct msg_policies *policies;
+  msg_edit *at;
+  size_t n, cap;
+} msg_edit_batch;
+
+/** Does what msg_edit_now does, but on a server with transactions it only adds the edit to the
+ *  batch, unless that is then full. The caller must flush the batch, also after an error, and
+ *  before the node closes. A job of a set needs msg_edit_now, after a flush. */
+int msg_edit_add(msg_edit_batch *batch, msg_node *node, const msg_call *call, const msg_edit *one,
+                 bool records, msg_err *err);
+/** Writes and empties the batch. It runs no SQL, so it also works after an interrupt. */
+int msg_edit_flush(msg_edit_batch *batch, msg_err *err);
+
 /** Removes an unfinished job, also one that is not stored yet.
- *  Errors: as for msg_edit_remove; MSG_UNAVAILABLE while a failover could undo the job's ending. */
+ *  Errors: as for msg_edit_now; MSG_UNAVAILABLE while a failover could undo the job's ending. */
 int msg_edit_cancel(msg_node *node, const msg_call *call, const msg_oid *id, msg_err *err);
 
 /** Records that the node named `reader` has seen a broadcast or a direct message. */

@@ -156,6 +156,7 @@ static const struct msg_session_ops SESSION_OPS = {
     .admin.find = msg_mongo_find,
     .admin.update = msg_mongo_change,
     .admin.remove = msg_mongo_remove,
+    .admin.edit_batch = msg_mongo_edit_batch,
     .admin.purge = msg_mongo_purge,
     .admin.redrive = msg_mongo_redrive,
     .admin.topics = msg_mongo_topics,

@@ -18,7 +18,7 @@
 
 struct removing {
   const msg_oid *id;
-  enum msg_expect expect;
+  msg_expect expect;
   const msg_policies *policies;
   int64_t now_ms;
 };
@@ -31,7 +31,7 @@ static int remove_work(msg_local_session *s, void *arg, msg_err *err) {
   const struct removing *r = arg;
   msg_local_item item;
   int rc = msg_local_item_find(s, r->id, &item, err);
-  if (rc == MSG_OK && !msg_local_item_meets(&item, r->expect))
+  if (rc == MSG_OK && !msg_local_item_meets(&item, r->expect, r->now_ms))
     return MSG_NOTFOUND;
   if (rc == MSG_OK)
     rc = msg_local_exec(s, sql_free_key, NULL, err, "i", item.seq);
@@ -42,7 +42,7 @@ static int remove_work(msg_local_session *s, void *arg, msg_err *err) {
 }
 
 int msg_local_remove(msg_session *base, const msg_actor *actor, const msg_oid *id,
-                     enum msg_expect expect, msg_err *err) {
+                     msg_expect expect, msg_err *err) {
   msg_local_session *s = (msg_local_session *)base;
   struct removing r = {
       .id = id, .expect = expect, .policies = actor->policies, .now_ms = msg_clock_now_ms()};
@@ -238,12 +238,13 @@ static int end_life(msg_local_session *s, int64_t seq, msg_err *err) {
   return rc;
 }
 
-/* It starts anew: its attempts and its time to live. */
+/* It starts anew: its attempts, and its time to live, which counts from when the job is due. */
 int msg_local_redrive_one(msg_local_session *s, int64_t seq, int64_t now_ms, msg_err *err) {
   static const char sql[] =
       "UPDATE @.msg_store_message SET attempts = 0, redriven = coalesce(redriven, 0) + 1,"
       " reason = NULL, delete_at = CASE"
-      " WHEN timing_out AND ttl > 0 THEN ?2 + min(ttl, 9000000000000000000 - ?2) END"
+      " WHEN timing_out AND ttl > 0 THEN max(?2, deliver_at % " MSG_LOCAL_WAIT_OFFSET_SQL ")"
+      " + min(ttl, 4000000000000000000) END"
       " WHERE seq = ?1";
   msg_local_item item;
   int rc = end_life(s, seq, err);

@@ -158,7 +158,7 @@ static int update_work(msg_local_session *s, void *arg, msg_err *err) {
   msg_update update = *w->update, *u = &update;
   msg_local_item item;
   int rc = msg_local_item_find(s, w->id, &item, err);
-  if (rc == MSG_OK && !msg_local_item_meets(&item, u->expect))
+  if (rc == MSG_OK && !msg_local_item_meets(&item, u->expect, w->now_ms))
     return MSG_NOTFOUND;
   if (rc == MSG_OK && u->makes_ready)
     rc = make_ready(s, &item, u, w->now_ms, err);
@@ -171,6 +171,10 @@ static int update_work(msg_local_session *s, void *arg, msg_err *err) {
     rc = set_deliver_at(s, &item, u->deliver_at_ms, w->now_ms, err);
   if (rc == MSG_OK && u->has_ttl)
     rc = set_ttl(s, &item, u->ttl_ms, w->now_ms, err);
+  if (rc == MSG_OK && u->min_delete_at_ms)
+    rc = msg_local_exec(
+        s, "UPDATE @.msg_store_message SET delete_at = max(delete_at, ?2) WHERE seq = ?1", NULL,
+        err, "ii", item.seq, u->min_delete_at_ms);
   if (rc == MSG_OK && u->has_priority)
     rc = set_priority(s, &item, u->priority, err);
   if (rc == MSG_OK && (u->has_deliver_at || u->has_ttl) && is_exclusive_free(&item))

@@ -58,7 +58,7 @@ int msg_local_settle(msg_session *, const msg_actor *, const msg_settle *, msg_s
                      size_t, msg_err *);
 int msg_local_update(msg_session *, const msg_actor *, const msg_oid *, const msg_update *,
                      msg_err *);
-int msg_local_remove(msg_session *, const msg_actor *, const msg_oid *, enum msg_expect, msg_err *);
+int msg_local_remove(msg_session *, const msg_actor *, const msg_oid *, msg_expect, msg_err *);
 int msg_local_purge(msg_session *, const msg_actor *, const msg_pattern *, int64_t *, msg_err *);
 int msg_local_redrive(msg_session *, const msg_actor *, const msg_pattern *, int64_t *, msg_err *);
 int msg_local_find(msg_session *, const msg_filter *, msg_find **, msg_err *);

@@ -44,9 +44,9 @@ struct settling {
 /* A statement on one message of theirs, by THEIRS. */
 static int theirs(msg_local_session *s, const char *sql, const struct settling *w,
                   const msg_settle_item *item, sqlite3_stmt **out, msg_err *err) {
-  return msg_local_bound(s, sql, out, err, "dtitt", &item->id, s->queue,
-                         s->leases_held || w->how->allow_lapsed ? 0 : w->now_ms, item->token,
-                         w->actor->node);
+  const bool any_age = s->leases_held || w->how->allow_lapsed || w->how->verb == MSG_SETTLE_FREE;
+  return msg_local_bound(s, sql, out, err, "dtitt", &item->id, s->queue, any_age ? 0 : w->now_ms,
+                         item->token, w->actor->node);
 }
 
 /* ---- one by one ---- */
@@ -59,7 +59,7 @@ static int owned(msg_local_session *s, const struct settling *w, const msg_settl
       "SELECT " MSG_LOCAL_ITEM_COLUMNS " FROM @.msg_store_message AS m WHERE m.id = ?1"
       " AND m.queue = ?2 AND " MSG_LOCAL_CLAIM("lease", "m.seq") " IS NOT NULL";
   sqlite3_stmt *stmt = NULL;
-  int rc = w->how->verb == MSG_SETTLE_FREE
+  int rc = w->how->verb == MSG_SETTLE_FREE && !item->token
                ? msg_local_bound(s, sql_any, &stmt, err, "dt", &item->id, s->queue)
                : theirs(s, sql, w, item, &stmt, err);
   return rc == MSG_OK ? msg_local_item_read(s, stmt, out, err) : rc;

@@ -12,6 +12,17 @@
 #include "store/local/lifecycle/lease.h"
 #include "store/local/lifecycle/runs.h"
 
+/* A finished job has no row, so every job that is not dead is unfinished. */
+bool msg_local_item_meets(const msg_local_item *item, msg_expect expect, int64_t now_ms) {
+  if (expect.is_job && !item->exclusive)
+    return false;
+  if (item->state == MSG_LOCAL_DEAD)
+    return msg_expect_admits(expect, MSG_STATE_DEAD);
+  if (item->state == MSG_LOCAL_CLAIMED && msg_local_lease_end_ms(item->lease) > now_ms)
+    return msg_expect_admits(expect, MSG_STATE_CLAIMED);
+  return (expect.refused | 1U << MSG_STATE_DEAD | 1U << MSG_STATE_CLAIMED) != MSG_STATES_ALL;
+}
+
 enum msg_local_state msg_local_free_state(const msg_local_item *item, int64_t now_ms) {
   if (item->waiting)
     return MSG_LOCAL_DELAYED;

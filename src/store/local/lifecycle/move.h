@@ -47,12 +47,7 @@ int msg_local_item_read(msg_local_session *s, sqlite3_stmt *stmt, msg_local_item
 int msg_local_item_load(msg_local_session *s, int64_t seq, msg_local_item *out, msg_err *err);
 int msg_local_item_find(msg_local_session *s, const msg_oid *id, msg_local_item *out, msg_err *err);
 
-/** A finished job has no row, so every job that is not dead is unfinished. */
-static inline bool msg_local_item_meets(const msg_local_item *item, enum msg_expect expect) {
-  if (expect == MSG_EXPECT_UNFINISHED_JOB)
-    return item->exclusive && item->state != MSG_LOCAL_DEAD;
-  return expect == MSG_EXPECT_ANY || item->state == MSG_LOCAL_DEAD;
-}
+bool msg_local_item_meets(const msg_local_item *item, msg_expect expect, int64_t now_ms);
 
 /** Free to go, at item->deliver_at_ms: no owner any more; behind the rest of its group if it is not
  * the first of it. */

@@ -12,7 +12,8 @@ void msg_mongo_find_close(msg_find *);
 int msg_mongo_get(msg_session *, const msg_oid *, msg_message *, msg_err *);
 int msg_mongo_change(msg_session *, const msg_actor *, const msg_oid *, const msg_update *,
                      msg_err *);
-int msg_mongo_remove(msg_session *, const msg_actor *, const msg_oid *, enum msg_expect, msg_err *);
+int msg_mongo_remove(msg_session *, const msg_actor *, const msg_oid *, msg_expect, msg_err *);
+int msg_mongo_edit_batch(msg_session *, const msg_actor *, const msg_edit *, size_t, msg_err *);
 int msg_mongo_purge(msg_session *, const msg_actor *, const msg_pattern *, int64_t *, msg_err *);
 int msg_mongo_redrive(msg_session *, const msg_actor *, const msg_pattern *, int64_t *, msg_err *);
 /** Redrives the dead letters of the session's collection that match `filter`.

@@ -2,6 +2,7 @@
 #include <string.h>
 
 #include "base/mem.h"
+#include "model/coerce.h"
 #include "store/mongo/admin/admin.h"
 #include "store/mongo/catalog/place_catalog.h"
 #include "store/mongo/catalog/place_topics.h"
@@ -15,6 +16,58 @@
 #include "store/mongo/lifecycle/follow_up.h"
 #include "store/mongo/lifecycle/lease.h"
 #include "store/mongo/lifecycle/locks.h"
+
+/* ---- steps ---- */
+
+/* One command for a whole topic would show no progress, and so run into the timeout. */
+enum { STEP_MESSAGES = 1000, IDS_PER_REPLY = 20000 };
+
+struct found {
+  msg_mongo_ids ids;
+  bson_t *foreign; /* This array has the ids that are no ObjectIds. */
+};
+
+static int note_found(void *arg, const bson_t *doc, msg_err *err) {
+  struct found *found = arg;
+  msg_oid id;
+  bson_iter_t it;
+  if (msg_mongo_get_oid(doc, "_id", &id))
+    return msg_mongo_ids_add(&found->ids, &id) == MSG_OK ? MSG_OK : msg_err_nomem(err);
+  if (!bson_iter_init_find(&it, doc, "_id"))
+    return MSG_OK;
+  char key[MSG_DIGITS_SIZE];
+  bson_snprintf(key, sizeof key, "%u", bson_count_keys(found->foreign));
+  bson_append_iter(found->foreign, key, -1, &it);
+  return MSG_OK;
+}
+
+static int write_step(msg_mongo_session *s, msg_mongo_use *u, msg_mongo_ending ending,
+                      const bson_t *ids, int64_t *count, msg_err *err) {
+  msg_auto_bson *filter = MSG_BSON({"_id": {"$in": [...Doc(ids)]}, "$and": [Doc(ending.filter)]});
+  int64_t matched = 0;
+  ending.filter = filter;
+  const int rc = msg_mongo_end_all(s, u, &ending, 0, &matched, err);
+  *count += matched;
+  return rc;
+}
+
+/* Finds the matching messages first, so that those which arrive later cannot prolong the call. */
+static int write_in_steps(msg_mongo_session *s, msg_mongo_use *u, msg_mongo_ending ending,
+                          int64_t *count, msg_err *err) {
+  msg_auto_bson *opts = MSG_BSON({"projection": {"_id": 1}, "batchSize": Int32(IDS_PER_REPLY)});
+  msg_auto_bson *foreign = bson_new();
+  struct found found = {.foreign = foreign};
+  int rc = msg_mongo_each(u, s->names.messages, ending.what, ending.filter, opts, note_found,
+                          &found, err);
+  for (size_t i = 0; rc == MSG_OK && i < found.ids.n; i += STEP_MESSAGES) {
+    msg_auto_bson *ids =
+        MSG_BSON([...ObjectIds(found.ids.at + i, BSON_MIN(found.ids.n - i, STEP_MESSAGES))]);
+    rc = write_step(s, u, ending, ids, count, err);
+  }
+  msg_mongo_ids_clear(&found.ids);
+  ending.policies = NULL; /* A foreign document can have no run. */
+  return rc == MSG_OK && !bson_empty(foreign) ? write_step(s, u, ending, foreign, count, err) : rc;
+}
 
 /* ---- purge ---- */
 
@@ -57,7 +110,6 @@ static int purge(msg_mongo_session *s, msg_mongo_use *u, const msg_actor *actor,
   int rc = msg_mongo_locks_read(u, &place, NULL, now_ms, &locks, err);
   for (size_t i = 0; rc == MSG_OK && i < topics->n; i += MSG_MONGO_TOPICS_MAX) {
     size_t n = topics->n - i < MSG_MONGO_TOPICS_MAX ? topics->n - i : MSG_MONGO_TOPICS_MAX;
-    int64_t deleted = 0;
     struct over over = {topics, i, n, now_ms};
     rc = msg_mongo_alone(s, u, break_over, &over, err);
     if (rc != MSG_OK)
@@ -65,11 +117,15 @@ static int purge(msg_mongo_session *s, msg_mongo_use *u, const msg_actor *actor,
     bson_t filter = BSON_INITIALIZER;
     append_purged(&filter, topics, i, n, &locks, now_ms);
     msg_mongo_ending ending = {"purge", &filter, .error = MSG_RUN_PURGED};
-    for (size_t k = i; k < i + n; k++) /* Without history, a single command deletes them all. */
+    for (size_t k = i; k < i + n; k++) /* Without history, a step is a single command. */
       if (msg_policies_keep_ms(actor->policies, topics->at[k]) > 0)
         ending.policies = actor->policies;
-    rc = msg_mongo_end_all(s, u, &ending, 0, &deleted, err);
-    *count += deleted;
+    /* The jobs that wait for sets go first, because they would start once the members are gone. */
+    msg_auto_bson *waiting = MSG_BSON({...Doc(&filter), "sq.wait_for": {"$exists": true}});
+    for (int pass = !s->queue->uses_sets; rc == MSG_OK && pass < 2; pass++) {
+      ending.filter = pass == 0 ? waiting : &filter;
+      rc = write_in_steps(s, u, ending, count, err);
+    }
     bson_destroy(&filter);
   }
   msg_mongo_locks_clear(&locks);
@@ -83,15 +139,18 @@ int msg_mongo_redrive_matching(msg_mongo_session *s, msg_mongo_use *u, const bso
   msg_mongo_affected revived = {.revives = true};
   msg_auto_bson *dead = MSG_BSON({...Doc(filter), "sq.state": "dead"});
   msg_auto_bson *change = msg_mongo_change_redrive(s->place->kind == MSG_MONGO_APART);
+  const msg_mongo_ending revival = {"redrive", dead, .change = change};
   int64_t matched = 0;
   int rc = msg_mongo_groups_find(s, u, dead, &revived.groups, err);
-  if (rc == MSG_OK)
-    rc = msg_mongo_update(u, s->names.messages, "redrive", dead, change, &matched, err);
+  if (rc != MSG_OK) {
+    msg_mongo_groups_clear(&revived.groups);
+    return rc;
+  }
+  rc = bson_has_field(filter, "_id") ? msg_mongo_end_all(s, u, &revival, 0, &matched, err)
+                                     : write_in_steps(s, u, revival, &matched, err);
   *count += matched;
-  if (rc == MSG_OK)
-    return msg_mongo_follow_up(s, u, &revived, err);
-  msg_mongo_groups_clear(&revived.groups);
-  return rc;
+  const int followed = msg_mongo_follow_up(s, u, &revived, rc == MSG_OK ? err : NULL);
+  return rc == MSG_OK ? followed : rc;
 }
 
 static int redrive(msg_mongo_session *s, msg_mongo_use *u, const msg_actor *actor,

@@ -1,4 +1,6 @@
 /* update.c - changing and removing one message. */
+#include "store/mongo/admin/update.h"
+
 #include <string.h>
 
 #include "base/clock.h"
@@ -20,20 +22,8 @@
 
 #define TRIES 10
 
-struct changing {
-  msg_mongo_session *s;
-  msg_mongo_use *u;
-  const msg_oid *id;
-  const msg_update *given;
-  msg_update update; /* This is what `given` means for the message as it was read. */
-  msg_message m;     /* as it is */
-  bool there, leased;
-  bool waits;     /* Its real timestamp is in sq.deliver_at. It may have died waiting. */
-  char state[16]; /* sq.state, "" none */
-};
-
-static int note(void *arg, const bson_t *doc, msg_err *err) {
-  struct changing *w = arg;
+int msg_mongo_target_read(void *arg, const bson_t *doc, msg_err *err) {
+  msg_mongo_target *w = arg;
   const char *state = msg_mongo_get_text(doc, "sq.state");
   msg_mongo_acked acked = {0};
   bool gone;
@@ -44,33 +34,55 @@ static int note(void *arg, const bson_t *doc, msg_err *err) {
   snprintf(w->state, sizeof w->state, "%s", state ? state : "");
   w->leased = msg_mongo_get_int(doc, "sq.lease", 0) != 0;
   w->waits = bson_has_field(doc, "sq.deliver_at");
-  rc = msg_mongo_message(doc, msg_mongo_now_ms(w->s->store), true, &w->m, err);
+  w->read_ms = msg_mongo_now_ms(w->s->store);
+  rc = msg_mongo_message(doc, w->read_ms, true, &w->m, err);
   if (rc == MSG_OK && msg_message_uses_sets(&w->m))
     w->s->queue->uses_sets = true;
   w->there = rc == MSG_OK;
   return rc;
 }
 
-/* A Java node marks a job before its handler runs, so the job is unfinished while it is locked. */
-static int check_expected(const struct changing *w, enum msg_expect expect, msg_err *err) {
-  if (expect == MSG_EXPECT_ANY || expect == msg_expect_of(&w->m))
-    return MSG_OK;
-  if (expect == MSG_EXPECT_DEAD || !w->m.exclusive || w->m.state == MSG_STATE_DEAD)
-    return MSG_NOTFOUND;
+bool msg_mongo_target_meets(const msg_mongo_target *w, enum msg_state state, msg_expect expect) {
+  msg_oid token;
+  return msg_expect_admits(expect, state) && (w->m.exclusive || !expect.is_job) &&
+         (msg_oid_is_zero(&expect.token) ||
+          (msg_oid_parse(w->m.token, &token) && msg_oid_cmp(&token, &expect.token) == 0));
+}
+
+/* A job is claimed while a Java node has its lock, whatever its document says. The lock is read
+ * only if the result depends on it. */
+static int check_expected(const msg_mongo_target *w, msg_expect expect, msg_err *err) {
+  const enum msg_state state = w->m.state;
+  const bool meets = msg_mongo_target_meets(w, state, expect);
+  if (!w->m.exclusive || state == MSG_STATE_DEAD ||
+      meets == msg_mongo_target_meets(w, MSG_STATE_CLAIMED, expect))
+    return meets ? MSG_OK : MSG_NOTFOUND;
   msg_mongo_places place = {&w->s->place, 1, 1};
   msg_mongo_locks locks = {0};
   int rc = msg_mongo_locks_read(w->u, &place, w->id, msg_mongo_now_ms(w->s->store), &locks, err);
-  bool locked = locks.n > 0;
+  const bool locked = locks.n > 0;
   msg_mongo_locks_clear(&locks);
-  return rc == MSG_OK && !locked ? MSG_NOTFOUND : rc;
+  return rc == MSG_OK && meets == locked ? MSG_NOTFOUND : rc;
 }
 
-static int read_it(struct changing *w, enum msg_expect expect, msg_err *err) {
+/* Adds the conditions under which the message still has the state and the claim that were read. */
+static void append_as_read(const msg_mongo_target *w, bson_t *filter) {
+  const bool is_claimed = w->m.state == MSG_STATE_CLAIMED;
+  MSG_BSON_APPEND(filter, {
+    "sq.state": Text(w->state[0] ? w->state : NULL),
+    If(is_claimed && w->m.token[0]) "sq.token": Text(w->m.token),
+    If(!is_claimed && strcmp(w->state, "claimed") == 0) "sq.until": {"$not": {"$gt": Date(w->read_ms)}}});
+  if (w->m.exclusive && w->m.state == MSG_STATE_READY && !w->state[0])
+    msg_mongo_append_untaken(filter);
+}
+
+static int read_it(msg_mongo_target *w, msg_expect expect, msg_err *err) {
   bson_t filter = BSON_INITIALIZER;
   w->there = false;
   msg_mongo_append_oid(&filter, "_id", w->id);
   msg_mongo_append_there(&filter);
-  int rc = msg_mongo_each(w->u, w->s->names.messages, "update", &filter, NULL, note, w, err);
+  int rc = msg_mongo_each(w->u, w->s->names.messages, "update", &filter, NULL,
+                          msg_mongo_target_read, w, err);
   bson_destroy(&filter);
   if (rc == MSG_OK)
     rc = w->there ? check_expected(w, expect, err) : MSG_NOTFOUND;
@@ -79,8 +91,13 @@ static int read_it(struct changing *w, enum msg_expect expect, msg_err *err) {
   return rc;
 }
 
-static int check(const struct changing *w, msg_err *err) {
-  const msg_update *u = &w->update;
+int msg_mongo_target_prepare(msg_mongo_target *w, msg_err *err) {
+  msg_update *u = &w->update;
+  *u = *w->given;
+  if (u->makes_ready && !u->has_deliver_at && w->m.state == MSG_STATE_DELAYED) {
+    u->has_deliver_at = true;
+    u->deliver_at_ms = msg_clock_now_ms();
+  }
   if (!u->has_deliver_at)
     return MSG_OK;
   if (w->m.state == MSG_STATE_CLAIMED)
@@ -100,11 +117,11 @@ static int check(const struct changing *w, msg_err *err) {
 /* ---- what changes ---- */
 
 /* A claimed message outlasts its lease: the end of its life waits in sq.life. */
-static bool is_life_deferred(const struct changing *w) {
+static bool is_life_deferred(const msg_mongo_target *w) {
   return w->update.ttl_ms > 0 && w->m.state == MSG_STATE_CLAIMED;
 }
 
-static void append_life(const struct changing *w, bson_t *set) {
+static void append_life(const msg_mongo_target *w, bson_t *set) {
   int64_t ttl_ms = w->update.ttl_ms;
   MSG_BSON_APPEND(set, {"ttl": Long(ttl_ms), "timing_out": Bool(ttl_ms > 0)});
   if (is_life_deferred(w))
@@ -118,7 +135,7 @@ static void append_life(const struct changing *w, bson_t *set) {
 }
 
 /* Where it stands with its new time: delayed, or out. */
-static void append_standing(const struct changing *w, bson_t *set, bool *goes_out) {
+static void append_standing(const msg_mongo_target *w, bson_t *set, bool *goes_out) {
   int64_t at_ms = w->update.deliver_at_ms + msg_mongo_clock_offset_ms(w->s->store);
   if (w->waits) {
     BSON_APPEND_INT64(set, "sq.deliver_at", at_ms);
@@ -141,8 +158,18 @@ static void append_standing(const struct changing *w, bson_t *set, bool *goes_ou
     If(*goes_out) ...{"processed_by": [], "recipients": Take(msg_mongo_real_recipients())}});
 }
 
-static bson_t *change_of(const struct changing *w) {
+/* A claim that has lapsed may have left the real expiry in sq.life. */
+static bson_t *extend_life_stage(const msg_mongo_target *w) {
+  const int64_t at_ms = w->update.min_delete_at_ms + msg_mongo_clock_offset_ms(w->s->store);
+  return MSG_BSON({"$set": {
+    "delete_at": {"$cond": [{"$gt": ["$delete_at", null]}, {"$max": ["$delete_at", Date(at_ms)]}, null]},
+    "sq.life": {"$cond": [{"$gt": ["$sq.life", null]}, {"$max": ["$sq.life", Date(at_ms)]}, "$$REMOVE"]}}});
+}
+
+bson_t *msg_mongo_target_change(const msg_mongo_target *w) {
   const msg_update *u = &w->update;
+  if (!u->has_priority && !u->has_deliver_at && !u->has_ttl)
+    return NULL;
   msg_auto_bson *set = MSG_BSON({If(u->has_priority) "priority": Int32(u->priority)});
   bool goes_out = false;
   if (u->has_ttl)
@@ -151,7 +178,8 @@ static bson_t *change_of(const struct changing *w) {
     append_standing(w, set, &goes_out);
   return MSG_BSON([{"$set": Doc(set)},
                    If(goes_out) {"$unset": ["sq.state", "sq.until", "sq.to"]},
-                   If(!goes_out && u->has_ttl && !is_life_deferred(w)) {"$unset": "sq.life"}]);
+                   If(!goes_out && u->has_ttl && !is_life_deferred(w)) {"$unset": "sq.life"},
+                   If(u->min_delete_at_ms) Take(extend_life_stage(w))]);
 }
 
 /* ---- leases ---- */
@@ -182,27 +210,25 @@ static int break_lease(msg_mongo_session *s, msg_mongo_use *u, const msg_oid *id
 /* ---- the change ---- */
 
 /* Only as it was read. What has a life is of no lease. */
-static bson_t *guard_of(const struct changing *w) {
+static bson_t *guard_of(const msg_mongo_target *w) {
   bson_t *filter = MSG_BSON({"_id": ObjectId(w->id),
-                             "sq.state": Text(w->state[0] ? w->state : NULL),
                              If(w->m.wait_for) "sq.deliver_at": {"$exists": Bool(w->waits)},
                              If(w->update.has_ttl) "sq.lease": {"$ne": true}});
-  if (w->m.exclusive && w->update.has_deliver_at && w->m.state == MSG_STATE_READY && !w->state[0])
-    msg_mongo_append_untaken(filter);
+  append_as_read(w, filter);
   return filter;
 }
 
-static int change(struct changing *w, int64_t *matched, msg_err *err) {
+static int change(msg_mongo_target *w, int64_t *matched, msg_err *err) {
+  msg_auto_bson *filter = guard_of(w), *how = msg_mongo_target_change(w);
   bool done;
-  *matched = 0;
+  *matched = !how;
   int rc = w->leased && w->update.has_ttl ? break_lease(w->s, w->u, w->id, &done, err) : MSG_OK;
-  if (rc != MSG_OK)
+  if (rc != MSG_OK || !how)
     return rc;
-  msg_auto_bson *filter = guard_of(w), *how = change_of(w);
   return msg_mongo_update(w->u, w->s->names.messages, "update", filter, how, matched, err);
 }
 
-static int redrive(const struct changing *w, int64_t *count, msg_err *err) {
+static int redrive(const msg_mongo_target *w, int64_t *count, msg_err *err) {
   msg_auto_bson *filter = MSG_BSON({"_id": ObjectId(w->id)});
   msg_mongo_affected affected = {0};
   msg_mongo_sets_find(w->s, w->u, filter, &affected.sets);
@@ -211,21 +237,16 @@ static int redrive(const struct changing *w, int64_t *count, msg_err *err) {
   return rc;
 }
 
-static int run(struct changing *w, msg_err *err) {
+static int run(msg_mongo_target *w, msg_err *err) {
   int64_t redriven = 0;
   for (int i = 0; i < TRIES; i++) {
     int rc = read_it(w, redriven ? MSG_EXPECT_ANY : w->given->expect, err);
     if (rc != MSG_OK) /* A worker may have finished the redriven job already. */
       return rc == MSG_NOTFOUND && redriven ? MSG_OK : rc;
-    msg_update *u = &w->update;
-    *u = *w->given;
-    if (u->makes_ready && !u->has_deliver_at && w->m.state == MSG_STATE_DELAYED) {
-      u->has_deliver_at = true;
-      u->deliver_at_ms = msg_clock_now_ms();
-    }
-    int64_t matched = !u->has_priority && !u->has_deliver_at && !u->has_ttl;
-    rc = check(w, err);
-    if (rc == MSG_OK && !matched)
+    const msg_update *u = &w->update;
+    int64_t matched = 0;
+    rc = msg_mongo_target_prepare(w, err);
+    if (rc == MSG_OK)
       rc = change(w, &matched, err);
     /* The other changes come first, because a redriven job can be claimed at once. A job that comes
      * back delayed needs another round. */
@@ -242,32 +263,23 @@ static int run(struct changing *w, msg_err *err) {
 }
 
 static int change_at(msg_mongo_session *at, msg_mongo_use *u, void *arg, msg_err *err) {
-  struct changing *w = arg;
+  msg_mongo_target *w = arg;
   w->s = at;
   w->u = u;
   int rc = run(w, err);
   if (rc == MSG_OK && at->place->kind == MSG_MONGO_APART &&
       (w->given->has_deliver_at || w->given->makes_ready))
     rc = msg_mongo_sweep(at, u, NULL, err);
-  return rc;
-}
-
-int msg_mongo_change(msg_session *base, const msg_actor *actor, const msg_oid *id,
-                     const msg_update *update, msg_err *err) {
-  msg_mongo_session *s = (msg_mongo_session *)base;
-  struct changing w = {.id = id, .given = update};
-  (void)actor;
-  int rc = msg_mongo_where_each(s, "update", id, change_at, &w, err);
   if (rc == MSG_OK)
-    msg_mongo_note_update_due(s, &w.update);
+    msg_mongo_note_update_due(at, &w->update);
   return rc;
 }
 
 /* ---- removing ---- */
 
 struct removing {
-  struct changing read;
-  enum msg_expect expect;
+  msg_mongo_target read;
+  msg_expect expect;
   const msg_policies *policies;
   msg_mongo_affected affected;
 };
@@ -278,17 +290,17 @@ static bson_t *removable(const msg_oid *id) {
   return MSG_BSON_APPEND(filter, {"sq.lease": {"$ne": true}});
 }
 
-/* The message must still meet the expectation, but may have changed in other ways meanwhile. */
+/* A cancellation must succeed however often workers claim the job, so it tests only that the job
+ * has not ended. Any narrower expectation holds if the message is still as it was read. */
 static void append_expected(const struct removing *w, bson_t *filter) {
-  if (w->expect == MSG_EXPECT_DEAD)
-    BSON_APPEND_UTF8(filter, "sq.state", "dead");
-  if (w->expect != MSG_EXPECT_UNFINISHED_JOB)
-    return;
-  MSG_BSON_APPEND(filter, {
-    "sq.state": {"$ne": "dead"},
-    /* Otherwise a Java node is working on it, and has marked it. */
-    If(msg_message_is_unfinished_job(&w->read.m))
-      "$or": [{"sq.state": {"$ne": null}}, {"processed_by": {"$in": [null, []]}}]});
+  if (w->expect.refused == MSG_STATES_ENDED && msg_oid_is_zero(&w->expect.token))
+    MSG_BSON_APPEND(filter, {
+      "sq.state": {"$ne": "dead"},
+      /* Otherwise a Java node is working on it, and has marked it. */
+      If(msg_message_is_unfinished_job(&w->read.m))
+        "$or": [{"sq.state": {"$ne": null}}, {"processed_by": {"$in": [null, []]}}]});
+  else if (w->expect.refused)
+    append_as_read(&w->read, filter);
 }
 
 static int remove_key(msg_mongo_session *s, msg_mongo_use *u, const msg_message *m, msg_err *err) {
@@ -329,16 +341,16 @@ static int note_followers(struct removing *w, msg_err *err) {
  * job that turns out not to be as expected. */
 static int remove_unread_work(msg_mongo_session *s, msg_mongo_use *u, void *arg, msg_err *err) {
   struct removing *w = arg;
-  struct changing *read = &w->read;
+  msg_mongo_target *read = &w->read;
   if (!u->attempt.session)
     return MSG_NOTFOUND;
   msg_auto_bson *filter = removable(read->id);
-  msg_mongo_ending ending = {"delete", filter, .policies = w->policies, .on_deleted = note,
-                             .arg = read};
+  msg_mongo_ending ending = {"delete", filter, .policies = w->policies,
+                             .on_deleted = msg_mongo_target_read, .arg = read};
   read->there = false;
   int rc = msg_mongo_end(s, u, &ending, 1, NULL, err);
-  if (rc == MSG_OK && (!read->there || msg_expect_of(&read->m) != w->expect))
-    rc = MSG_NOTFOUND;
+  if (rc == MSG_OK)
+    rc = read->there ? check_expected(read, w->expect, err) : MSG_NOTFOUND;
   if (rc == MSG_OK)
     rc = remove_key(s, u, &read->m, err);
   if (rc == MSG_OK)
@@ -351,7 +363,7 @@ static int remove_unread_work(msg_mongo_session *s, msg_mongo_use *u, void *arg,
 /* Sets *again if the message has changed since it was read. A job is removed in a transaction,
  * because a repeated commit tells whether it took effect, and a repeated delete would not. */
 static int try_remove(struct removing *w, bool *again, msg_err *err) {
-  struct changing *read = &w->read;
+  msg_mongo_target *read = &w->read;
   const msg_message *m = &read->m;
   bool acked = false;
   *again = false;
@@ -375,7 +387,8 @@ static int remove_at(msg_mongo_session *s, msg_mongo_use *u, void *arg, msg_err 
   int rc = MSG_NOTFOUND;
   w.read.s = s;
   w.read.u = u;
-  if (w.expect != MSG_EXPECT_ANY && !s->store->sharded && !s->store->plain)
+  if ((w.expect.is_job || !msg_expect_admits(w.expect, MSG_STATE_READY)) && !s->store->sharded &&
+      !s->store->plain)
     rc = msg_mongo_write_atomically(s, u, "delete", remove_unread_work, &w, err);
   /* Only a read tells a job that is gone from one that has a batch lease or a Java node's lock. */
   bool again = rc == MSG_NOTFOUND;
@@ -387,8 +400,34 @@ static int remove_at(msg_mongo_session *s, msg_mongo_use *u, void *arg, msg_err 
   return rc;
 }
 
+/* ---- the operations ---- */
+
+int msg_mongo_edit_one(msg_mongo_session *s, msg_mongo_use *u, const msg_actor *actor,
+                       const msg_edit *edit, msg_err *err) {
+  struct removing w = {.read = {.id = &edit->id, .given = &edit->update},
+                       .expect = edit->update.expect,
+                       .policies = actor->policies};
+  return edit->removes ? msg_mongo_where_each(s, u, &edit->id, remove_at, &w, err)
+                       : msg_mongo_where_each(s, u, &edit->id, change_at, &w.read, err);
+}
+
+static int take_and_edit(msg_session *base, const msg_actor *actor, msg_edit edit, msg_err *err) {
+  msg_mongo_session *s = (msg_mongo_session *)base;
+  msg_mongo_use u;
+  int rc = msg_mongo_take_bounded(s, edit.removes ? "delete" : "update", &u, err);
+  if (rc != MSG_OK)
+    return rc;
+  rc = msg_mongo_edit_one(s, &u, actor, &edit, err);
+  msg_mongo_give(&u);
+  return rc;
+}
+
+int msg_mongo_change(msg_session *base, const msg_actor *actor, const msg_oid *id,
+                     const msg_update *update, msg_err *err) {
+  return take_and_edit(base, actor, (msg_edit){*id, false, *update}, err);
+}
+
 int msg_mongo_remove(msg_session *base, const msg_actor *actor, const msg_oid *id,
-                     enum msg_expect expect, msg_err *err) {
-  struct removing w = {.read.id = id, .expect = expect, .policies = actor->policies};
-  return msg_mongo_where_each((msg_mongo_session *)base, "delete", id, remove_at, &w, err);
+                     msg_expect expect, msg_err *err) {
+  return take_and_edit(base, actor, (msg_edit){*id, true, {.expect = expect}}, err);
 }

@@ -62,9 +62,8 @@ static int look(msg_mongo_use *u, const msg_mongo_places *places, const msg_oid 
   return msg_mongo_pipe_each(&pipe, u, "look for messages", note, &l, err);
 }
 
-/* All of them, by looking. *out is the caller's, also on failure. */
-static int locate(const msg_mongo_session *s, msg_mongo_use *u, const msg_oid *ids, size_t n,
-                  msg_mongo_spots *out, msg_err *err) {
+int msg_mongo_locate(const msg_mongo_session *s, msg_mongo_use *u, const msg_oid *ids, size_t n,
+                     msg_mongo_spots *out, msg_err *err) {
   msg_mongo_places places = {0};
   *out = (msg_mongo_spots){0};
   if (!s->queue->layout->lanes)
@@ -90,23 +89,19 @@ static int each_spot(msg_mongo_session *s, msg_mongo_use *u, const msg_mongo_spo
   return found ? MSG_OK : MSG_NOTFOUND;
 }
 
-int msg_mongo_where_each(msg_mongo_session *s, const char *what, const msg_oid *id,
+int msg_mongo_where_each(msg_mongo_session *s, msg_mongo_use *u, const msg_oid *id,
                          msg_mongo_at_fn fn, void *arg, msg_err *err) {
   msg_mongo_spots spots;
-  msg_mongo_use u;
-  int rc = msg_mongo_take_bounded(s, what, &u, err);
-  if (rc != MSG_OK)
-    return rc;
+  int rc = MSG_OK;
   /* A sweep may move a delayed message to its topic's collection between the two steps. */
   bool may_have_moved = true;
   for (int tries = 0; tries < 2 && may_have_moved; tries++) {
-    rc = locate(s, &u, id, 1, &spots, err);
+    rc = msg_mongo_locate(s, u, id, 1, &spots, err);
     if (rc == MSG_OK)
-      rc = each_spot(s, &u, &spots, fn, arg, err);
+      rc = each_spot(s, u, &spots, fn, arg, err);
     may_have_moved = rc == MSG_NOTFOUND && s->queue->layout->apart;
     msg_mongo_spots_clear(&spots);
   }
-  msg_mongo_give(&u);
   return rc;
 }
 
@@ -186,7 +181,7 @@ int msg_mongo_recall(const msg_mongo_session *s, msg_mongo_use *u, const char *n
   if (rc == MSG_OK && unknown.n && !u)
     rc = msg_err_set(err, MSG_UNSUPPORTED, "where: messages that were not met");
   if (rc == MSG_OK && unknown.n)
-    rc = locate(s, u, unknown.at, unknown.n, &others, err);
+    rc = msg_mongo_locate(s, u, unknown.at, unknown.n, &others, err);
   for (size_t i = 0; rc == MSG_OK && i < others.n; i++)
     rc = add_all(out, others.at[i].place, others.at[i].ids.at, others.at[i].ids.n, err);
   msg_mongo_spots_clear(&others);

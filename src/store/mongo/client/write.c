@@ -72,6 +72,10 @@ int msg_mongo_bulk_finish(msg_mongo_bulk *bulk, msg_err *err) {
   return bulk->failure.rc;
 }
 
+void msg_mongo_bulk_discard(msg_mongo_bulk *bulk) {
+  bson_destroy(bulk->statements);
+}
+
 int msg_mongo_update(msg_mongo_use *u, const char *collection, const char *what,
                      const bson_t *filter, const bson_t *change, int64_t *matched, msg_err *err) {
   msg_mongo_bulk bulk = msg_mongo_bulk_begin(u, collection, what);

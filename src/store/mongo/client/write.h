@@ -22,7 +22,7 @@ typedef struct msg_mongo_bulk {
   msg_err failure;
 } msg_mongo_bulk;
 
-/** The caller must call msg_mongo_bulk_finish. */
+/** The caller must call msg_mongo_bulk_finish or msg_mongo_bulk_discard. */
 msg_mongo_bulk msg_mongo_bulk_begin(msg_mongo_use *u, const char *collection, const char *what);
 /** Adds an update by operators or by a pipeline. Earlier ones are sent now if the command would
  *  become too large. A NULL `change` deletes the documents at once. */
@@ -31,6 +31,9 @@ void msg_mongo_bulk_add(msg_mongo_bulk *bulk, const bson_t *filter, const bson_t
 /** Sends the remaining updates, and returns the first error. MSG_EXISTS means that duplicate keys
  *  were the only errors. */
 int msg_mongo_bulk_finish(msg_mongo_bulk *bulk, msg_err *err);
+
+/** Ends a bulk write without sending the remaining updates. */
+void msg_mongo_bulk_discard(msg_mongo_bulk *bulk);
 
 /** Runs a bulk write with one statement, which changes all matching documents, or deletes them if
  *  `change` is NULL. `matched` may be NULL, and is 0 after an error. */

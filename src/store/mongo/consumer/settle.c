@@ -67,15 +67,17 @@ typedef struct batch {
 
 /* --- the write ------------------------------------------------------------------------------- */
 
+static bool frees(const claim *c) {
+  return c->settle->how.verb == MSG_SETTLE_FREE;
+}
+
 /* With `ignores_lease`, the filter matches the jobs that have the token, however old it is. */
 static bson_t *filter_of(const claim *c, bool ignores_lease) {
-  const bool checks = !ignores_lease && c->settle->how.verb != MSG_SETTLE_FREE;
   return MSG_BSON({"_id": {"$in": ObjectIds(c->ids, c->n)}, "sq.state": "claimed",
-                   If(checks && c->token) "sq.token": Text(c->token),
-                   If(checks && !c->token) "sq.owner": Text(c->settle->node),
-                   If(checks) "$expr": {"$gt": ["$sq.until", Now(0)]},
-                   "sq.lease": {"$ne": true},
-                   If(ignores_lease) "sq.token": Text(c->token)});
+                   If(c->token) "sq.token": Text(c->token),
+                   If(!c->token && !frees(c)) "sq.owner": Text(c->settle->node),
+                   If(!ignores_lease && !frees(c)) "$expr": {"$gt": ["$sq.until", Now(0)]},
+                   "sq.lease": {"$ne": true}});
 }
 
 static bson_t *change_of(const struct msg_unit_settle *settle, const char *mark) {
@@ -170,13 +172,15 @@ static int free_known_locks(msg_mongo_session *s, msg_mongo_use *u, const settli
   return rc;
 }
 
-/* A direct call looks for a lock on each job that it has not freed otherwise. */
+/* A direct call looks for a lock on each job that it has not freed otherwise, unless it has named
+ * a token, which no lock has. */
 static int free_other_locks(msg_mongo_session *s, msg_mongo_use *u, const batch *b, msg_err *err) {
   msg_settle_item *const *items = b->claims->items;
   struct freeing f = {.what = b->w->what};
   int rc = MSG_OK;
   for (size_t i = 0; rc == MSG_OK && i < b->jobs.n; i++)
-    if (!items[i]->done && msg_mongo_ids_add(&f.ids, &items[i]->id) != MSG_OK)
+    if (!items[i]->done && !(items[i]->token && items[i]->token[0]) &&
+        msg_mongo_ids_add(&f.ids, &items[i]->id) != MSG_OK)
       rc = msg_err_nomem(err);
   if (rc == MSG_OK && f.ids.n > 0)
     rc = msg_mongo_transact(s, u, f.what, free_locks, &f, err);
@@ -276,22 +280,24 @@ static int settle_batch(msg_mongo_session *s, msg_mongo_use *u, const settling *
   batch b = {w, claims, msg_alloc(most * sizeof *b.endings), .jobs.at = claims->ids};
   if (!b.endings)
     return msg_err_nomem(err);
-  for (; b.count < most && !is_lock(w, &claims[b.count]); b.count++)
+  /* A claim that is to be freed may have ended, so it is not counted together with others. */
+  for (;
+       b.count < most && !is_lock(w, &claims[b.count]) && frees(&claims[b.count]) == frees(claims);
+       b.count++)
     b.endings[b.count] = ending_of(w, &claims[b.count]);
   if (!w->caller)
     b.count = msg_mongo_bulk_length(b.endings, b.count);
   for (size_t i = 0; i < b.count; i++) {
     const claim *c = &claims[i];
     msg_mongo_ending *e = &b.endings[i];
-    /* When a row of the outbox frees a job, it spares a later claim. */
-    e->filter = filter_of(c, w->unit->receipt && e->how->verb == MSG_SETTLE_FREE);
+    e->filter = filter_of(c, false);
     e->change = i > 0 && w->caller ? bson_copy(e[-1].change) : change_of(c->settle, e->mark);
     b.jobs.n += c->n;
   }
   int rc = write_batch(s, u, &b, err);
   if (rc == MSG_OK && w->caller)
     rc = report_items(s, u, &b, err);
-  else if (rc == MSG_OK && b.matched < (int64_t)b.jobs.n)
+  else if (rc == MSG_OK && b.matched < (int64_t)b.jobs.n && !frees(claims))
     rc = w->unit->receipt ? acknowledge_late(s, u, &b, err) : refuse_ended(&b, err);
   for (size_t i = 0; i < b.count; i++) {
     bson_destroy((bson_t *)b.endings[i].filter);

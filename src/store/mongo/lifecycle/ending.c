@@ -46,6 +46,7 @@ typedef struct jobs {
   bool more;    /* and this says that others may remain. */
   job *at;
   size_t n, cap;
+  size_t read; /* This also counts the documents that are no messages. */
 } jobs;
 
 /* --- changing the jobs ----------------------------------------------------------------------- */
@@ -88,7 +89,8 @@ static int add_job(void *arg, const bson_t *doc, msg_err *err) {
   jobs *l = arg;
   const msg_mongo_ending *e = l->endings;
   l->more = l->partial && l->n > 0 &&
-            (l->u->attempt.run_bytes >= BATCH_BYTES || (!e->items && l->n == BATCH_JOBS));
+            (l->u->attempt.run_bytes >= BATCH_BYTES || (!e->items && l->read == BATCH_JOBS));
+  l->read++;
   if (l->more)
     return MSG_NOTFOUND;
   if (msg_grow(&l->at, &l->cap, l->n + 1, sizeof *l->at) != MSG_OK)

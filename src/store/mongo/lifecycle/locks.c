@@ -60,10 +60,14 @@ static int by_id(const void *key, const void *lock) {
   return msg_oid_cmp(key, &((const struct msg_mongo_lock *)lock)->id);
 }
 
-int msg_mongo_locks_apply(const msg_mongo_locks *l, msg_message *m, msg_err *err) {
+const struct msg_mongo_lock *msg_mongo_locks_find(const msg_mongo_locks *l, const msg_message *m) {
   if (l->n == 0 || !m->exclusive || m->state == MSG_STATE_CLAIMED || m->state == MSG_STATE_DEAD)
-    return MSG_OK;
-  const struct msg_mongo_lock *lock = bsearch(&m->id, l->at, l->n, sizeof *l->at, by_id);
+    return NULL;
+  return bsearch(&m->id, l->at, l->n, sizeof *l->at, by_id);
+}
+
+int msg_mongo_locks_apply(const msg_mongo_locks *l, msg_message *m, msg_err *err) {
+  const struct msg_mongo_lock *lock = msg_mongo_locks_find(l, m);
   if (!lock)
     return MSG_OK;
   char *owner = msg_strdup(lock->owner);

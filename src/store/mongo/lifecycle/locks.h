@@ -24,6 +24,8 @@ void msg_mongo_locks_clear(msg_mongo_locks *l);
 bson_t *msg_mongo_lock_ids(const msg_mongo_locks *locks);
 /** What matches the messages that have none of these locks. */
 void msg_mongo_append_unlocked(bson_t *filter, const msg_mongo_locks *locks);
+/** Returns the lock that makes the message a claimed one, or NULL. */
+const struct msg_mongo_lock *msg_mongo_locks_find(const msg_mongo_locks *l, const msg_message *m);
 /** Show m as claimed if there is a lock on it and it is not ours already. On MSG_NOMEM m is
  *  cleared. */
 int msg_mongo_locks_apply(const msg_mongo_locks *l, msg_message *m, msg_err *err);

@@ -1,0 +1,52 @@
+#include "ext/connection/statement.h"
+
+#include "ext/connection/state.h"
+
+static bool host_writes(sqlite3 *db) {
+  if (sqlite3_txn_state(db, NULL) < SQLITE_TXN_WRITE)
+    return false;
+  sqlite3_stmt *stmt = sqlite3_next_stmt(db, NULL);
+  while (stmt && (!sqlite3_stmt_busy(stmt) || sqlite3_stmt_readonly(stmt)))
+    stmt = sqlite3_next_stmt(db, stmt);
+  return stmt != NULL;
+}
+
+static void begin_next(msg_statement *s) {
+  *s = (msg_statement){.serial = s->serial + 1, .cursors = s->cursors};
+}
+
+bool msg_statement_join(msg_connection *c) {
+  if (!host_writes(c->db))
+    return false;
+  /* The statements of a trigger follow each other while their cursors stay open. */
+  if (c->statement.cursors++ == 0 || c->statement.has_written)
+    begin_next(&c->statement);
+  return true;
+}
+
+void msg_statement_leave(msg_connection *c) {
+  if (--c->statement.cursors == 0)
+    begin_next(&c->statement);
+}
+
+int msg_statement_write(msg_connection *c, msg_err *err) {
+  c->statement.has_written = true;
+  if (!c->statement.seconds_bound)
+    return MSG_OK;
+  return msg_err_set(
+      err, MSG_INVALID,
+      "a time column is compared with %lld, which looks like seconds, but times are "
+      "milliseconds since 1970: multiply it, as in 1000 * unixepoch('now', '-1 day')",
+      (long long)c->statement.seconds_bound);
+}
+
+int msg_check_undoable(const msg_connection *c, const msg_opened *o, const char *what,
+                       msg_err *err) {
+  if (!c->has_safe_updates || o->schema || sqlite3_get_autocommit(c->db))
+    return MSG_OK;
+  return msg_err_set(
+      err, MSG_MISUSE,
+      "safe updates are on, and on MongoDB ROLLBACK would not undo this %s: check its "
+      "rows with a SELECT, and run it outside a transaction",
+      what);
+}

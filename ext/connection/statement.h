@@ -1,0 +1,31 @@
+/* statement.h - what the scans of the host's writing statement have found out for its writes, and
+ * the rules of msg_safe_updates.
+ *
+ * SQLite does not tell a table where a statement begins or ends. But it scans before it writes, and
+ * it keeps the statement's cursors open until the last row is written. */
+#ifndef MSG_EXT_STATEMENT_H
+#define MSG_EXT_STATEMENT_H
+
+#include "ext/connection/connection.h"
+
+typedef struct msg_statement {
+  int64_t serial; /* This differs for each statement. */
+  unsigned cursors;
+  bool has_written;
+  int64_t seconds_bound; /* Unless this is 0, it is a bound on a time that looks like seconds. */
+} msg_statement;
+
+/** xOpen calls this. It returns whether a writing statement has opened the cursor, in which case
+ *  xClose must call msg_statement_leave. */
+bool msg_statement_join(msg_connection *c);
+void msg_statement_leave(msg_connection *c);
+/** xUpdate calls this before it changes or deletes a row.
+ *  Errors: MSG_INVALID if the statement has compared a time with seconds. */
+int msg_statement_write(msg_connection *c, msg_err *err);
+
+/** Returns MSG_MISUSE if safe updates are on, and ROLLBACK would not undo an edit through the node.
+ *  `what` names the edit. */
+int msg_check_undoable(const msg_connection *c, const msg_opened *o, const char *what,
+                       msg_err *err);
+
+#endif

@@ -1,0 +1,34 @@
+/* update.h - the parts of an edit of one message that a batch (edit_batch.c) uses too. */
+#ifndef MSG_MONGO_ADMIN_UPDATE_H
+#define MSG_MONGO_ADMIN_UPDATE_H
+
+#include "store/mongo/client/pool.h"
+
+/* A message as an edit has read it. */
+typedef struct msg_mongo_target {
+  msg_mongo_session *s;
+  msg_mongo_use *u;
+  const msg_oid *id;
+  const msg_update *given;
+  msg_update update; /* This is what `given` means for the message as it was read. */
+  msg_message m;     /* If `there` is set, the reader clears this. */
+  int64_t read_ms;   /* The message had its state at this time of the server. */
+  bool there, leased;
+  bool waits;     /* Its real timestamp is in sq.deliver_at. It may have died waiting. */
+  char state[16]; /* This is sq.state, or "" if there is none. */
+} msg_mongo_target;
+
+/** This msg_mongo_row_fn fills in a target whose `s` and `u` are set. */
+int msg_mongo_target_read(void *target, const bson_t *doc, msg_err *err);
+/** Tells whether the message meets the expectation, if it is in this state. */
+bool msg_mongo_target_meets(const msg_mongo_target *t, enum msg_state state, msg_expect expect);
+/** Sets t->update. Errors: MSG_MISUSE if the message cannot be changed in that way. */
+int msg_mongo_target_prepare(msg_mongo_target *t, msg_err *err);
+/** Returns the pipeline of a prepared update, or NULL if that sets no field. It revives nothing. */
+bson_t *msg_mongo_target_change(const msg_mongo_target *t);
+
+/** Makes one edit, wherever its message is. Errors: those of admin.update and admin.remove. */
+int msg_mongo_edit_one(msg_mongo_session *s, msg_mongo_use *u, const msg_actor *actor,
+                       const msg_edit *edit, msg_err *err);
+
+#endif
