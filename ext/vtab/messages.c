@@ -317,7 +317,9 @@ static void keep_alive_until_due(const msg_rowid *row, msg_update *u) {
   if (!u->has_deliver_at || u->deliver_at_ms <= scanned->deliver_at_ms || scanned->is_call ||
       ttl_ms <= 0 || ttl_ms > MSG_DURATION_MAX_MS)
     return;
-  if (u->deliver_at_ms >= (u->has_ttl ? msg_clock_now_ms() + ttl_ms : scanned->delete_at_ms))
+  const bool revives = u->makes_ready && row->state == MSG_STATE_DEAD;
+  if (revives ||
+      u->deliver_at_ms >= (u->has_ttl ? msg_clock_now_ms() + ttl_ms : scanned->delete_at_ms))
     u->min_delete_at_ms = u->deliver_at_ms + ttl_ms;
 }
 

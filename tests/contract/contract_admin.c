@@ -254,6 +254,62 @@ static void an_edit_skips_what_it_does_not_expect(void **state) {
   assert_true(is_edited(k, &dead, MSG_EXPECT_DEAD));
 }
 
+static void an_edit_tells_claimed_jobs_from_others(void **state) {
+  contract *k = *state;
+  const msg_expect unclaimed = {.refused = 1U << MSG_STATE_CLAIMED};
+  const msg_expect claimed = {.refused = MSG_STATES_ALL & ~unclaimed.refused};
+  msg_oid first = PUT(.topic = "t", .text = "1", .exclusive = true);
+  msg_oid second = PUT(.topic = "t", .text = "2", .exclusive = true);
+  assert_string_equal(contract_claimed(k, "a", "t", 1), "1");
+  assert_false(is_edited(k, &first, unclaimed));
+  assert_false(is_edited(k, &second, claimed));
+  assert_true(is_edited(k, &first, claimed));
+  assert_true(is_edited(k, &second, unclaimed));
+}
+
+/* A store without batches shows what the same edits do one by one. */
+static void edit_all(contract *k, const msg_edit *edits, size_t n) {
+  const struct msg_admin_ops *ops = &k->s->ops->admin;
+  msg_actor actor = contract_actor(k, "operator");
+  if (msg_store_has(k->s->store, MSG_CAP_SERVER) && msg_store_has(k->s->store, MSG_CAP_WHOLE)) {
+    assert_int_equal(ops->edit_batch(k->s, &actor, edits, n, &k->err), MSG_OK);
+    return;
+  }
+  for (const msg_edit *e = edits; e < edits + n; e++) {
+    const int rc = e->removes ? ops->remove(k->s, &actor, &e->id, e->update.expect, &k->err)
+                              : ops->update(k->s, &actor, &e->id, &e->update, &k->err);
+    assert_true(rc == MSG_OK || rc == MSG_NOTFOUND);
+  }
+}
+
+static void a_batch_does_what_single_edits_do(void **state) {
+  enum { JOBS = 8 };
+  contract *k = *state;
+  const msg_update postponing = {.has_deliver_at = true,
+                                 .deliver_at_ms = msg_clock_now_ms() + 900000,
+                                 .expect.refused = 1U << MSG_STATE_CLAIMED};
+  msg_edit edits[JOBS + 1] = {[JOBS] = {msg_oid_new(), false, postponing}};
+  for (int i = 0; i < JOBS; i++) {
+    const char key[] = {(char)('a' + i), '\0'};
+    edits[i] = (msg_edit){PUT(.topic = "t", .text = key, .exclusive = true, .key = key), false,
+                          postponing};
+  }
+  assert_string_equal(contract_claimed(k, "a", "t", 1), "a");
+  edit_all(k, edits, JOBS + 1);
+  for (int i = 0; i < JOBS; i++) {
+    assert_int_equal(contract_state(k, &edits[i].id),
+                     i == 0 ? MSG_STATE_CLAIMED : MSG_STATE_DELAYED);
+    edits[i].removes = true;
+  }
+  edit_all(k, edits, JOBS);
+  for (int i = 0; i < JOBS; i++) {
+    const char key[] = {(char)('a' + i), '\0'};
+    assert_int_equal(contract_state(k, &edits[i].id), i == 0 ? MSG_STATE_CLAIMED : -1);
+    msg_oid again = PUT(.topic = "t", .exclusive = true, .key = key);
+    assert_int_equal(msg_oid_cmp(&again, &edits[i].id) == 0, i == 0);
+  }
+}
+
 static void a_durable_read_shows_what_was_stored(void **state) {
   contract *k = *state;
   msg_filter filter;
@@ -340,6 +396,8 @@ static const struct CMUnitTest tests[] = {
     cmocka_unit_test(update_of_life),
     cmocka_unit_test(remove_in_any_state),
     cmocka_unit_test(an_edit_skips_what_it_does_not_expect),
+    cmocka_unit_test(an_edit_tells_claimed_jobs_from_others),
+    cmocka_unit_test(a_batch_does_what_single_edits_do),
     cmocka_unit_test(a_durable_read_shows_what_was_stored),
     cmocka_unit_test(purge_all_but_claims),
     cmocka_unit_test(redrive_of_dead_letters),

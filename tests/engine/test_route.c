@@ -93,11 +93,10 @@ static void an_id_given_twice_is_done_once(void **state) {
                                {.id = a->id, .token = a->token},
                                {.id = b->id}};
     const size_t n = sizeof items / sizeof *items;
-    const size_t first_of_b = VERBS[v] == MSG_SETTLE_FREE ? 0 : 3; /* FREE ignores tokens. */
     const msg_settle how = {.verb = VERBS[v], .lease_ms = 600000, .reason = "refused"};
     assert_int_equal(msg_node_settle(p.node, &p.call, &how, items, n, NULL), MSG_OK);
     for (size_t i = 0; i < n; i++)
-      assert_int_equal(items[i].done, i == 1 || i == first_of_b);
+      assert_int_equal(items[i].done, i == 1 || i == 3);
     msg_list_clear(&jobs);
   }
   rig_close(&r);

@@ -277,7 +277,7 @@ static void insert_refuses(void **state) {
       {"topic, sender_host", "'t', 'x'", "column sender_host is of a copy"},
       {"topic, timestamp", "'t', 'now'", "column timestamp is text: give it an integer"},
       {"topic, timestamp, attempts", "'t', 1, -1", "column attempts is -1"},
-      {"topic, timestamp, sender", "'t', 1, ''", "empty sender: give it 1 to 128 bytes"},
+      {"topic, timestamp, sender", "'t', 1, printf('%.129c', 'x')", "128"},
       {"topic, timestamp, sender", "'t', 1, 5", "column sender is integer"},
       {"topic, timestamp, reason", "'t', 1, 'x'",
        "column reason: only an exclusive message becomes a dead letter"},

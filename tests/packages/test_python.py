@@ -131,6 +131,15 @@ class Local(Case):
         msg.load(self.db)
         self.db.load_extension(msg.loadable_path())
 
+    def test_loading_does_not_wait_for_a_lock_that_no_thread_could_release(self):
+        path = self.folder / "journal.db"
+        with closing(sqlite3.connect(path)) as holder, closing(sqlite3.connect(path, timeout=3 * PATIENCE_S)) as db:
+            holder.executescript("CREATE TABLE mine(a); BEGIN EXCLUSIVE")
+            started = time.monotonic()
+            msg.load(db)
+            self.assertLess(time.monotonic() - started, PATIENCE_S)
+            self.assertEqual(column(db, "PRAGMA busy_timeout"), [3 * PATIENCE_MS])
+
     def test_text_that_is_not_utf8_reaches_the_handler(self):
         with self.db:
             self.db.execute("INSERT INTO msg_jobs VALUES (?, CAST(x'4dfc' AS TEXT))", [self.topic])

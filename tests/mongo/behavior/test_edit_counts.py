@@ -7,6 +7,7 @@ from harness import HOUR_MS, Case, clock, main
 ROWS = 100
 NUMBERS = f"WITH n(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n WHERE i < {ROWS})"
 POLICIES = f"{NUMBERS} INSERT INTO msg_policies(topic, max_attempts) SELECT ? || i, 1 FROM n"
+BATCH = 10
 SWEEP = 45  # A write can start a sweep, whose commands the proxy also sees.
 POLICY = "INSERT INTO msg_policies(topic, max_attempts) VALUES (?, 1)"
 
@@ -35,35 +36,73 @@ class Counting(Case):
 
 
 class Jobs(Counting):
-    def enqueue(self, key="NULL"):
-        self.other.rows(f"{NUMBERS} INSERT INTO msg_jobs(topic, value, key) SELECT 't', i, {key} FROM n")
+    def enqueue(self, key="NULL", group="NULL"):
+        insert = f"INSERT INTO msg_jobs(topic, value, key, \"group\") SELECT 't', i, {key}, {group} FROM n"
+        self.other.rows(f"{NUMBERS} {insert}")
         self.assertEqual(self.other.one("SELECT msg_flush(60000)"), 0)
 
-    def delete(self, each):
-        with self.at_most(each * ROWS + SWEEP):
-            self.assertEqual(self.changes("DELETE FROM msg_jobs WHERE topic = 't'"), ROWS)
-        self.assertEqual(self.me.column("SELECT topic FROM msg_jobs"), ["first"])
-
-    def test_a_job_is_deleted_with_two_commands(self):
-        self.enqueue()
-        self.delete(each=2)
-
-    def test_a_dead_letter_is_deleted_with_two_commands(self):
-        self.enqueue()
+    def reject(self):
         self.other.rows("SELECT msg_reject(id, 'bad', token) FROM msg_claim('t', ?, ?)", ROWS, HOUR_MS)
-        self.delete(each=2)
 
-    def test_its_key_takes_one_more(self):
+    def edit(self, sql):
+        with self.at_most(BATCH + SWEEP):
+            self.assertEqual(self.changes(sql), ROWS)
+        commands = [each[:2] for each in list(self.proxy.commands) if each.in_transaction]
+        self.assertLessEqual(len(commands), BATCH, commands)
+
+    def delete(self):
+        self.edit("DELETE FROM msg_jobs WHERE topic = 't'")
+        self.assertEqual(self.other.column("SELECT topic FROM msg_jobs"), ["first"])
+
+    def test_jobs_are_deleted_in_one_batch(self):
+        self.enqueue()
+        self.delete()
+
+    def test_so_they_are_inside_a_transaction(self):
+        self.enqueue()
+        self.me.rows("BEGIN")
+        self.delete()
+
+    def test_so_are_dead_letters(self):
+        self.enqueue()
+        self.reject()
+        self.delete()
+
+    def test_so_are_jobs_in_groups(self):
+        self.enqueue(group="'g' || (i % 20)")
+        self.delete()
+
+    def test_the_batch_frees_their_keys(self):
         self.enqueue("'k' || i")
-        self.delete(each=3)
+        self.delete()
         self.assertEqual(self.me.state(self.me.enqueue("t", key="k1")), "ready")
 
-    def test_its_run_takes_one_more(self):
+    def test_the_batch_writes_their_runs(self):
         self.me.rows("INSERT INTO msg_policies(topic, keep_ms) VALUES ('*', '1d')")
+        self.me.one("SELECT msg_cancel(msg_enqueue('other', 0))")  # The first run creates a collection.
         self.enqueue()
-        self.delete(each=3)
-        runs = self.me.rows("SELECT value, outcome FROM msg_runs ORDER BY value")
+        self.delete()
+        runs = self.me.rows("SELECT value, outcome FROM msg_runs WHERE topic = 't' ORDER BY value")
         self.assertEqual(runs, [(i + 1, "cancelled") for i in range(ROWS)])
+
+    def test_jobs_are_postponed_and_revived_in_one_batch(self):
+        states = "SELECT state, priority = value FROM msg_jobs WHERE topic = 't'"
+        self.enqueue()
+        self.edit(f"UPDATE msg_jobs SET deliver_at = deliver_at + {HOUR_MS}, priority = value WHERE topic = 't'")
+        self.assertEqual(self.other.rows(states), [("delayed", 1)] * ROWS)
+        self.edit("UPDATE msg_jobs SET state = 'ready' FROM (SELECT 't' AS name) WHERE topic = name")
+        self.reject()
+        self.edit("UPDATE msg_jobs SET state = 'ready' WHERE state = 'dead'")
+        self.assertEqual(self.other.rows(states), [("ready", 1)] * ROWS)
+
+    def test_large_jobs_are_deleted_in_smaller_batches(self):
+        self.me.rows("INSERT INTO msg_policies(topic, keep_ms) VALUES ('*', '1d')")
+        for _ in range(12):
+            self.other.enqueue("t", "x" * 900_000)
+        self.proxy.commands.clear()
+        self.me.rows("DELETE FROM msg_jobs WHERE topic = 't'")
+        self.assertLess(max(each.size for each in list(self.proxy.commands)), 5_000_000)
+        self.assertEqual(self.me.column("SELECT length(value) FROM msg_runs"), [900_000] * 12)
 
     def test_the_manuals_lookups_of_many_ids_take_two_commands(self):
         self.enqueue()

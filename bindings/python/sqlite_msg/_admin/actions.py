@@ -78,7 +78,7 @@ def apply(db: Database, selection: Selection, progress: Progress | None = None) 
         statement, ids = "DELETE FROM msg_jobs", ids[::-1]
     sql = f"{statement} WHERE id IN (SELECT value FROM json_each(?))"
     if states:
-        sql += f" AND +state IN ({', '.join('?' * len(states))})"
+        sql += f" AND state IN ({', '.join('?' * len(states))})"
     total, done, size, took_s = 0, 0, FIRST_BATCH, 0.0
     while done < len(ids):
         time.sleep(took_s)

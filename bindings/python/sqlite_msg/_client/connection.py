@@ -29,6 +29,7 @@ if sys.platform == "win32":
     offer_tzdata()
 
 Rows = list[tuple[Any, ...]]
+_LOAD_TIMEOUT_MS = 50
 
 # The value of sqlite3.LEGACY_TRANSACTION_CONTROL, which exists from Python 3.12 on.
 LEGACY_TRANSACTION_CONTROL = -1
@@ -96,6 +97,39 @@ def _load_into_pooled(db: Any, target: str | None, settings: dict[str, object]) 
         db.autocommit = False
 
 
+@contextmanager
+def _short_busy_timeout(db: sqlite3.Connection) -> Iterator[None]:
+    """Keep loading from waiting long for a locked file, whose schema the extension can also read later.
+
+    Python holds the GIL while it loads an extension, so no other thread could release its lock meanwhile.
+    """
+    timeout_ms = 0
+    with suppress(sqlite3.DatabaseError, IndexError):  # An authorizer may forbid or ignore this.
+        timeout_ms = query(db, "PRAGMA busy_timeout")[0][0]
+    if timeout_ms <= _LOAD_TIMEOUT_MS:
+        yield
+        return
+    query(db, f"PRAGMA busy_timeout = {_LOAD_TIMEOUT_MS}")
+    try:
+        yield
+    finally:
+        query(db, f"PRAGMA busy_timeout = {timeout_ms}")
+
+
+def _load_extension(db: sqlite3.Connection) -> None:
+    try:
+        db.load_extension(loadable_path())
+    except sqlite3.OperationalError as error:
+        if str(error) != "not authorized":
+            raise
+        # Loading is enabled only for this call, unless the application has enabled it itself.
+        db.enable_load_extension(True)
+        try:
+            db.load_extension(loadable_path())
+        finally:
+            db.enable_load_extension(False)
+
+
 def _load(db: sqlite3.Connection, target: str | None, settings: dict[str, object], announce: bool = True) -> None:
     if inspect.iscoroutinefunction(getattr(db, "load_extension", None)):
         raise TypeError("load() needs a sqlite3.Connection. With aiosqlite, use `await load_async(db)`.")
@@ -110,17 +144,8 @@ def _load(db: sqlite3.Connection, target: str | None, settings: dict[str, object
             "--enable-loadable-sqlite-extensions (with pyenv, set PYTHON_CONFIGURE_OPTS to that option and "
             "install it again)."
         )
-    try:
-        db.load_extension(loadable_path())
-    except sqlite3.OperationalError as error:
-        if str(error) != "not authorized":
-            raise
-        # Loading is enabled only for this call, unless the application has enabled it itself.
-        db.enable_load_extension(True)
-        try:
-            db.load_extension(loadable_path())
-        finally:
-            db.enable_load_extension(False)
+    with _short_busy_timeout(db):
+        _load_extension(db)
     if target is not None or settings:
         query(db, "SELECT msg_open(?, ?, ?)", target, encode_options(settings), announce)
     elif id(db) in _opened:
