@@ -165,7 +165,7 @@ INSERT INTO msg_messages(id, topic, value, msg, map, additional, sender, sender_
          deliver_at + CASE WHEN exclusive AND (state <> 'dead' OR in_transit) AND deliver_at < 20000000000000
                       THEN 200000000000000 ELSE 0 END,
          CASE WHEN NOT in_transit THEN delete_at WHEN timing_out AND ttl THEN max(deliver_at, timestamp) + ttl END,
-         attempts - in_transit, CASE WHEN state = 'dead' AND NOT in_transit THEN coalesce(nullif(reason, ''), 'rejected') END,
+         attempts - in_transit, CASE WHEN state = 'dead' AND NOT in_transit THEN coalesce(nullif(reason, ''), 'unknown error') END,
          max_attempts, 'new'
   FROM migrate_row INDEXED BY migrate_row_order WHERE id NOT IN (SELECT id FROM migrate_there) ORDER BY timestamp, seq;
 -- What is removed once taken leaves no trace: remembered here.

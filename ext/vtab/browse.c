@@ -146,9 +146,8 @@ static int start(msg_browse *b, msg_opened *o, msg_call *call, msg_filter *f, ms
   remember(t, o);
   b->states = f->states;
   b->unused = f->unused;
-  if (b->is_writer) /* msg_browse_record needs these fields. */
-    f->unused &= ~(MSG_FIELD_BIT(GROUP) | MSG_FIELD_BIT(TOKEN) | MSG_FIELD_BIT(EXCLUSIVE) |
-                   MSG_FIELD_BIT(STATE));
+  if (b->is_writer) /* msg_browse_record needs the group. The stores always read the state and claim. */
+    f->unused &= ~MSG_FIELD_BIT(GROUP);
   if (!t->mixed &&
       msg_rowids_narrow(&t->rowids, &b->plan.rowids, msg_session_is_local(o->session), f) != MSG_OK)
     return msg_err_nomem(err);

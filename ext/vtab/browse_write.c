@@ -104,7 +104,7 @@ void msg_browse_flush(msg_browse_table *t) {
   const int rc = msg_edit_flush(&t->batch, &err);
   if (rc != MSG_OK && t->failure.rc == MSG_OK)
     msg_err_set(&t->failure, rc,
-                "an UPDATE or DELETE may not have written all its rows, so repeat it: %s",
+                "an UPDATE or DELETE may not have written all its rows, so check them: %s",
                 err.text);
 }
 

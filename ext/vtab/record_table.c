@@ -208,7 +208,8 @@ static int find_kept(msg_record_row *row, const msg_value *scanned, int count, m
     bool is_kept = sqlite3_value_nochange(row->columns[i]);
     if (!is_kept && gives_all)
       rc = msg_value_holds(&scanned[i], row->columns[i], &is_kept, err);
-    row->kept |= (unsigned)is_kept << i;
+    if (is_kept)
+      row->kept |= 1U << i;
   }
   return rc;
 }
@@ -252,7 +253,7 @@ static int write_row(sqlite3_vtab *table, int argc, sqlite3_value **argv, msg_er
   if (old.name && !old_body)
     return MSG_NOTFOUND;
   old.previous = old_body;
-  if (argc == 1) {
+  if (argc == 1 && scanned) {
     rc = check_as_scanned(t, v, scanned, old_body, err);
     if (rc == MSG_OK)
       rc = msg_node_write(v.node, &v.call, &(msg_unit){.changes = &old, .change_count = 1}, err);

@@ -66,6 +66,8 @@ msg_rowid *msg_rowids_find(const msg_rowids *l, int64_t number) {
   return slot && slot->used ? slot : NULL;
 }
 
+enum { LIST_MAX = 10000 }; /* A filter searches its ids one by one, so more would be slow. */
+
 /* Returns the values of seq that the message with this rowid can have. */
 static msg_range seq_range(int64_t number, bool is_local) {
   if (is_local)
@@ -78,7 +80,7 @@ int msg_rowids_narrow(const msg_rowids *l, const msg_term *wanted, bool is_local
   if (wanted->n == 0 || f->id_count > 0)
     return MSG_OK;
   msg_range all = {INT64_MAX, INT64_MIN};
-  bool knows_all = true;
+  bool knows_all = wanted->n <= LIST_MAX;
   for (size_t i = 0; i < wanted->n; i++) {
     const msg_rowid *row = msg_rowids_find(l, wanted->values[i].i);
     const msg_range one = seq_range(wanted->values[i].i, is_local);

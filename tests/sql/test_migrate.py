@@ -31,6 +31,13 @@ class LocalToLocal(move.Moves, support.Case):
         self.assertEqual((summary["left"], there.claims("*")), (0, []))
         self.assertEqual(there.column("SELECT name FROM msg_schedules"), ["due"])
 
+    def test_a_dead_letter_with_an_empty_reason_stays_dead(self):
+        db = self.side("old", "shop")
+        db.rows("INSERT INTO msg_jobs(topic, timestamp, reason) VALUES ('t', 1800000000000, 'bad')")
+        db.rows("UPDATE msg_store_message SET reason = ''")  # Version 0.7.0 could store this.
+        self.mover().big_bang()
+        self.assertEqual(self.side("new", "till").column("SELECT state FROM msg_jobs"), ["dead"])
+
     def test_the_bridge_passes_the_jobs_that_a_policy_holds_back(self):
         db, there = self.side("old", "shop"), self.side("new", "till")
         for topic, count in ("paused", 1000), ("full", 1000), ("slow", 1000), ("limited", 2), ("mail", 3):

@@ -292,6 +292,15 @@ class Moves:
         self.side("new", "till").enqueue("kinds", "again", key="k" + self.round)
         self.assertEqual(len(self.rows(self.side("new", "till"))), len(wanted))
 
+    def test_both_scripts_work_with_safe_updates_and_leave_them_on(self):
+        db, there = self.side("old", "shop"), self.side("new", "till")
+        for script in BRIDGE, BIG_BANG:
+            moving = db.enqueue("t")
+            session = f"SELECT msg_safe_updates(1) AS safe;\n.read '{script}'\nSELECT msg_safe_updates() AS safe;\n"
+            before, summary, after = self.mover().run(session)
+            self.assertEqual((before, summary["moved"], after), ({"safe": 1}, 1, {"safe": 1}))
+            self.assertEqual(there.column("SELECT id FROM msg_claim('t', 9) WHERE msg_ack(id, token)"), [moving])
+
     def test_both_scripts_leave_and_report_the_jobs_of_sets(self):
         db, there = self.side("old", "shop"), self.side("new", "till")
         db.enqueue("bad", part_of="failed")

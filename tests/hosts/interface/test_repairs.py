@@ -277,7 +277,8 @@ class Rowids(Repairs):
             for given in rowid, str(rowid):
                 self.assertEqual(self.me.column("SELECT id FROM msg_jobs WHERE rowid = ?", given), [id])
         for absent in None, 0.5, "x", -(2**63), 2**63 - 1:
-            self.assertEqual(self.me.column("SELECT id FROM msg_jobs WHERE rowid IN (?, ?)", absent, rowids[3]), ids[3:])
+            found = self.me.column("SELECT id FROM msg_jobs WHERE rowid IN (?, ?)", absent, rowids[3])
+            self.assertEqual(found, ids[3:])
             self.assertEqual(self.me.column("SELECT id FROM msg_jobs WHERE rowid = ?", absent), [])
         self.me.rows("DELETE FROM msg_jobs WHERE rowid IN (?, ?)", rowids[0], rowids[2])
         self.assertEqual(self.values(), [1, 3])

@@ -247,6 +247,19 @@ static int edit_round(msg_mongo_session *s, msg_mongo_use *u, const part *common
   return rc;
 }
 
+static int edit_many(msg_mongo_session *s, msg_mongo_use *u, const part *common,
+                     const msg_edit *edits, size_t n, msg_err *err) {
+  item *items = bson_malloc(n * sizeof *items);
+  for (size_t i = 0; i < n; i++)
+    items[i] = (item){.edit = &edits[i]};
+  int rc = edit_round(s, u, common, items, n, err);
+  /* A sweep may have moved a delayed message to its topic's collection meanwhile. */
+  if (rc == MSG_OK && s->queue->layout->apart)
+    rc = edit_round(s, u, common, items, n, err);
+  bson_free(items);
+  return rc;
+}
+
 int msg_mongo_edit_batch(msg_session *base, const msg_actor *actor, const msg_edit *edits, size_t n,
                          msg_err *err) {
   msg_mongo_session *s = (msg_mongo_session *)base;
@@ -255,14 +268,8 @@ int msg_mongo_edit_batch(msg_session *base, const msg_actor *actor, const msg_ed
   int rc = msg_mongo_take_bounded(s, common.what, &u, err);
   if (rc != MSG_OK)
     return rc;
-  item *items = bson_malloc(n * sizeof *items);
-  for (size_t i = 0; i < n; i++)
-    items[i] = (item){.edit = &edits[i]};
-  rc = edit_round(s, &u, &common, items, n, err);
-  /* A sweep may have moved a delayed message to its topic's collection meanwhile. */
-  if (rc == MSG_OK && s->queue->layout->apart)
-    rc = edit_round(s, &u, &common, items, n, err);
-  bson_free(items);
+  rc = n == 1 ? msg_mongo_edit_one(s, &u, actor, edits, err)
+              : edit_many(s, &u, &common, edits, n, err);
   msg_mongo_give(&u);
-  return rc;
+  return rc == MSG_NOTFOUND ? MSG_OK : rc;
 }
