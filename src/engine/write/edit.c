@@ -96,7 +96,8 @@ static int store_in_order(msg_use *u, const msg_call *call, const edit *e, msg_e
   if (rc != MSG_OK)
     return rc;
   msg_deliver_doubt(u->node->store);
-  /* The commit would fail for a release whose job is gone. */
+  /* The commit would fail for a release whose job is gone. For a step it still does, because only
+   * the claim shows that no other worker has committed that step. */
   msg_write *own =
       e->kind == REMOVE || e->kind == CANCEL ? (msg_write *)find_own_settlement(call, e->id) : NULL;
   if (own)
