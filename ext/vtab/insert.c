@@ -367,6 +367,8 @@ static int read_delete_at(sqlite3_value *v, int64_t *out, msg_err *err) {
 }
 
 static bool is_zero(sqlite3_value *v) {
+  if (sqlite3_value_type(v) == SQLITE_TEXT) /* A CSV cell is text. */
+    return sqlite3_stricmp((const char *)sqlite3_value_text(v), "0") == 0;
   return sqlite3_value_type(v) == SQLITE_INTEGER && sqlite3_value_int64(v) == 0;
 }
 

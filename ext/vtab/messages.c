@@ -309,18 +309,20 @@ static int read_changes(const msg_rowid *row, sqlite3_value **columns, msg_updat
   return rc;
 }
 
-/* A message that is postponed to its expiry or beyond gets its whole lifetime from the new time. A
- * call keeps its expiry, because its caller waits no longer than that. */
+/* If a later time or a new lifetime would let a message expire before it is due, it gets its whole
+ * lifetime from then. A call does not, because its caller waits no longer than its expiry. */
 static void keep_alive_until_due(const msg_rowid *row, msg_update *u) {
   const scanned_columns *scanned = row->columns;
   const int64_t ttl_ms = u->has_ttl ? u->ttl_ms : scanned->ttl_ms;
-  if (!u->has_deliver_at || u->deliver_at_ms <= scanned->deliver_at_ms || scanned->is_call ||
-      ttl_ms <= 0 || ttl_ms > MSG_DURATION_MAX_MS)
+  const int64_t due_ms = u->has_deliver_at ? u->deliver_at_ms
+                         : u->makes_ready  ? 0
+                                           : scanned->deliver_at_ms;
+  if ((!u->has_ttl && due_ms <= scanned->deliver_at_ms) || scanned->is_call || ttl_ms <= 0 ||
+      ttl_ms > MSG_DURATION_MAX_MS || due_ms > MSG_TIME_MAX_MS)
     return;
   const bool revives = u->makes_ready && row->state == MSG_STATE_DEAD;
-  if (revives ||
-      u->deliver_at_ms >= (u->has_ttl ? msg_clock_now_ms() + ttl_ms : scanned->delete_at_ms))
-    u->min_delete_at_ms = u->deliver_at_ms + ttl_ms;
+  if (revives || due_ms >= (u->has_ttl ? msg_clock_now_ms() + ttl_ms : scanned->delete_at_ms))
+    u->min_delete_at_ms = due_ms + ttl_ms;
 }
 
 /* Marks and the jobs of sets need the whole message, and are written one by one. So is a change

@@ -165,6 +165,12 @@ class Expiry(Repairs):
         self.assertLasts(self.postpone(self.me.enqueue("t"), 5 * HOUR_MS, ", ttl = '2h'"), 2 * HOUR_MS)
         self.assertIsNone(self.postpone(self.me.enqueue("t", ttl_ms=HOUR_MS), 5 * HOUR_MS, ", ttl = NULL"))
 
+    def test_a_new_lifetime_does_not_end_before_a_delayed_job_is_due(self):
+        for options in {}, {"ttl_ms": HOUR_MS}:
+            id = self.me.enqueue("t", delay_ms=5 * HOUR_MS, **options)
+            self.assertLasts(self.postpone(id, 0, ", ttl = '2h'"), 2 * HOUR_MS)
+            self.assertLasts(self.postpone(id, 0, ", ttl = '1h', state = 'ready'"), HOUR_MS)
+
     def test_a_dead_letter_that_is_revived_for_later_still_runs(self):
         id = self.me.enqueue("t", ttl_ms=HOUR_MS)
         self.me.rows("SELECT msg_reject(id, 'bad', token) FROM msg_claim('t')")
@@ -181,10 +187,11 @@ class Copies(Repairs):
         self.enqueue()
         self.me.rows("SELECT msg_reject(id, 'bad', token) FROM msg_claim('t')")
         columns = 'topic, value, timestamp, sender, attempts, deliver_at, delete_at, key, "group", reason, owner'
+        columns += ", ttl, timing_out, delete_after_processing_time"
         text = io.StringIO()
-        csv.writer(text).writerows([*self.me.rows(f"SELECT {columns} FROM msg_jobs"), ["t", 3] + [None] * 9])
+        csv.writer(text).writerows([*self.me.rows(f"SELECT {columns} FROM msg_jobs"), ["t", 3] + [None] * 12])
         self.me.rows("DELETE FROM msg_jobs")
-        insert = f"INSERT INTO msg_jobs({columns}) VALUES ({', '.join('?' * 11)})"
+        insert = f"INSERT INTO msg_jobs({columns}) VALUES ({', '.join('?' * 14)})"
         self.me.con.executemany(insert, csv.reader(text.getvalue().splitlines()))
         rows = self.me.rows("SELECT state, reason FROM msg_jobs ORDER BY value")
         self.assertEqual(rows, [("dead", "bad")] + [("ready", None)] * 3)
