@@ -179,7 +179,7 @@ static int messages_column(sqlite3_vtab_cursor *cursor, sqlite3_context *ctx, in
  * A column changes only if it differs from the scan, because the message may be different by now. */
 typedef struct msg_scanned_columns {
   uint32_t hashes[MSG_COLUMN_COUNT];
-  int64_t priority, deliver_at_ms, ttl_ms, delete_at_ms;
+  int64_t priority, deliver_at_ms, ttl_ms;
   bool is_job, is_call;
 } scanned_columns;
 
@@ -197,7 +197,6 @@ static int note_columns(const msg_browse *b, scanned_columns *out, msg_err *err)
   *out = (scanned_columns){.priority = m->priority,
                            .deliver_at_ms = msg_message_field(m, MSG_FIELD_DELIVER_AT).i,
                            .ttl_ms = msg_message_field(m, MSG_FIELD_TTL).i,
-                           .delete_at_ms = m->delete_at_ms,
                            .is_job = m->exclusive,
                            .is_call = msg_rpc_is_call(m)};
   for (int column = 0; column < MSG_COLUMN_COUNT; column++) {
@@ -309,29 +308,14 @@ static int read_changes(const msg_rowid *row, sqlite3_value **columns, msg_updat
   return rc;
 }
 
-/* If a later time or a new lifetime would let a message expire before it is due, it gets its whole
- * lifetime from then. A call does not, because its caller waits no longer than its expiry. */
-static void keep_alive_until_due(const msg_rowid *row, msg_update *u) {
-  const scanned_columns *scanned = row->columns;
-  const int64_t ttl_ms = u->has_ttl ? u->ttl_ms : scanned->ttl_ms;
-  const int64_t due_ms = u->has_deliver_at ? u->deliver_at_ms
-                         : u->makes_ready  ? 0
-                                           : scanned->deliver_at_ms;
-  if ((!u->has_ttl && due_ms <= scanned->deliver_at_ms) || scanned->is_call || ttl_ms <= 0 ||
-      ttl_ms > MSG_DURATION_MAX_MS || due_ms > MSG_TIME_MAX_MS)
-    return;
-  const bool revives = u->makes_ready && row->state == MSG_STATE_DEAD;
-  if (revives || due_ms >= (u->has_ttl ? msg_clock_now_ms() + ttl_ms : scanned->delete_at_ms))
-    u->min_delete_at_ms = due_ms + ttl_ms;
-}
-
 /* Marks and the jobs of sets need the whole message, and are written one by one. So is a change
  * that is going to fail, so that the statement ends at its row. */
 static int change_target(messages_table *t, msg_target *target, sqlite3_value **columns,
                          msg_err *err) {
   const msg_rowid *row = target->row;
   const struct msg_browse_writes *writes = &t->browse.writes;
-  msg_update u = {.expect = target->expect};
+  /* The caller of a call waits no longer than its expiry. */
+  msg_update u = {.keeps_alive = !row->columns->is_call, .expect = target->expect};
   bool adds_marks = false;
   /* An expired job counts as cancelled, so a new lifetime must not bring it back. */
   if (row->columns->is_job && row->state == MSG_STATE_EXPIRED)
@@ -340,7 +324,6 @@ static int change_target(messages_table *t, msg_target *target, sqlite3_value **
   const bool edits = u.has_priority || u.has_deliver_at || u.has_ttl || u.makes_ready;
   if (rc != MSG_OK || (!edits && !adds_marks))
     return rc;
-  keep_alive_until_due(row, &u);
   /* A claimed job cannot be moved. Only a statement that has picked just this job fails for that. */
   const bool may_fail = u.has_deliver_at && (row->state == MSG_STATE_CLAIMED ||
                                              (writes->has_one_id && writes->asked == 1));

@@ -227,9 +227,8 @@ typedef struct msg_update {
   bool makes_ready;
   int32_t priority;
   int64_t deliver_at_ms;
-  int64_t ttl_ms; /* new life from now; 0: no expiry */
-  /* If the message expires before this time, even after a change of ttl, it expires then instead. */
-  int64_t min_delete_at_ms;
+  int64_t ttl_ms;   /* new life from now; 0: no expiry */
+  bool keeps_alive; /* The store applies msg_update_min_delete_at. */
   msg_expect expect;
 } msg_update;
 

@@ -132,6 +132,11 @@ class Jobs(Race):
                 self.me.rows("DELETE FROM msg_jobs")
                 self.enqueue(self.COUNT)
 
+    def test_a_new_lifetime_outlasts_a_delay_that_is_given_meanwhile(self):
+        postpone = f"UPDATE msg_jobs SET deliver_at = deliver_at + {5 * HOUR_MS}"
+        self.racing("UPDATE msg_jobs SET ttl = '1h' WHERE meanwhile(value)", lambda: self.other.rows(postpone))
+        self.assertEqual(self.me.column("SELECT delete_at > deliver_at FROM msg_jobs"), [1] * self.COUNT)
+
     def test_a_revival_skips_a_job_that_runs_again(self):
         def revive_and_claim():
             self.other.one("SELECT msg_redrive('t')")

@@ -133,6 +133,24 @@ static int set_ttl(msg_local_session *s, msg_local_item *item, int64_t ttl_ms, i
                         (int64_t)(item->state == MSG_LOCAL_CLAIMED));
 }
 
+static int read_min_delete_at(msg_local_session *s, const msg_local_item *item,
+                              const struct updating *w, int64_t *out, msg_err *err) {
+  static const char sql[] =
+      "SELECT ttl * timing_out, coalesce(delete_at, ?2) FROM @.msg_store_message WHERE seq = ?1";
+  sqlite3_stmt *stmt = NULL;
+  int rc = msg_local_bound(s, sql, &stmt, err, "ii", item->seq, (int64_t)MSG_NEVER);
+  if (rc == MSG_OK && (rc = msg_local_row(s, stmt, err)) == MSG_OK) {
+    const msg_message m = {.state =
+                               item->state == MSG_LOCAL_DEAD ? MSG_STATE_DEAD : MSG_STATE_READY,
+                           .deliver_at_ms = item->deliver_at_ms,
+                           .ttl_ms = sqlite3_column_int64(stmt, 0),
+                           .delete_at_ms = sqlite3_column_int64(stmt, 1)};
+    *out = msg_update_min_delete_at(w->update, &m, w->now_ms);
+  }
+  msg_local_done(s, stmt);
+  return rc;
+}
+
 static bool is_exclusive_free(const msg_local_item *item) {
   return item->state == MSG_LOCAL_READY || item->state == MSG_LOCAL_MORTAL ||
          item->state == MSG_LOCAL_ADDRESSED || item->state == MSG_LOCAL_DELAYED;
@@ -160,6 +178,9 @@ static int update_work(msg_local_session *s, void *arg, msg_err *err) {
   int rc = msg_local_item_find(s, w->id, &item, err);
   if (rc == MSG_OK && !msg_local_item_meets(&item, u->expect, w->now_ms))
     return MSG_NOTFOUND;
+  int64_t min_delete_at_ms = 0;
+  if (rc == MSG_OK && (u->has_deliver_at || u->has_ttl))
+    rc = read_min_delete_at(s, &item, w, &min_delete_at_ms, err);
   if (rc == MSG_OK && u->makes_ready)
     rc = make_ready(s, &item, u, w->now_ms, err);
   if (rc == MSG_OK && item.state == MSG_LOCAL_READY)
@@ -171,10 +192,10 @@ static int update_work(msg_local_session *s, void *arg, msg_err *err) {
     rc = set_deliver_at(s, &item, u->deliver_at_ms, w->now_ms, err);
   if (rc == MSG_OK && u->has_ttl)
     rc = set_ttl(s, &item, u->ttl_ms, w->now_ms, err);
-  if (rc == MSG_OK && u->min_delete_at_ms)
+  if (rc == MSG_OK && min_delete_at_ms)
     rc = msg_local_exec(
         s, "UPDATE @.msg_store_message SET delete_at = max(delete_at, ?2) WHERE seq = ?1", NULL,
-        err, "ii", item.seq, u->min_delete_at_ms);
+        err, "ii", item.seq, min_delete_at_ms);
   if (rc == MSG_OK && u->has_priority)
     rc = set_priority(s, &item, u->priority, err);
   if (rc == MSG_OK && (u->has_deliver_at || u->has_ttl) && is_exclusive_free(&item))

@@ -159,8 +159,8 @@ static void append_standing(const msg_mongo_target *w, bson_t *set, bool *goes_o
 }
 
 /* A claim that has lapsed may have left the real expiry in sq.life. */
-static bson_t *extend_life_stage(const msg_mongo_target *w) {
-  const int64_t at_ms = w->update.min_delete_at_ms + msg_mongo_clock_offset_ms(w->s->store);
+static bson_t *extend_life_stage(const msg_mongo_target *w, int64_t min_delete_at_ms) {
+  const int64_t at_ms = min_delete_at_ms + msg_mongo_clock_offset_ms(w->s->store);
   return MSG_BSON({"$set": {
     "delete_at": {"$cond": [{"$gt": ["$delete_at", null]}, {"$max": ["$delete_at", Date(at_ms)]}, null]},
     "sq.life": {"$cond": [{"$gt": ["$sq.life", null]}, {"$max": ["$sq.life", Date(at_ms)]}, "$$REMOVE"]}}});
@@ -171,6 +171,7 @@ bson_t *msg_mongo_target_change(const msg_mongo_target *w) {
   if (!u->has_priority && !u->has_deliver_at && !u->has_ttl)
     return NULL;
   msg_auto_bson *set = MSG_BSON({If(u->has_priority) "priority": Int32(u->priority)});
+  const int64_t min_delete_at_ms = msg_update_min_delete_at(u, &w->m, msg_clock_now_ms());
   bool goes_out = false;
   if (u->has_ttl)
     append_life(w, set);
@@ -179,7 +180,7 @@ bson_t *msg_mongo_target_change(const msg_mongo_target *w) {
   return MSG_BSON([{"$set": Doc(set)},
                    If(goes_out) {"$unset": ["sq.state", "sq.until", "sq.to"]},
                    If(!goes_out && u->has_ttl && !is_life_deferred(w)) {"$unset": "sq.life"},
-                   If(u->min_delete_at_ms) Take(extend_life_stage(w))]);
+                   If(min_delete_at_ms) Take(extend_life_stage(w, min_delete_at_ms))]);
 }
 
 /* ---- leases ---- */
