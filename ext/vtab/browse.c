@@ -146,7 +146,7 @@ static int start(msg_browse *b, msg_opened *o, msg_call *call, msg_filter *f, ms
   remember(t, o);
   b->states = f->states;
   b->unused = f->unused;
-  if (b->is_writer) /* msg_browse_record needs the group. The stores always read the state and claim. */
+  if (b->is_writer) /* msg_browse_record needs the group. The state and claim are always read. */
     f->unused &= ~MSG_FIELD_BIT(GROUP);
   if (!t->mixed &&
       msg_rowids_narrow(&t->rowids, &b->plan.rowids, msg_session_is_local(o->session), f) != MSG_OK)

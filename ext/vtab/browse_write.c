@@ -28,8 +28,8 @@ static int check_safe(const msg_browse_table *t, const msg_opened *o, const char
       verb);
 }
 
-/* A local statement holds the write lock, so only its own sweep could end a job after the scan. That
- * job would have been the statement's without the sweep. */
+/* A local statement holds the write lock, so only its own sweep could end a job after the scan.
+ * That job would have been the statement's without the sweep. */
 static msg_expect expectation(const msg_browse_table *t, const msg_target *target) {
   msg_expect expect = target->row->expect;
   if (msg_session_is_local(target->call.session))

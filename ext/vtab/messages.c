@@ -176,7 +176,7 @@ static int messages_column(sqlite3_vtab_cursor *cursor, sqlite3_context *ctx, in
 /* --- what an UPDATE has read --------------------------------------------------------------- */
 
 /* An UPDATE ... FROM and many ORMs give every column, also those that they leave as they were read.
- * A column changes only if it differs from the scan, because the message may be different by now. */
+ * A column changes only if it differs from the scan, because the message may have changed since. */
 typedef struct msg_scanned_columns {
   uint32_t hashes[MSG_COLUMN_COUNT];
   int64_t priority, deliver_at_ms, ttl_ms;
@@ -324,7 +324,7 @@ static int change_target(messages_table *t, msg_target *target, sqlite3_value **
   const bool edits = u.has_priority || u.has_deliver_at || u.has_ttl || u.makes_ready;
   if (rc != MSG_OK || (!edits && !adds_marks))
     return rc;
-  /* A claimed job cannot be moved. Only a statement that has picked just this job fails for that. */
+  /* A claimed job cannot be moved. A statement that has picked just this job fails for that. */
   const bool may_fail = u.has_deliver_at && (row->state == MSG_STATE_CLAIMED ||
                                              (writes->has_one_id && writes->asked == 1));
   if (u.has_deliver_at && !may_fail)

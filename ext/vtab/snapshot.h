@@ -42,7 +42,7 @@ typedef struct msg_snapshot_def {
   int (*load)(msg_table *t, msg_rows *rows, msg_err *err);
   /** Unless this is NULL, the table takes INSERTs and no other write. OR IGNORE has no effect. */
   int (*insert)(msg_table *t, sqlite3_value **columns, msg_err *err);
-  /** Deletes the row, whose cells are as the statement has read them. It returns MSG_NOTFOUND if the
+  /** Deletes the row, whose cells are as the statement read them. It returns MSG_NOTFOUND if the
    *  row is gone or has been replaced. If this and `update` are NULL, the table is read only. */
   int (*remove)(msg_table *t, const msg_value *row, msg_err *err);
   /** UPDATE of `value`, column `changing`, the only one that may be; NULL: none may. */

@@ -22,7 +22,9 @@ int64_t msg_update_min_delete_at(const msg_update *u, const msg_message *m, int6
   const int64_t due_ms = u->has_deliver_at ? u->deliver_at_ms
                          : u->makes_ready  ? 0
                                            : m->deliver_at_ms;
-  if (!u->keeps_alive || (!u->has_ttl && due_ms <= m->deliver_at_ms) || ttl_ms <= 0 ||
+  /* Programs give a short ttl to let a message expire now, even a delayed one. */
+  const bool is_lengthened = u->has_ttl && m->ttl_ms > 0 && ttl_ms >= m->ttl_ms;
+  if (!u->keeps_alive || (!is_lengthened && due_ms <= m->deliver_at_ms) || ttl_ms <= 0 ||
       ttl_ms > MSG_DURATION_MAX_MS || due_ms > MSG_TIME_MAX_MS)
     return 0;
   const bool revives = u->makes_ready && m->state == MSG_STATE_DEAD;

@@ -213,7 +213,7 @@ enum {
 };
 #define MSG_EXPECT_ANY            ((msg_expect){0})
 #define MSG_EXPECT_UNFINISHED_JOB ((msg_expect){.refused = MSG_STATES_ENDED, .is_job = true})
-#define MSG_EXPECT_DEAD           ((msg_expect){.refused = MSG_STATES_ALL & ~(1U << MSG_STATE_DEAD)})
+#define MSG_EXPECT_DEAD           ((msg_expect){.refused = MSG_STATES_ALL ^ 1U << MSG_STATE_DEAD})
 
 static inline bool msg_expect_admits(msg_expect expect, enum msg_state state) {
   return !(expect.refused >> state & 1U);

@@ -21,7 +21,7 @@ int msg_named_lock_decode(const msg_named_record *record, msg_named_lock *out, m
 /** Take or renew the lock. Errors: MSG_TIMEOUT if another holder kept it, and those of a wait. */
 int msg_named_lock_acquire(msg_node *node, msg_call *call, const char *name, int64_t lease_ms,
                            int64_t wait_ms, int64_t *fence, msg_err *err);
-/** Frees the lock if it has this fencing number, whoever holds it. With 0 this node must hold it. */
+/** Frees the lock if it has this fencing number, whoever holds it. With 0 it must be ours. */
 int msg_named_lock_release(msg_node *node, const msg_call *call, const char *name, int64_t fence,
                            bool *released, msg_err *err);
 

@@ -165,11 +165,12 @@ class Expiry(Repairs):
         self.assertLasts(self.postpone(self.me.enqueue("t"), 5 * HOUR_MS, ", ttl = '2h'"), 2 * HOUR_MS)
         self.assertIsNone(self.postpone(self.me.enqueue("t", ttl_ms=HOUR_MS), 5 * HOUR_MS, ", ttl = NULL"))
 
-    def test_a_new_lifetime_does_not_end_before_a_delayed_job_is_due(self):
-        for options in {}, {"ttl_ms": HOUR_MS}:
-            id = self.me.enqueue("t", delay_ms=5 * HOUR_MS, **options)
+    def test_only_a_shorter_lifetime_ends_before_a_delayed_job_is_due(self):
+        id = self.me.enqueue("t", delay_ms=5 * HOUR_MS, ttl_ms=HOUR_MS)
+        for _ in range(2):
             self.assertLasts(self.postpone(id, 0, ", ttl = '2h'"), 2 * HOUR_MS)
-            self.assertLasts(self.postpone(id, 0, ", ttl = '1h', state = 'ready'"), HOUR_MS)
+        self.assertLasts(self.postpone(id, 0, ", ttl = '1h'"), -4 * HOUR_MS)
+        self.assertLasts(self.postpone(id, 0, ", ttl = '3h', state = 'ready'"), 3 * HOUR_MS)
 
     def test_a_dead_letter_that_is_revived_for_later_still_runs(self):
         id = self.me.enqueue("t", ttl_ms=HOUR_MS)

@@ -132,7 +132,8 @@ class Jobs(Race):
                 self.me.rows("DELETE FROM msg_jobs")
                 self.enqueue(self.COUNT)
 
-    def test_a_new_lifetime_outlasts_a_delay_that_is_given_meanwhile(self):
+    def test_a_longer_lifetime_outlasts_a_delay_that_is_given_meanwhile(self):
+        self.me.rows("UPDATE msg_jobs SET ttl = '10m'")
         postpone = f"UPDATE msg_jobs SET deliver_at = deliver_at + {5 * HOUR_MS}"
         self.racing("UPDATE msg_jobs SET ttl = '1h' WHERE meanwhile(value)", lambda: self.other.rows(postpone))
         self.assertEqual(self.me.column("SELECT delete_at > deliver_at FROM msg_jobs"), [1] * self.COUNT)

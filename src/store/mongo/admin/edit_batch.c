@@ -2,7 +2,7 @@
  *
  * One transaction reads the messages of a collection, tests each expectation, and writes those that
  * meet it. The server aborts it if somebody else changes one of them in between. Busy workers would
- * do that to every attempt, so the batch is then divided, and the last few edits are made singly. */
+ * do that to every attempt, so the batch is then divided, and its last edits are made singly. */
 #include <string.h>
 
 #include "base/clock.h"

@@ -71,7 +71,8 @@ static void append_as_read(const msg_mongo_target *w, bson_t *filter) {
   MSG_BSON_APPEND(filter, {
     "sq.state": Text(w->state[0] ? w->state : NULL),
     If(is_claimed && w->m.token[0]) "sq.token": Text(w->m.token),
-    If(!is_claimed && strcmp(w->state, "claimed") == 0) "sq.until": {"$not": {"$gt": Date(w->read_ms)}}});
+    If(!is_claimed && strcmp(w->state, "claimed") == 0)
+      "sq.until": {"$not": {"$gt": Date(w->read_ms)}}});
   if (w->m.exclusive && w->m.state == MSG_STATE_READY && !w->state[0])
     msg_mongo_append_untaken(filter);
 }
@@ -162,8 +163,10 @@ static void append_standing(const msg_mongo_target *w, bson_t *set, bool *goes_o
 static bson_t *extend_life_stage(const msg_mongo_target *w, int64_t min_delete_at_ms) {
   const int64_t at_ms = min_delete_at_ms + msg_mongo_clock_offset_ms(w->s->store);
   return MSG_BSON({"$set": {
-    "delete_at": {"$cond": [{"$gt": ["$delete_at", null]}, {"$max": ["$delete_at", Date(at_ms)]}, null]},
-    "sq.life": {"$cond": [{"$gt": ["$sq.life", null]}, {"$max": ["$sq.life", Date(at_ms)]}, "$$REMOVE"]}}});
+    "delete_at": {"$cond": [{"$gt": ["$delete_at", null]},
+                            {"$max": ["$delete_at", Date(at_ms)]}, null]},
+    "sq.life": {"$cond": [{"$gt": ["$sq.life", null]},
+                          {"$max": ["$sq.life", Date(at_ms)]}, "$$REMOVE"]}}});
 }
 
 bson_t *msg_mongo_target_change(const msg_mongo_target *w) {
