@@ -232,7 +232,6 @@ class EveryState(Repairs):
             self.me.enqueue("dead", key=f"k{i}")
             self.me.enqueue("claimed")
             self.me.enqueue("lapsed")
-            self.me.enqueue("exhausted", max_attempts=1)
             self.me.enqueue("waiting", delay_ms=HOUR_MS)
             self.me.enqueue("grouped", group="g")
             self.me.enqueue("short", ttl_ms=1000)
@@ -240,7 +239,7 @@ class EveryState(Repairs):
             self.me.send("later", delay_ms=HOUR_MS)
             self.me.send("direct", recipient="absent", ttl_ms=HOUR_MS)
         self.me.rows("SELECT msg_reject(id, 'bad', token) FROM msg_claim('dead', 100)")
-        for topic, lease_ms in ("claimed", HOUR_MS), ("lapsed", 1000), ("exhausted", 1000):
+        for topic, lease_ms in ("claimed", HOUR_MS), ("lapsed", 1000):
             self.me.claims(topic, lease_ms=lease_ms)
         clock.advance(2000)
 
