@@ -131,14 +131,18 @@ class Local(Case):
         msg.load(self.db)
         self.db.load_extension(msg.loadable_path())
 
-    def test_loading_does_not_wait_for_a_lock_that_no_thread_could_release(self):
+    def test_another_thread_can_release_its_lock_during_loading(self):
         path = self.folder / "journal.db"
-        with closing(sqlite3.connect(path)) as holder, closing(sqlite3.connect(path, timeout=3 * PATIENCE_S)) as db:
+        holder = sqlite3.connect(path, check_same_thread=False)
+        with closing(holder), closing(sqlite3.connect(path, timeout=PATIENCE_S)) as db:
             holder.executescript("CREATE TABLE mine(a); BEGIN EXCLUSIVE")
+            release = threading.Timer(0.5, holder.rollback)
             started = time.monotonic()
+            release.start()
             msg.load(db)
-            self.assertLess(time.monotonic() - started, PATIENCE_S)
-            self.assertEqual(column(db, "PRAGMA busy_timeout"), [3 * PATIENCE_MS])
+            release.join()
+            self.assertLess(time.monotonic() - started, PATIENCE_S / 2)
+            self.assertEqual(column(db, "PRAGMA busy_timeout"), [PATIENCE_MS])
 
     def test_text_that_is_not_utf8_reaches_the_handler(self):
         with self.db:
