@@ -5,13 +5,9 @@
 #include "base/err.h"
 #include "base/mem.h"
 
-static int64_t seconds_of(const msg_oid *id) {
-  return (int64_t)id->b[0] << 24 | id->b[1] << 16 | id->b[2] << 8 | id->b[3];
-}
-
 int64_t msg_rowid_of(const msg_message *m) {
   const uint8_t *b = m->id.b;
-  int64_t seconds = seconds_of(&m->id);
+  int64_t seconds = msg_oid_seconds(&m->id);
   int64_t counter = b[9] << 16 | b[10] << 8 | b[11];
   if (m->seq != 0 && m->seq != (seconds << 24 | counter))
     return m->seq;
@@ -51,7 +47,8 @@ msg_rowid *msg_rowids_assign(msg_rowids *l, const msg_message *m, bool is_local)
   int64_t number = is_local ? m->seq : msg_rowid_of(m);
   msg_rowid *slot = find_slot(l, number);
   for (uint64_t attempt = 1; slot->used && msg_oid_cmp(&slot->id, &m->id) != 0; attempt++) {
-    number = -(seconds_of(&m->id) << 31 | (int64_t)((msg_oid_hash(&m->id) + attempt) & INT32_MAX));
+    number =
+        -(msg_oid_seconds(&m->id) << 31 | (int64_t)((msg_oid_hash(&m->id) + attempt) & INT32_MAX));
     slot = find_slot(l, number);
   }
   if (!slot->used) {
