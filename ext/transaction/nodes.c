@@ -152,12 +152,13 @@ static int enforce_read_only(msg_connection *c, msg_settings *settings, msg_err 
 }
 
 /* A node that is already open in this process keeps its settings, and may be read-only too. */
-static int note_read_only(msg_opened *o, bool asked, msg_err *err) {
+static int note_settings(msg_opened *o, bool asked, msg_err *err) {
   msg_settings settings;
   int rc = msg_node_settings(o->node, &settings, err);
   if (rc != MSG_OK)
     return rc;
   o->read_only = asked || settings.read_only;
+  o->keeps_failed_commit = msg_settings_keeps_failed_commit(&settings);
   o->concurrent =
       msg_settings_concurrent(&settings, true) || msg_settings_concurrent(&settings, false);
   msg_settings_clear(&settings);
@@ -184,7 +185,7 @@ int msg_connection_open(msg_connection *c, const char *target, const msg_setting
   o->adapter = adapter;
   rc = adapter->open(c, target, &effective, o, err);
   if (rc == MSG_OK)
-    rc = note_read_only(o, effective.read_only, err);
+    rc = note_settings(o, effective.read_only, err);
   if (rc != MSG_OK) {
     msg_opened_free(o);
     return rc;

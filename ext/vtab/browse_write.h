@@ -33,8 +33,9 @@ int msg_browse_remove(msg_browse_table *t, sqlite3_value *rowid, msg_err *err);
 
 /** Writes the rest of the batch where no error can be reported, and keeps one for xSync. */
 void msg_browse_flush(msg_browse_table *t);
-/** These are xSync and xRollback. */
+/** These are xSync, xRollbackTo and xRollback. */
 int msg_browse_sync(sqlite3_vtab *table);
+int msg_browse_rollback_to(sqlite3_vtab *table, int level);
 int msg_browse_rollback(sqlite3_vtab *table);
 
 #endif

@@ -3,6 +3,7 @@
 #include "base/mem.h"
 #include "ext/connection/state.h"
 #include "ext/vtab/empty_scan.h"
+#include "ext/vtab/failed_commit.h"
 #include "ext/vtab/tables.h"
 
 #define NAME  "msg_outbox"
@@ -83,18 +84,18 @@ static int marker_begin(sqlite3_vtab *vtab) {
   return SQLITE_OK;
 }
 
+static int prepare_commit(sqlite3_vtab *vtab, msg_err *err) {
+  msg_connection *c = ((marker_table *)vtab)->c;
+  int rc = MSG_OK;
+  for (msg_opened *o = c->nodes; rc == MSG_OK && o; o = o->next)
+    if (o->adapter->before_commit)
+      rc = o->adapter->before_commit(o->session, err);
+  return rc == MSG_OK ? c->txn.prepare_rc = msg_txn_prepare(&c->txn, err) : rc;
+}
+
 /* The last step before SQLite's own commit, which may still fail. */
 static int marker_sync(sqlite3_vtab *vtab) {
-  msg_err err = MSG_ERR_INIT;
-  msg_connection *c = ((marker_table *)vtab)->c;
-  for (msg_opened *o = c->nodes; err.rc == MSG_OK && o; o = o->next)
-    if (o->adapter->before_commit)
-      err.rc = o->adapter->before_commit(o->session, &err);
-  if (err.rc == MSG_OK)
-    err.rc = c->txn.prepare_rc = msg_txn_prepare(&c->txn, &err);
-  if (err.rc == MSG_OK)
-    return SQLITE_OK;
-  return msg_vtab_error(vtab, &err);
+  return msg_table_sync(vtab, prepare_commit);
 }
 
 int msg_table_marker_commit(sqlite3_vtab *vtab) {
@@ -108,7 +109,7 @@ int msg_table_marker_rollback(sqlite3_vtab *vtab) {
   journal_of(vtab)->joined = false;
   msg_txn_rollback(&((marker_table *)vtab)->c->txn);
   msg_undo_finish(journal_of(vtab), true);
-  return SQLITE_OK;
+  return msg_table_forget_failed_commit(vtab, -1);
 }
 
 void msg_table_marker_follow(sqlite3_vtab *vtab) {
@@ -140,7 +141,7 @@ int msg_table_marker_release(sqlite3_vtab *vtab, int level) {
 int msg_table_marker_rollback_to(sqlite3_vtab *vtab, int level) {
   if (reports(vtab))
     msg_undo_rollback_to(((marker_table *)vtab)->c, level);
-  return SQLITE_OK;
+  return msg_table_forget_failed_commit(vtab, level);
 }
 
 static const sqlite3_module MARKER_MODULE = {

@@ -168,6 +168,7 @@ static int messages_update(sqlite3_vtab *table, int argc, sqlite3_value **argv,
 }
 
 static const sqlite3_module MODULE = {
+    .iVersion = 2,
     .xCreate = messages_connect, /* the same as xConnect: eponymous */
     .xConnect = messages_connect,
     .xBestIndex = messages_best_index,
@@ -185,6 +186,7 @@ static const sqlite3_module MODULE = {
     .xSync = msg_browse_sync,
     .xCommit = msg_table_commit,
     .xRollback = msg_browse_rollback,
+    .xRollbackTo = msg_browse_rollback_to,
     .xFindFunction = msg_search_find_function,
 };
 

@@ -264,6 +264,7 @@ static int queue_rename(sqlite3_vtab *table, const char *name) {
 }
 
 static const sqlite3_module MODULE = {
+    .iVersion = 2,
     .xCreate = queue_create,
     .xConnect = queue_connect,
     .xBestIndex = queue_best_index,
@@ -281,6 +282,7 @@ static const sqlite3_module MODULE = {
     .xSync = msg_browse_sync,
     .xCommit = msg_table_commit,
     .xRollback = msg_browse_rollback,
+    .xRollbackTo = msg_browse_rollback_to,
     .xRename = queue_rename,
 };
 

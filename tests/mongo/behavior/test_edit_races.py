@@ -312,6 +312,21 @@ class Endings(Race, OwnServer):
         self.me.rows(self.LATE)
         self.assertEqual(self.left(), 2)
 
+    def test_such_a_commit_can_keep_its_transaction(self):
+        db = self.db("keeps", {"failed_commit": "keep"})
+        for begin, commit, undo in ("BEGIN", "COMMIT", ["ROLLBACK"]), ("SAVEPOINT s", "RELEASE s", ["ROLLBACK TO s", "RELEASE s"]):
+            self.refuse()
+            db.rows(begin)
+            db.rows(self.LATE)
+            self.fail_point("off")
+            for _ in range(2):
+                self.assertFails("may not have written all its rows", db.rows, commit)
+                self.assertTrue(db.con.in_transaction)
+            for sql in undo:
+                db.rows(sql)
+        db.rows(self.LATE)
+        self.assertEqual(self.left(), 2)
+
 
 class Topics(Race):
     def sizes(self, operation):
