@@ -12,8 +12,8 @@
 static int is_wanted(const msg_mongo_session *s, msg_mongo_use *u, msg_mongo_place *p,
                      const msg_pattern *pattern, bool *out, msg_err *err) {
   msg_texts topics = {0};
-  int rc = msg_mongo_place_topics(s, u, p, &topics, err);
-  *out = false;
+  *out = p->kind != MSG_MONGO_TOPIC;
+  int rc = *out ? MSG_OK : msg_mongo_place_topics(s, u, p, &topics, err);
   for (size_t i = 0; rc == MSG_OK && i < topics.n; i++)
     *out = *out || !pattern || msg_pattern_match(pattern, topics.at[i]);
   msg_texts_clear(&topics);
@@ -62,29 +62,40 @@ int msg_mongo_collection_names(msg_mongo_use *u, const char *what, msg_texts *ou
 
 /* ---- the lists ---- */
 
-/* Those of the wanted kinds; of topics where the pattern (NULL: any) meets one in it. */
-static int gather(const msg_mongo_session *s, msg_mongo_use *u, const msg_pattern *pattern,
-                  bool all, msg_mongo_places *out, msg_err *err) {
+/* Adds the places whose names may be the queue's, without asking which topics they hold. */
+static int add_named(const msg_mongo_session *s, msg_mongo_use *u, msg_mongo_places *out,
+                     msg_err *err) {
   msg_texts names = {0};
-  int rc = msg_mongo_collection_names(u, "look for collections", &names, err);
+  int rc = s->queue->main ? msg_mongo_places_add(out, s->queue->main, err) : MSG_OK;
+  if (rc == MSG_OK && s->queue->layout->lanes)
+    rc = msg_mongo_collection_names(u, "look for collections", &names, err);
   for (size_t i = 0; rc == MSG_OK && i < names.n; i++) {
     msg_mongo_place *p = msg_mongo_place_named(s, names.at[i]);
-    bool wanted = p && all;
-    if (p && p->kind == MSG_MONGO_TOPIC)
-      rc = is_wanted(s, u, p, pattern, &wanted, err);
-    if (rc == MSG_OK && wanted)
-      rc = msg_mongo_places_add(out, p, err);
+    rc = p ? msg_mongo_places_add(out, p, err) : MSG_OK;
   }
   msg_texts_clear(&names);
   return rc;
 }
 
+/* Adds the topics' places in which the pattern (NULL for any) meets a topic. With `all`, it also
+ * adds the places of the other kinds. */
+static int gather(const msg_mongo_session *s, msg_mongo_use *u, const msg_pattern *pattern,
+                  bool all, msg_mongo_places *out, msg_err *err) {
+  msg_mongo_places named = {0};
+  int rc = add_named(s, u, &named, err);
+  for (size_t i = 0; rc == MSG_OK && i < named.n; i++) {
+    bool wanted;
+    rc = is_wanted(s, u, named.at[i], pattern, &wanted, err);
+    if (rc == MSG_OK && wanted && (all || named.at[i]->kind == MSG_MONGO_TOPIC))
+      rc = msg_mongo_places_add(out, named.at[i], err);
+  }
+  msg_mongo_places_clear(&named);
+  return rc;
+}
+
 int msg_mongo_places_all(const msg_mongo_session *s, msg_mongo_use *u, msg_mongo_places *out,
                          msg_err *err) {
-  if (!s->queue->layout->lanes)
-    return msg_mongo_places_add(out, s->queue->main, err);
-  int rc = s->queue->main ? msg_mongo_places_add(out, s->queue->main, err) : MSG_OK;
-  return rc == MSG_OK ? gather(s, u, NULL, true, out, err) : rc;
+  return gather(s, u, NULL, true, out, err);
 }
 
 static int add_topics(const msg_mongo_session *s, msg_mongo_use *u, const msg_pattern *pattern,
@@ -175,21 +186,6 @@ int msg_mongo_places_matching(msg_mongo_use *u, const char *what, const msg_mong
   return msg_mongo_places_matching_any(u, what, l, &match, 1, out, err);
 }
 
-/* Adds the places whose names may be the queue's, without asking which topics they hold. */
-static int add_named(const msg_mongo_session *s, msg_mongo_use *u, msg_mongo_places *out,
-                     msg_err *err) {
-  msg_texts names = {0};
-  int rc = s->queue->main ? msg_mongo_places_add(out, s->queue->main, err) : MSG_OK;
-  if (rc == MSG_OK && s->queue->layout->lanes)
-    rc = msg_mongo_collection_names(u, "look for collections", &names, err);
-  for (size_t i = 0; rc == MSG_OK && i < names.n; i++) {
-    msg_mongo_place *p = msg_mongo_place_named(s, names.at[i]);
-    rc = p ? msg_mongo_places_add(out, p, err) : MSG_OK;
-  }
-  msg_texts_clear(&names);
-  return rc;
-}
-
 /* Only a place with a match is asked whether it is the queue's, so empty ones cost no command. */
 int msg_mongo_wherever_any(const msg_mongo_session *s, msg_mongo_use *u,
                            const bson_t *const *matches, size_t n, msg_mongo_at_fn fn, void *arg,
@@ -202,9 +198,8 @@ int msg_mongo_wherever_any(const msg_mongo_session *s, msg_mongo_use *u,
     rc = msg_mongo_places_matching_any(u, "look for a deadline", &all, matches, n, &some, err);
   for (size_t i = 0; rc == MSG_OK && i < some.n; i++) {
     msg_mongo_session at = msg_mongo_session_at(s, some.at[i]);
-    bool is_ours = true;
-    if (at.place->kind == MSG_MONGO_TOPIC)
-      rc = is_wanted(s, u, at.place, NULL, &is_ours, err);
+    bool is_ours;
+    rc = is_wanted(s, u, at.place, NULL, &is_ours, err);
     if (rc == MSG_OK && is_ours)
       rc = fn(&at, u, arg, err);
   }
