@@ -22,8 +22,8 @@ static int any_of(msg_mongo_claiming *c, const msg_mongo_places *places, char *c
       MSG_BSON({"topic": {"$in": Texts(topics, n)}, "sq.head": true,
                 "$or": [{"delete_at": {"$lte": Date(c->now_ms)}},
                         {"sq.state": null, "processed_by.0": {"$exists": true}}]});
-  /* Old nodes write the topic only into `name`. A claim notes that when it finds nothing else. */
-  msg_auto_bson *unnamed = MSG_BSON({"topic": null, "name": {"$ne": null}});
+  /* A claim notes these when it finds nothing else. */
+  msg_auto_bson *unnamed = msg_mongo_unnamed_filter();
   const bson_t *filters[4] = {ready, due};
   size_t count = 2;
   bool has_groups = false;

@@ -73,6 +73,14 @@ void msg_mongo_append_expired_now(bson_t *doc) {
                                            {"$lte": ["$delete_at", Now(0)]}]}});
 }
 
+bson_t *msg_mongo_due_filter(int64_t ms) {
+  return MSG_BSON({"$or": [{"sq.until": {"$lte": Date(ms)}}, {"delete_at": {"$lte": Date(ms)}}]});
+}
+
+bson_t *msg_mongo_unnamed_filter(void) {
+  return MSG_BSON({"topic": null, "name": {"$ne": null}});
+}
+
 void msg_mongo_append_untaken(bson_t *doc) {
   MSG_BSON_APPEND(doc, {"processed_by": {"$in": [null, []]}});
 }

@@ -35,6 +35,10 @@ void msg_mongo_append_alive(bson_t *doc, int64_t now_ms);
 void msg_mongo_append_alive_now(bson_t *doc);
 /** Matches the messages that have expired by the server's clock, with $expr. */
 void msg_mongo_append_expired_now(bson_t *doc);
+/** Returns a filter for the messages whose delay, lease or lifetime has ended by the time `ms`. */
+bson_t *msg_mongo_due_filter(int64_t ms);
+/** Returns a filter for the messages of old Java nodes, which write the topic only into `name`. */
+bson_t *msg_mongo_unnamed_filter(void);
 /** Nobody took it: processed_by: {$in: [null, []]}. */
 void msg_mongo_append_untaken(bson_t *doc);
 /** It waits for its removal after an ack, and nobody has requeued it by emptying processed_by. */

@@ -105,8 +105,7 @@ static int note(void *arg, const bson_t *doc, msg_err *err) {
 }
 
 static int look(msg_mongo_session *s, msg_mongo_use *u, struct due *d, msg_err *err) {
-  msg_auto_bson *filter = MSG_BSON({"$or": [{"sq.until": {"$lte": Date(d->now_ms)}},
-                                            {"delete_at": {"$lte": Date(d->now_ms)}}]});
+  msg_auto_bson *filter = msg_mongo_due_filter(d->now_ms);
   msg_auto_bson *opts = MSG_BSON({"limit": Long(BATCH), "projection": {
     "topic": 1, "delete_at": 1, "sq.state": 1, "sq.until": 1, "sq.lease": 1, "sq.at": 1,
     "sq.group": 1, "processed_by": 1, "name": 1, "sender": 1, "recipients": 1, "exclusive": 1,

@@ -101,8 +101,7 @@ static bool check_for_claims(msg_mongo_upkeep *k) {
     return false;
   if (!bson_has_field(ready, "topic") && !k->session->store->plain)
     msg_mongo_append_any_topic(ready);
-  msg_auto_bson *due = MSG_BSON({"$or": [{"sq.until": {"$lte": Date(now_of(k))}},
-                                         {"delete_at": {"$lte": Date(now_of(k))}}]});
+  msg_auto_bson *due = msg_mongo_due_filter(now_of(k));
   msg_mongo_wherever_any(k->session, &u, (const bson_t *[]){ready, due}, 2, sweep_at, &w, NULL);
   msg_mongo_give(&u);
   return w.has_swept;
