@@ -12,35 +12,20 @@ static const char *collection(const msg_mongo_pipe *p, size_t i) {
   return p->locks ? at->locks : at->messages;
 }
 
-/* Places may share their locks. */
-static bool is_first(const msg_mongo_pipe *p, size_t i) {
-  for (size_t k = 0; p->locks && k < i; k++)
+static msg_mongo_source read_place(const void *pipe, size_t i) {
+  const msg_mongo_pipe *p = pipe;
+  for (size_t k = 0; p->locks && k < i; k++) /* Places may share their locks. */
     if (strcmp(collection(p, k), collection(p, i)) == 0)
-      return false;
-  return true;
-}
-
-/* Returns the stages that read the places from..to - 1, and run at the first of them. If there are
- * many places, each union has unions of its own. */
-static bson_t *unite(const msg_mongo_pipe *p, size_t from, size_t to) {
-  const bool lane = p->places->at[from]->kind == MSG_MONGO_LANES;
+      return (msg_mongo_source){0};
+  const bool lane = p->places->at[i]->kind == MSG_MONGO_LANES;
   bson_t *stages = MSG_BSON([
     If(p->match) {"$match": Doc(p->match)},
     ...Doc(p->each),
     If(p->one) {"$limit": 1},
     If(p->project) {"$project": Doc(p->project)},
-    If(p->places->n > 1 || lane) {"$addFields": {"at": {"$literal": Int32((int32_t)from)},
+    If(p->places->n > 1 || lane) {"$addFields": {"at": {"$literal": Int32((int32_t)i)},
                                                  "lane": {"$literal": Bool(lane)}}}]);
-  const size_t per_union = (to - from) / MSG_MONGO_UNIONS_MAX + 1;
-  for (size_t i = from + 1, end; i < to; i = end) {
-    end = i + 1;
-    if (!is_first(p, i))
-      continue;
-    end = BSON_MIN(i + per_union, to);
-    MSG_BSON_APPEND(stages, [{"$unionWith": {"coll": Name(collection(p, i)),
-                                             "pipeline": [...Take(unite(p, i, end))]}}]);
-  }
-  return stages;
+  return (msg_mongo_source){collection(p, i), stages};
 }
 
 static bson_t *without_limits(const bson_t *stages) {
@@ -56,15 +41,14 @@ static bson_t *without_limits(const bson_t *stages) {
 }
 
 bson_t *msg_mongo_pipe_build(const msg_mongo_pipe *p) {
-  if (p->one || p->match->len <= REPEATED_MAX / p->places->n)
-    return MSG_BSON_APPEND(unite(p, 0, p->places->n), [...Doc(p->stages)]);
-  /* A long filter stands once, behind the unions. The server moves it into each of them. */
+  const bool repeats = p->one || p->match->len <= REPEATED_MAX / p->places->n;
   const msg_mongo_pipe unfiltered = {.places = p->places, .locks = p->locks};
-  return MSG_BSON([...Take(unite(&unfiltered, 0, p->places->n)),
-                   {"$match": Doc(p->match)},
-                   ...Take(without_limits(p->each)),
-                   If(p->project) {"$project": {"at": 1, "lane": 1, ...Doc(p->project)}},
-                   ...Doc(p->stages)]);
+  bson_t *stages = msg_mongo_unite(read_place, repeats ? p : &unfiltered, 0, p->places->n).stages;
+  if (!repeats) /* A long filter stands once, behind the unions. The server moves it into each. */
+    MSG_BSON_APPEND(stages, [
+      {"$match": Doc(p->match)}, ...Take(without_limits(p->each)),
+      If(p->project) {"$project": {"at": 1, "lane": 1, ...Doc(p->project)}}]);
+  return MSG_BSON_APPEND(stages, [...Doc(p->stages)]);
 }
 
 int msg_mongo_pipe_each(const msg_mongo_pipe *p, msg_mongo_use *u, const char *what,

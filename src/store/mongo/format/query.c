@@ -6,6 +6,19 @@
 
 /* ---- pieces ---- */
 
+msg_mongo_source msg_mongo_unite(msg_mongo_source_fn at, const void *arg, size_t from, size_t to) {
+  enum { UNIONS_MAX = 30 }; /* Atlas's small tiers allow 50 stages, so further unions are nested. */
+  const msg_mongo_source first = at(arg, from);
+  const size_t per_union = (to - from) / UNIONS_MAX + 1;
+  for (size_t i = from + 1; first.stages && i < to;) {
+    const msg_mongo_source next = msg_mongo_unite(at, arg, i, BSON_MIN(i + per_union, to));
+    i += next.stages ? per_union : 1;
+    MSG_BSON_APPEND(first.stages, [If(next.stages) {"$unionWith": {
+      "coll": Name(next.collection), "pipeline": [...Take(next.stages)]}}]);
+  }
+  return first;
+}
+
 bool msg_mongo_is_pipeline(const bson_t *doc) {
   bson_iter_t it;
   return doc && bson_iter_init(&it, doc) && bson_iter_next(&it) &&

@@ -10,8 +10,13 @@
 #include "store/records.h"
 #include "store/types.h"
 
-/* Atlas's small tiers allow 50 stages in a pipeline, so further unions are nested in these. */
-#define MSG_MONGO_UNIONS_MAX 30
+typedef struct msg_mongo_source {
+  const char *collection;
+  bson_t *stages; /* These are owned. NULL leaves the source out of its union. */
+} msg_mongo_source;
+typedef msg_mongo_source (*msg_mongo_source_fn)(const void *arg, size_t i);
+/** Returns the source `from`, with those up to `to` - 1 appended by $unionWith. */
+msg_mongo_source msg_mongo_unite(msg_mongo_source_fn at, const void *arg, size_t from, size_t to);
 
 /** Tells a pipeline from a filter or an update by operators. NULL is no pipeline. */
 bool msg_mongo_is_pipeline(const bson_t *doc);

@@ -187,36 +187,31 @@ enum { OLDEST = 1, NEWEST = -1 };
 
 /* Selects, in each group, the oldest or the newest of the messages that match `filter`. */
 struct end_query {
+  const char *collection;
+  const msg_mongo_groups *groups;
   const bson_t *filter;
   int direction;
-  msg_mongo_row_fn row;
-  void *arg;
 };
 
-/* Returns the stages for `n` groups. They use sq_group, so their cost does not depend on the length
- * of a group. */
-static bson_t *new_end_stages(const msg_mongo_session *s, const struct end_query *q,
-                              struct msg_mongo_group *groups, size_t n) {
+/* These stages use sq_group, so their cost does not depend on the length of the group. */
+static msg_mongo_source read_end(const void *query, size_t i) {
+  const struct end_query *q = query;
   bson_t *stages = MSG_BSON([
-    {"$match": Take(in_groups(&(msg_mongo_groups){.at = groups, .n = 1}, q->filter))},
+    {"$match": Take(in_groups(&(msg_mongo_groups){.at = &q->groups->at[i], .n = 1}, q->filter))},
     {"$sort": {"sq.sent": Int32(q->direction), "sq.turn": Int32(q->direction),
                "_id": Int32(q->direction)}},
     {"$limit": 1},
     {"$project": {"topic": 1, "sq.group": 1, "sq.sent": 1}}]);
-  const size_t per_union = n / MSG_MONGO_UNIONS_MAX + 1;
-  for (size_t i = 1; i < n; i += per_union)
-    MSG_BSON_APPEND(stages, [{"$unionWith": {
-      "coll": Name(s->names.messages),
-      "pipeline": [...Take(new_end_stages(s, q, groups + i, BSON_MIN(per_union, n - i)))]}}]);
-  return stages;
+  return (msg_mongo_source){q->collection, stages};
 }
 
-static int query_ends(msg_mongo_session *s, msg_mongo_use *u, const msg_mongo_groups *g,
-                      const struct end_query *q, msg_err *err) {
+static int query_ends(msg_mongo_use *u, const struct end_query *q, msg_mongo_row_fn row, void *arg,
+                      msg_err *err) {
   int rc = MSG_OK;
-  for (size_t from = 0; rc == MSG_OK && from < g->n; from += AT_ONCE) {
-    msg_auto_bson *pipeline = new_end_stages(s, q, g->at + from, BSON_MIN(AT_ONCE, g->n - from));
-    rc = msg_mongo_each(u, s->names.messages, WHAT, pipeline, NULL, q->row, q->arg, err);
+  for (size_t from = 0; rc == MSG_OK && from < q->groups->n; from += AT_ONCE) {
+    msg_auto_bson *pipeline =
+        msg_mongo_unite(read_end, q, from, BSON_MIN(from + AT_ONCE, q->groups->n)).stages;
+    rc = msg_mongo_each(u, q->collection, WHAT, pipeline, NULL, row, arg, err);
   }
   return rc;
 }
@@ -234,6 +229,7 @@ int msg_mongo_groups_find_ends(msg_mongo_session *s, msg_mongo_use *u, msg_mongo
                                int64_t from_ms, msg_err *err) {
   msg_auto_bson *later = MSG_BSON({"sq.sent": {"$gte": Long(from_ms)}});
   msg_auto_bson *filter = in_groups(g, later);
+  const struct end_query newest = {s->names.messages, g, later, NEWEST};
   bool any = false;
   for (size_t i = 0; i < g->n; i++)
     g->at[i].not_before_ms = from_ms;
@@ -241,7 +237,7 @@ int msg_mongo_groups_find_ends(msg_mongo_session *s, msg_mongo_use *u, msg_mongo
   /* While the clocks agree there is seldom a later message, and one query settles all groups. */
   int rc = msg_mongo_any(u, s->names.messages, WHAT, filter, NULL, 0, &any, err);
   if (any)
-    rc = query_ends(s, u, g, &(struct end_query){later, NEWEST, note_newest, g}, err);
+    rc = query_ends(u, &newest, note_newest, g, err);
   u->attempt = work;
   return rc;
 }
@@ -290,8 +286,9 @@ int msg_mongo_groups_promote(msg_mongo_session *s, msg_mongo_use *u, msg_mongo_g
   if (rc == MSG_OK && headless.n > 0 && msg_store_may_have_fair_groups(&s->store->base))
     rc = msg_mongo_policies_load(s, u, &p.policies, err);
   msg_auto_bson *waits = new_follower_filter(s);
+  const struct end_query oldest = {s->names.messages, &headless, waits, OLDEST};
   if (rc == MSG_OK)
-    rc = query_ends(s, u, &headless, &(struct end_query){waits, OLDEST, note_next, &p}, err);
+    rc = query_ends(u, &oldest, note_next, &p, err);
   if (rc == MSG_OK && p.plain.n + p.fair.n > 0)
     rc = msg_mongo_alone(s, u, crown, &p, err);
   msg_mongo_ids_clear(&p.plain);
