@@ -122,7 +122,8 @@ static int bury(msg_mongo_claiming *c, msg_err *err) {
   msg_mongo_affected buried = {.ids = c->dying.at, .n = c->dying.n};
   if (rc != MSG_OK)
     return rc;
-  return msg_mongo_groups_report(c->s, c->u, msg_mongo_follow_up(c->s, c->u, &buried, err), err);
+  return msg_mongo_groups_drop_refusal(c->s, c->u, msg_mongo_follow_up(c->s, c->u, &buried, err),
+                                       err);
 }
 
 static int hand_over(msg_list *from, msg_list *out, msg_err *err) {

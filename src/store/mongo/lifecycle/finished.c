@@ -85,7 +85,7 @@ int msg_mongo_finished_remove(msg_mongo_session *s, msg_mongo_use *u, msg_err *e
     return MSG_OK;
   /* Until its group has another head, a finished job is what reminds the sweeps of that group. */
   int rc = msg_mongo_is_grouped(s) ? msg_mongo_groups_after(s, u, ids.at, ids.n, err) : MSG_OK;
-  rc = msg_mongo_groups_report(s, u, rc, err);
+  rc = msg_mongo_groups_drop_refusal(s, u, rc, err);
   u->yields = true;
   if (rc == MSG_OK)
     rc = msg_mongo_remove_done(s, u, &ids, err);

@@ -393,8 +393,8 @@ int msg_mongo_groups_pass(msg_mongo_session *s, msg_mongo_use *u, int *moved, ms
 /* ---- repair ---- */
 
 /* A claim must learn of a lost index, because it then makes the index again. */
-int msg_mongo_groups_report(msg_mongo_session *s, const msg_mongo_use *u, int rc,
-                            const msg_err *err) {
+int msg_mongo_groups_drop_refusal(msg_mongo_session *s, const msg_mongo_use *u, int rc,
+                                  const msg_err *err) {
   if (!msg_mongo_is_refusal(rc) || u->lacks_index)
     return rc;
   if (err)

@@ -51,7 +51,7 @@ int msg_mongo_groups_pass(msg_mongo_session *s, msg_mongo_use *u, int *moved, ms
 int msg_mongo_groups_repair(msg_mongo_session *s, msg_mongo_use *u, msg_err *err);
 /** Takes the result of a step that the repair repeats. If the server has refused it, this keeps the
  *  reason for the doctor and returns MSG_OK, so that it fails no claim. */
-int msg_mongo_groups_report(msg_mongo_session *s, const msg_mongo_use *u, int rc,
-                            const msg_err *err);
+int msg_mongo_groups_drop_refusal(msg_mongo_session *s, const msg_mongo_use *u, int rc,
+                                  const msg_err *err);
 
 #endif

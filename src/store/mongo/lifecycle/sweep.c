@@ -256,7 +256,7 @@ static int move(msg_mongo_session *s, msg_mongo_use *u, struct due *d, msg_err *
   d->affected.ids = d->back.at;
   d->affected.n = d->ends_claims ? d->back.n : 0; /* A member may have died. */
   if (rc == MSG_OK)
-    rc = msg_mongo_groups_report(s, u, msg_mongo_follow_up(s, u, &d->affected, err), err);
+    rc = msg_mongo_groups_drop_refusal(s, u, msg_mongo_follow_up(s, u, &d->affected, err), err);
   if (rc == MSG_OK && d->settled.n)
     rc = note_settled(s, u, &d->settled, err);
   return rc;
@@ -327,11 +327,11 @@ static int tend_groups(msg_mongo_session *s, msg_mongo_use *u, int *moved, msg_e
   if (!p)
     return msg_err_nomem(err);
   if (is_turn(s, &p->passed, PASS_MS, false)) {
-    rc = msg_mongo_groups_report(s, u, msg_mongo_groups_pass(s, u, moved, err), err);
+    rc = msg_mongo_groups_drop_refusal(s, u, msg_mongo_groups_pass(s, u, moved, err), err);
     end_turn(s, &p->passed, LONGEST_MS);
   }
   if (rc == MSG_OK && is_turn(s, &p->repaired, REPAIR_MS, false)) {
-    rc = msg_mongo_groups_report(s, u, msg_mongo_groups_repair(s, u, err), err);
+    rc = msg_mongo_groups_drop_refusal(s, u, msg_mongo_groups_repair(s, u, err), err);
     end_turn(s, &p->repaired, LONGEST_MS);
   }
   return rc;
