@@ -57,7 +57,7 @@ void msg_bid_note_empty(msg_bid *b, const msg_wait *w, uint32_t epoch, const msg
   msg_pattern_free(old);
 }
 
-bool msg_bid_continue(msg_bid *b, msg_wait *w, uint32_t *epoch) {
+bool msg_bid_continue(msg_bid *b, msg_wait *w, uint32_t *epoch, uint32_t *mark) {
   msg_mutex_lock(b->node->mtx);
   struct msg_empty_wait *last = &b->node->empty_wait;
   const bool continues = last->is_current && w->begin_ms - last->ended_ms <= CONTINUE_GAP_MS &&
@@ -65,7 +65,7 @@ bool msg_bid_continue(msg_bid *b, msg_wait *w, uint32_t *epoch) {
                          strcmp(msg_pattern_text(last->pattern), msg_pattern_text(b->pattern)) == 0;
   if (continues) {
     *epoch = last->epoch;
-    w->mark = last->mark;
+    *mark = last->mark;
     w->since_ms = last->since_ms;
     w->told_ms = last->told_ms;
   }

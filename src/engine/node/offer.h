@@ -42,8 +42,8 @@ void msg_bid_close(msg_bid *b, const msg_list *got, size_t from);
  *  those of its last look at the store. */
 void msg_bid_note_empty(msg_bid *b, const msg_wait *w, uint32_t epoch, const msg_policy *policy);
 /** Call this after msg_bid_open. If the wait continues the last one, this returns true, and sets
- *  *epoch and what `w` knows of the watch to the values of that one. */
-bool msg_bid_continue(msg_bid *b, msg_wait *w, uint32_t *epoch);
+ *  *epoch, *mark and what `w` knows of the watch to the values of that one. */
+bool msg_bid_continue(msg_bid *b, msg_wait *w, uint32_t *epoch, uint32_t *mark);
 /** Must the claim look at the store? Asked once: then it does. */
 bool msg_bid_look(msg_bid *b);
 /** When the first offer is due, MSG_NEVER if there is none. Monotonic. */

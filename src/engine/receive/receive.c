@@ -473,11 +473,9 @@ static int claim(claiming *c, msg_list *out, msg_err *err) {
   query->waits = c->wait->waits;
   if (query->waits)
     open_bid(c);
-  if (query->waits && msg_bid_continue(&c->bid, c->wait, &c->epoch)) {
+  c->continues = query->waits && msg_bid_continue(&c->bid, c->wait, &c->epoch, &c->continued_mark);
+  if (c->continues)
     c->policy = c->use->policy;
-    c->continued_mark = c->wait->mark;
-    c->continues = true;
-  }
   int rc = claim_until(c, out, err);
   if (query->waits && rc == MSG_TIMEOUT && msg_store_has(c->use->node->store, MSG_CAP_SERVER))
     msg_bid_note_empty(&c->bid, c->wait, c->epoch, c->policy);
