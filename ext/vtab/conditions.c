@@ -133,6 +133,7 @@ int msg_conditions_compile(msg_connection *c, const char *plan, sqlite3_value **
                            msg_conditions *out, msg_err *err) {
   sqlite3 *db = msg_connection_db(c);
   int rc = SQLITE_OK;
+  unsigned kinds = 0;
   *out = (msg_conditions){.c = c, .hash = MSG_HASH_INIT};
   for (; rc == SQLITE_OK && plan && *plan; plan += strcspn(plan, "\n") + 1) {
     char *rest;
@@ -145,7 +146,7 @@ int msg_conditions_compile(msg_connection *c, const char *plan, sqlite3_value **
         t.field < MSG_FIELD_COUNT && (MSG_TERM_TIMES >> t.field & 1) && msg_is_bound(t.op);
     if (bounds_time && msg_time_bounds_check(c, argv, 1, err) != MSG_OK)
       return err->rc;
-    const char *search = t.field == MSG_FIELD_VALUE ? msg_search_word(c, t.op) : NULL;
+    const char *search = t.field == MSG_FIELD_VALUE ? msg_search_word(c, t.op, &kinds) : NULL;
     if (search && msg_search_add(c, &out->search, search, *argv, err) != MSG_OK)
       return err->rc;
     if (has_operand(t.op))

@@ -41,6 +41,7 @@ struct best {
   int text_bounds, literal_bounds;
   double examined, rows;
   bool finds_one, has_rowid;
+  unsigned search_kinds;
   int limit, offset; /* constraint index, or -1 */
 };
 
@@ -164,7 +165,7 @@ static int look_at(struct best *b, int i) {
              sqlite3_stricmp(sqlite3_vtab_collation(b->info, i), "BINARY") == 0) {
     add_term(b, i, column, op);
   } else if (term->usable && column == MSG_FIELD_VALUE &&
-             (search = msg_search_word(b->c, term->op))) {
+             (search = msg_search_word(b->c, term->op, &b->search_kinds))) {
     add_argument(b, i, search);
     b->exact = false;
   } else {

@@ -77,7 +77,7 @@ static int runs_best_index(sqlite3_vtab *table, sqlite3_index_info *info) {
                          {"finished_at>=", 0.25}, {"finished_at<=", 0.25}, {"finished_at=", 1e-4}};
   sqlite3_str *words = sqlite3_str_new(NULL);
   double rows = MSG_TABLE_ROWS;
-  unsigned plan = 0;
+  unsigned plan = 0, kinds = 0;
   int arguments = 0;
   for (enum condition wanted = BY_ID; wanted < CONDITIONS; wanted++) {
     int i = 0;
@@ -95,7 +95,7 @@ static int runs_best_index(sqlite3_vtab *table, sqlite3_index_info *info) {
     const struct sqlite3_index_constraint *term = &info->aConstraint[i];
     const char *search;
     if (!term->usable || term->iColumn != VALUE ||
-        !(search = msg_search_word(((msg_table *)table)->c, term->op)))
+        !(search = msg_search_word(((msg_table *)table)->c, term->op, &kinds)))
       continue;
     info->aConstraintUsage[i].argvIndex = ++arguments;
     sqlite3_str_appendf(words, "%s%s", arguments > 1 ? " " : "", search);

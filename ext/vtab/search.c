@@ -27,24 +27,28 @@ int msg_search_find_function(sqlite3_vtab *table, int argc, const char *name,
   return MSG_CONSTRAINT_CONTAINS;
 }
 
-/* A host may have replaced like() or glob(), for example by one that ignores accents. */
-static bool is_built_in(msg_connection *c, const char *function) {
+/* Returns a bit for each kind of search whose meaning is known. A host may have replaced like() or
+ * glob(), for example by one that ignores accents. */
+static unsigned find_known_kinds(msg_connection *c) {
   sqlite3_stmt *list = NULL;
+  unsigned kinds = ~0U;
   int step = sqlite3_prepare_v2(msg_connection_db(c), "PRAGMA function_list", -1, &list, NULL);
-  while (list && (step = sqlite3_step(list)) == SQLITE_ROW)
-    if (!sqlite3_column_int(list, 1) &&
-        sqlite3_stricmp((const char *)sqlite3_column_text(list, 0), function) == 0)
-      break;
+  while (list && (step = sqlite3_step(list)) == SQLITE_ROW) {
+    const char *name = (const char *)sqlite3_column_text(list, 0);
+    const bool is_like = sqlite3_stricmp(name, "like") == 0;
+    if (!sqlite3_column_int(list, 1) && (is_like || sqlite3_stricmp(name, "glob") == 0))
+      kinds &= ~(1U << (is_like ? MSG_SEARCH_LIKE : MSG_SEARCH_GLOB));
+  }
   sqlite3_finalize(list);
-  return step == SQLITE_DONE;
+  return step == SQLITE_DONE ? kinds : 1U << MSG_SEARCH_CONTAINS;
 }
 
-const char *msg_search_word(msg_connection *c, int op) {
-  if (op == SQLITE_INDEX_CONSTRAINT_LIKE)
-    return is_built_in(c, "like") ? WORDS[MSG_SEARCH_LIKE] : NULL;
-  if (op == SQLITE_INDEX_CONSTRAINT_GLOB)
-    return is_built_in(c, "glob") ? WORDS[MSG_SEARCH_GLOB] : NULL;
-  return op == MSG_CONSTRAINT_CONTAINS ? WORDS[MSG_SEARCH_CONTAINS] : NULL;
+const char *msg_search_word(msg_connection *c, int op, unsigned *kinds) {
+  if (op != SQLITE_INDEX_CONSTRAINT_LIKE && op != SQLITE_INDEX_CONSTRAINT_GLOB)
+    return op == MSG_CONSTRAINT_CONTAINS ? WORDS[MSG_SEARCH_CONTAINS] : NULL;
+  const int kind = op == SQLITE_INDEX_CONSTRAINT_LIKE ? MSG_SEARCH_LIKE : MSG_SEARCH_GLOB;
+  *kinds = *kinds ? *kinds : find_known_kinds(c);
+  return *kinds >> kind & 1 ? WORDS[kind] : NULL;
 }
 
 int msg_search_add(msg_connection *c, msg_search *search, const char *word, sqlite3_value *value,

@@ -14,8 +14,9 @@ int msg_search_find_function(sqlite3_vtab *table, int argc, const char *name,
                              void (**function)(sqlite3_context *, int, sqlite3_value **),
                              void **arg);
 
-/** Returns the plan's word for an operator, or NULL if the store cannot search by it. */
-const char *msg_search_word(msg_connection *c, int op);
+/** Returns the plan's word for an operator, or NULL if the store cannot search by it. *kinds is 0
+ *  at the start of a plan, and keeps what the connection has told for the plan's other terms. */
+const char *msg_search_word(msg_connection *c, int op, unsigned *kinds);
 /** Adds the term that a plan's word and its value stand for. The search borrows from the value.
  *  Errors: MSG_INVALID for a bad argument of msg_contains; MSG_NOMEM. */
 int msg_search_add(msg_connection *c, msg_search *search, const char *word, sqlite3_value *value,
