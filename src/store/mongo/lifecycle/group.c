@@ -67,12 +67,18 @@ void msg_mongo_groups_clear(msg_mongo_groups *g) {
   *g = (msg_mongo_groups){0};
 }
 
-int msg_mongo_groups_add_of(msg_mongo_groups *g, const bson_t *doc, msg_err *err) {
-  const char *group = msg_mongo_get_text(doc, "sq.group");
+/* Finds or adds the group of a document. *out is NULL unless the document stands in one. */
+static int group_of_document(msg_mongo_groups *groups, const bson_t *doc,
+                             struct msg_mongo_group **out, msg_err *err) {
   const char *topic = msg_mongo_get_text(doc, "topic");
-  if (!group || !topic || msg_mongo_groups_add(g, topic, group))
-    return MSG_OK;
-  return msg_err_nomem(err);
+  const char *group = msg_mongo_get_text(doc, "sq.group");
+  *out = topic && group ? msg_mongo_groups_add(groups, topic, group) : NULL;
+  return *out || !topic || !group ? MSG_OK : msg_err_nomem(err);
+}
+
+int msg_mongo_groups_add_of(void *groups, const bson_t *doc, msg_err *err) {
+  struct msg_mongo_group *added;
+  return group_of_document(groups, doc, &added, err);
 }
 
 /* Matches the messages of the groups. The filter has a branch for each topic, because the server
@@ -101,18 +107,6 @@ static bson_t *heads_of(const msg_mongo_groups *g) {
 }
 
 /* ---- which have a head ---- */
-
-/* Finds or adds the group of a document. *out is NULL unless the document stands in one. */
-static int group_of_document(msg_mongo_groups *groups, const bson_t *doc,
-                             struct msg_mongo_group **out, msg_err *err) {
-  const char *topic = msg_mongo_get_text(doc, "topic"),
-             *group = msg_mongo_get_text(doc, "sq.group");
-  *out = NULL;
-  if (!topic || !group)
-    return MSG_OK;
-  *out = msg_mongo_groups_add(groups, topic, group);
-  return *out ? MSG_OK : msg_err_nomem(err);
-}
 
 static int note_head(void *arg, const bson_t *doc, msg_err *err) {
   struct msg_mongo_group *g;
@@ -300,27 +294,21 @@ int msg_mongo_groups_promote(msg_mongo_session *s, msg_mongo_use *u, msg_mongo_g
 
 /* ---- after a change ---- */
 
-static int note_group(void *arg, const bson_t *doc, msg_err *err) {
-  return msg_mongo_groups_add_of(arg, doc, err);
-}
-
 int msg_mongo_groups_find(msg_mongo_session *s, msg_mongo_use *u, const bson_t *filter,
                           msg_mongo_groups *g, msg_err *err) {
   msg_auto_bson *grouped = MSG_BSON({...Doc(filter), "sq.group": {"$exists": true}});
   msg_auto_bson *opts = MSG_BSON({"projection": {"topic": 1, "sq.group": 1}});
-  return msg_mongo_each(u, s->names.messages, WHAT, grouped, opts, note_group, g, err);
+  return msg_mongo_each(u, s->names.messages, WHAT, grouped, opts, msg_mongo_groups_add_of, g, err);
 }
 
 int msg_mongo_groups_after(msg_mongo_session *s, msg_mongo_use *u, const msg_oid *ids, size_t n,
                            msg_err *err) {
-  bson_t filter = BSON_INITIALIZER;
+  msg_auto_bson *filter = MSG_BSON({"_id": {"$in": ObjectIds(ids, n)}});
   msg_mongo_groups g = {0};
-  msg_mongo_append_ids(&filter, "_id", "$in", ids, n);
-  int rc = msg_mongo_groups_find(s, u, &filter, &g, err);
+  int rc = msg_mongo_groups_find(s, u, filter, &g, err);
   if (rc == MSG_OK)
     rc = msg_mongo_groups_promote(s, u, &g, err);
   msg_mongo_groups_clear(&g);
-  bson_destroy(&filter);
   return rc;
 }
 

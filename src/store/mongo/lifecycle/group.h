@@ -20,8 +20,8 @@ typedef struct msg_mongo_groups {
 struct msg_mongo_group *msg_mongo_groups_add(msg_mongo_groups *g, const char *topic,
                                              const char *group);
 void msg_mongo_groups_clear(msg_mongo_groups *g);
-/** Add the group of a document, if it has one. */
-int msg_mongo_groups_add_of(msg_mongo_groups *g, const bson_t *doc, msg_err *err);
+/** This msg_mongo_row_fn adds the group of a document, if it has one, to a msg_mongo_groups. */
+int msg_mongo_groups_add_of(void *groups, const bson_t *doc, msg_err *err);
 /** Add the groups of the messages that match. */
 int msg_mongo_groups_find(msg_mongo_session *s, msg_mongo_use *u, const bson_t *filter,
                           msg_mongo_groups *g, msg_err *err);
