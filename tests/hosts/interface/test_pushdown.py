@@ -359,8 +359,8 @@ class Search(support.Case):
             expected = db.column(f"SELECT id FROM {table} WHERE {reference}", argument)
             self.assertCountEqual(db.column(f"SELECT id FROM msg_{table} WHERE {term}", argument), expected, argument)
             with_rows += bool(expected)
-            # SQLite turns the prefix of a pattern into a range, which a claim uses as an index would. That range
-            # leaves out the invalid characters that LIKE reads as U+FFFD.
+            # SQLite gives a claim the prefix of a pattern as a range, which misses the invalid characters that LIKE
+            # reads as U+FFFD, just as it does with an index on a plain table.
             if table == "jobs" and i % 10 == 0 and "\ufffd" not in argument:
                 claimed = db.column(f"SELECT id FROM msg_claim('t', 1000, '1h') WHERE {term}", argument)
                 self.assertCountEqual(claimed, expected, argument)
