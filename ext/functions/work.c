@@ -279,8 +279,10 @@ static int work(msg_invocation *in, struct loop *l, bool answers, msg_err *err) 
     return rc;
   if (warning.rc != MSG_OK)
     sqlite3_log(SQLITE_WARNING, "msg: %s", warning.text);
-  /* Nothing is written before the loop, which outlasts a locked file. */
-  rc = msg_in_call(in, NULL, MSG_CALL_READ, &w->o, &call, err);
+  /* Only the loop writes or needs a server, because it outlasts a locked file and an outage. */
+  rc = msg_connection_node(in->c, NULL, &w->o, err);
+  if (rc == MSG_OK && !w->o->channel)
+    rc = msg_connection_call(in->c, w->o, MSG_CALL_READ, &call, err);
   if (rc == MSG_OK)
     rc = msg_node_settings(w->o->node, &settings, err);
   if (rc != MSG_OK)

@@ -15,6 +15,7 @@ typedef struct msg_write {
   size_t size;            /* of the encoded record */
   bool repeats_id;        /* an earlier send of the transaction has the same id */
   bool settles_member;    /* The settled job is a member of a set. */
+  bool needs_check;       /* Even the COMMIT of an offline node must check this claim. */
   bool applied;           /* it was sent directly, so a rollback has to undo it */
   bool is_obsolete;       /* The transaction has removed the job that this write would release. */
   /* If this is set there is no record: the write discards a row of that outbox. */

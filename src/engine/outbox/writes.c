@@ -191,13 +191,20 @@ static bool add_run(msg_session *session, const msg_actor *actor, const msg_sett
          (!item->result || msg_value_copy(&record->result, item->result) == MSG_OK);
 }
 
+/* Only the file's write lock keeps another process from finishing the job between this statement
+ * and the COMMIT. Workers, which are known by allow_lapsed, take that lock only to write rows. */
+static bool needs_check(const msg_channel *channel, bool allow_lapsed) {
+  return allow_lapsed && channel->settings.offline && !msg_channel_holds_write_lock(channel);
+}
+
 static int buffer_settle(msg_channel *channel, const msg_actor *actor, const msg_settle *how,
                          const msg_settle_item *item, const msg_message *claim, msg_err *err) {
   msg_write w = {
       .record = {.settles = true, .how = *how, .max_attempts = actor->settings->max_attempts},
       .channel = channel,
       .store = channel->store,
-      .settles_member = claim->part_of != NULL};
+      .settles_member = claim->part_of != NULL,
+      .needs_check = needs_check(channel, how->allow_lapsed)};
   msg_message *m = &w.record.message;
   m->id = claim->id;
   m->timestamp_ms = claim->timestamp_ms;
@@ -257,7 +264,9 @@ int msg_channel_write(msg_channel *channel, const msg_actor *actor, msg_unit *un
   size_t first = channel->txn->buffer.n;
   int rc = MSG_OK;
   for (size_t i = 0; rc == MSG_OK && i < unit->step_count; i++) {
-    msg_write w = {.channel = channel, .store = channel->store};
+    msg_write w = {.channel = channel,
+                   .store = channel->store,
+                   .needs_check = needs_check(channel, unit->steps[i].allow_lapsed)};
     rc = msg_step_copy(&w.record.step, &unit->steps[i], err);
     if (rc == MSG_OK)
       rc = msg_buffer_add(&channel->txn->buffer, &w, err);

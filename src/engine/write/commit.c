@@ -16,7 +16,7 @@ typedef struct plan {
   size_t count, bytes;  /* of the writes that have not been sent directly yet */
   bool ordered;         /* A write must not overtake the outbox. */
   bool follows_own_rows, given_ids, settles;
-  bool offline;            /* every writing node is, and no record is changed */
+  bool offline;            /* Every writing node is offline, and no write needs the server. */
   msg_channel_file *file;  /* where the writes are recorded */
   msg_outbox_table *table; /* open on that file; NULL if they are sent directly */
   bool recorded;           /* The writes are in that table, which is closed again. */
@@ -197,13 +197,14 @@ static int make_plans(const msg_buffer *buffer, plan *plans, size_t *n, msg_err 
     p->count++;
     p->bytes += w->size;
     p->ordered = p->ordered || msg_route_is_ordered(&w->record.message) || w->settles_member ||
-                 w->record.step.is_signal;
+                 w->record.step.is_signal ||
+                 (settings->offline && msg_record_kind(&w->record) == MSG_RECORD_SEND);
     p->follows_own_rows |= msg_record_kind(&w->record) == MSG_RECORD_SEND &&
                            msg_route_follows_own_rows(&w->record.message);
     p->settles = p->settles || w->record.settles;
     p->given_ids = p->given_ids || w->record.message.id_given;
     if (!msg_record_ends_hold(&w->record)) /* A discard also has to work during an outage. */
-      p->offline = p->offline && settings->offline && !w->record.change.kind;
+      p->offline = p->offline && settings->offline && !w->record.change.kind && !w->needs_check;
   }
   return MSG_OK;
 }

@@ -314,7 +314,8 @@ class Endings(Race, OwnServer):
 
     def test_such_a_commit_can_keep_its_transaction(self):
         db = self.db("keeps", {"failed_commit": "keep"})
-        for begin, commit, undo in ("BEGIN", "COMMIT", ["ROLLBACK"]), ("SAVEPOINT s", "RELEASE s", ["ROLLBACK TO s", "RELEASE s"]):
+        ways = ("BEGIN", "COMMIT", ["ROLLBACK"]), ("SAVEPOINT s", "RELEASE s", ["ROLLBACK TO s", "RELEASE s"])
+        for begin, commit, undo in ways:
             self.refuse()
             db.rows(begin)
             db.rows(self.LATE)
