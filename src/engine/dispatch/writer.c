@@ -184,8 +184,8 @@ static int write_remote(batch *b, int64_t failures, msg_err *err) {
   int rc = failures > 0 ? count_arrived(d, &arrived, err) : MSG_OK;
   if (rc != MSG_OK)
     return rc;
-  size_t most =
-      msg_retry_is_full(&d->retry, MSG_DISPATCH_WINDOW) ? d->retry.max_parts : MSG_DISPATCH_WINDOW;
+  size_t most = msg_retry_most_parts(&d->retry);
+  most = most < MSG_DISPATCH_WINDOW ? most : MSG_DISPATCH_WINDOW;
   if (arrived > 0) {
     b->upto = INT64_MAX;
     most = arrived;

@@ -11,7 +11,6 @@
 enum {
   SETTLES_TAG = 1,
   ID_TAG = 2,
-  GROUP_TAG = 27,
   KIND_TAG = 80,
   PART_OF_TAG = 100,
   WAIT_FOR_TAG = 101,
@@ -60,7 +59,7 @@ static const struct field {
     FIELD(24, NUMBER, message.delete_at_ms),
     FIELD(25, NUMBER, message.deliver_at_ms),
     FIELD(26, TEXT, message.key),
-    FIELD(GROUP_TAG, TEXT, message.group),
+    FIELD(27, TEXT, message.group),
     FIELD(28, NUMBER, message.state),
     FIELD(29, NUMBER, message.attempts),
     FIELD(30, TEXT, message.reason),
@@ -323,7 +322,7 @@ bool msg_record_part_of(const void *body, size_t size, char set[MSG_KEY_MAX + 1]
 }
 
 bool msg_record_is_plain(const void *body, size_t size) {
-  static const int TAGS[] = {KIND_TAG, GROUP_TAG, PART_OF_TAG, WAIT_FOR_TAG, STEP_TAG};
+  static const int TAGS[] = {KIND_TAG, PART_OF_TAG, WAIT_FOR_TAG, STEP_TAG};
   uint32_t length;
   for (size_t i = 0; i < sizeof TAGS / sizeof *TAGS; i++)
     if (find_field(body, size, TAGS[i], &length))

@@ -72,7 +72,7 @@ bool msg_record_step_id(const void *body, size_t size, msg_oid *id);
 bool msg_record_settles(const void *body, size_t size);
 /** Reads only the set that a stored send adds to. Returns false if the record is no member. */
 bool msg_record_part_of(const void *body, size_t size, char set[MSG_KEY_MAX + 1]);
-/** Tells whether a stored record is a settlement, or a send without a group or a set. */
+/** Tells whether a stored record is a settlement, or a send without a set. */
 bool msg_record_is_plain(const void *body, size_t size);
 
 /* In the layout multi, each topic has a collection and so takes commands of its own. A limit on the

@@ -16,6 +16,7 @@
 #define CLOSE_MS         1000 /* a close waits this long for the backlog to drain */
 #define STOP_MS          100  /* and this long for a delivery under way */
 #define LASTING_FAILURES 5
+#define FIRST_BATCHES    64 /* A relay may start with the backlog of an outage, so it begins small. */
 #define WRITERS_MAX      32 /* One transaction delivers the batches of at most this many writers. */
 
 struct msg_relay {
@@ -67,7 +68,7 @@ static bool is_own(const msg_relay *r, const msg_oid *writer) {
 }
 
 /* Tells whether the waiting batches of different writers may share a transaction. Only settlements
- * and plain sends may, because other writes rely on what their process knows about the queue. */
+ * and sends without a set may, because other writes rely on what their process knows about the queue. */
 static bool can_combine_locked(const msg_relay *r) {
   return msg_store_has(r->store, MSG_CAP_WHOLE) &&
          r->backlog.waiting.first->serial > r->backlog.complex_serial;
@@ -142,7 +143,7 @@ static void gather_locked(const msg_relay *r, const msg_entry *entry, delivery *
     if (row->batch != receipt->last || msg_oid_cmp(&row->writer, &receipt->writer) != 0) {
       bool full = d->n >= MSG_BATCH_RECORDS || bytes >= MSG_BATCH_BYTES ||
                   topics.n == MSG_BATCH_TOPICS || row->created_ms - ahead_ms >= keys_until_ms ||
-                  msg_retry_is_full(&r->retry, d->batches);
+                  d->batches >= msg_retry_most_parts(&r->retry);
       if (single || (full && !joins_sends(d, &last->row, row)) ||
           !(receipt = receipt_for(d, row, most)))
         return;
@@ -220,7 +221,7 @@ static int deliver(msg_relay *r, msg_session *session, delivery *d, bool left, m
   *err = d->error;
   /* The cause may be another writer's batch, for which this process lacks a right, for example. */
   if (d->writers > 1) {
-    if (err->rc != MSG_LOCKED)
+    if (err->rc != MSG_LOCKED && err->rc != MSG_UNAVAILABLE)
       r->separate_until = d->last_serial;
     return err->rc;
   }
@@ -559,6 +560,7 @@ int msg_relay_acquire(msg_store *store, const msg_settings *settings, const msg_
   msg_registry_ref(store);
   r->store = store;
   r->generation = msg_fork_generation();
+  r->retry.window_parts = FIRST_BATCHES;
   int rc = msg_settings_copy(&r->settings, settings) == MSG_OK
                ? msg_backlog_init(&r->backlog, ops, &identified, destination, err)
                : msg_err_nomem(err);

@@ -39,6 +39,10 @@ void msg_retry_note(msg_retry *retry, const msg_err *outcome) {
     retry->failures++;
     retry->error = *outcome;
   }
+  /* A link that keeps dropping would never carry the whole backlog in one delivery. After a
+   * timeout, the probe first has to tell whether the link is only slow. */
+  if (outcome->rc == MSG_UNAVAILABLE && !retry->timeout.awaits_probe)
+    retry->window_parts = 1;
   int64_t pause_ms = failed ? 2 * retry->pause_ms + PAUSE_MIN_MS : retry->pause_ms + POLL_STEP_MS;
   retry->pause_ms = pause_ms < PAUSE_MAX_MS ? pause_ms : PAUSE_MAX_MS;
   retry->due_ms = msg_clock_mono_ms() + retry->pause_ms;
@@ -72,10 +76,12 @@ int msg_retry_open(const msg_retry *retry, msg_store *store, const msg_settings 
 }
 
 static void note_success(msg_retry *retry, size_t parts, int64_t took_ms) {
+  if (retry->window_parts > 0 && parts >= retry->window_parts)
+    retry->window_parts = 2 * (retry->window_parts + 1);
   if (msg_clock_mono_ms() - retry->timeout.at_ms >= REMEMBER_MS) {
     retry->doublings = 0;
     retry->max_parts = 0;
-  } else if (msg_retry_is_full(retry, parts) && took_ms < retry->timeout.took_ms / 2) {
+  } else if (parts >= retry->max_parts && took_ms < retry->timeout.took_ms / 2) {
     retry->max_parts *= 2;
   }
 }
@@ -97,7 +103,7 @@ int msg_retry_apply(msg_retry *retry, msg_session *session, const msg_actor *act
   /* Each repeat can make the same progress again, so that prolongs no wait. */
   unit->progress_ms = retry->failures == 0 ? &retry->progress_ms : NULL;
   /* At the limit of one part, a second one holds signals, which must stay with their sends. */
-  unit->is_divisible = parts > 1 && retry->max_parts != 1;
+  unit->is_divisible = parts > 1 && msg_retry_most_parts(retry) != 1;
   int rc = session->ops->transaction.apply(session, actor, unit, err);
   if (rc == MSG_TOOBIG && unit->is_divisible)
     retry->max_parts = parts / 2;
@@ -131,6 +137,7 @@ int64_t msg_retry_wait_until_ms(const msg_retry *retry, int64_t deadline_ms, int
   return until_ms > deadline_ms ? until_ms : deadline_ms;
 }
 
-bool msg_retry_is_full(const msg_retry *retry, size_t parts) {
-  return retry->max_parts > 0 && parts >= retry->max_parts;
+size_t msg_retry_most_parts(const msg_retry *retry) {
+  const size_t most = retry->max_parts > 0 ? retry->max_parts : SIZE_MAX;
+  return retry->window_parts > 0 && retry->window_parts < most ? retry->window_parts : most;
 }

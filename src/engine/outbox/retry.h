@@ -19,6 +19,7 @@ typedef struct msg_retry {
   int64_t doublings;   /* Deliveries get a timeout that is doubled this often. */
   bool follows_outage; /* The store was down when the last probe began. */
   size_t max_parts;    /* Unless this is 0, a delivery takes no more parts. */
+  size_t window_parts; /* This is a second such limit, which begins at 1 after an outage. */
 } msg_retry;
 
 enum msg_verdict { MSG_VERDICT_REPEAT, MSG_VERDICT_SPLIT, MSG_VERDICT_REFUSE };
@@ -48,7 +49,7 @@ void msg_retry_note_probe(msg_retry *retry, int rc);
 /** Returns `deadline_ms` for a thread that waits for the delivery, or a later time if the delivery
  *  has made progress within `timeout_ms`. */
 int64_t msg_retry_wait_until_ms(const msg_retry *retry, int64_t deadline_ms, int64_t timeout_ms);
-/** Returns whether a delivery with this many parts may take no further one. */
-bool msg_retry_is_full(const msg_retry *retry, size_t parts);
+/** Returns how many parts the next delivery may take, which can be SIZE_MAX. */
+size_t msg_retry_most_parts(const msg_retry *retry);
 
 #endif

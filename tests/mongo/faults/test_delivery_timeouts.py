@@ -1,10 +1,11 @@
-"""A delivery that times out although the server answers is not repeated unchanged."""
+"""A delivery that times out although the server answers is not repeated unchanged, nor is one after an outage."""
 
 import struct
 
 from harness import Between, OwnServer, clock, main, until
 
 JOB_BYTES = 10000
+AWAY = {"ok": 0, "code": 91, "codeName": "ShutdownInProgress", "errmsg": "The server is shutting down."}
 HELD = {"dispatch": "concurrent", "dispatch_delay_ms": 60000}
 
 
@@ -53,6 +54,29 @@ class DeliveryTimeouts(OwnServer):
         self.assert_stored(10)
         self.assertEqual(self.narrow.sizes, [1, 8, 4, 4, 1])
         self.assertEqual([ms > 5000 for ms in self.narrow.limits_ms], [False, False, True, True, True])
+
+    def test_after_an_outage_the_relay_begins_small_and_grows(self):
+        node = self.db("n", {"offline": True, "write_timeout_ms": 300})
+        self.enqueue(node, [0])
+        self.assertEqual(node.one("SELECT msg_flush(600000)"), 0)
+        outage = self.narrow.refuse(lambda command: True, AWAY)
+        self.enqueue(node, range(1, 41))
+        until(lambda: node.one("SELECT max(attempts) FROM msg_pending") >= 2)
+        self.narrow.sizes.clear()
+        outage.end()
+        self.assert_stored(41)
+        self.assertEqual(self.narrow.sizes, [1, 4, 10, 22, 3])
+
+    def test_a_new_relay_does_not_take_a_whole_backlog_at_once(self):
+        outage = self.narrow.refuse(lambda command: True, AWAY)
+        writer = self.worker("n", {"offline": True})
+        for n in range(70):
+            writer.rows("SELECT msg_enqueue('t', ?)", f"{n:<{JOB_BYTES}}")
+        writer.kill()
+        outage.end()
+        self.assertEqual(self.db().one("SELECT msg_flush(600000)"), 0)
+        self.assert_stored(70)
+        self.assertEqual(len(self.narrow.sizes), 2)
 
     def test_a_stored_batch_is_never_split_and_its_remedy_is_named(self):
         node = self.db("n", {"offline": True})

@@ -140,8 +140,19 @@ class Writers(OwnServer):
         self.assertCountEqual([(r["_id"], r["batch"]) for r in receipts], [("outbox:" + w, b) for w, b in last])
         self.assertEqual([set(r) for r in receipts], [{"_id", "batch", "at"}] * 3)
 
-    def test_groups_and_sets_are_delivered_writer_by_writer(self):
-        for options in '{"group": "g"}', '{"part_of": "s"}', '{"wait_for": "s"}':
+    def test_grouped_sends_share_a_transaction_in_the_order_of_the_file(self):
+        self.other.rows("DELETE FROM msg_messages")
+        self.abandon(*[("ab"[value % 2], value, '{"group": "g"}') for value in range(20)])
+        before = self.transactions()
+        self.assertEqual(self.db().one("SELECT msg_flush()"), 0)
+        self.assertEqual((self.transactions() - before)["deliveries"], 1)
+        for value in range(20):
+            [job] = self.other.claims("t")
+            self.assertEqual(job["value"], value)
+            self.other.rows("SELECT msg_ack(?)", job["id"])
+
+    def test_sets_are_delivered_writer_by_writer(self):
+        for options in '{"part_of": "s"}', '{"wait_for": "s"}':
             with self.subTest(options):
                 self.abandon(("a", 1), ("b", 2, options))
                 with self.profiling():
