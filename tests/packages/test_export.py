@@ -98,18 +98,26 @@ class LocalToLocal(ExportCase):
         taken = [copy.execute("SELECT value, msg_ack(id, token) FROM msg_claim('t')").fetchall() for _ in "cba"]
         self.assertEqual(taken, [[(digit, 1)] for digit in "cba"])
 
-    def test_an_export_that_is_terminated_cannot_be_imported(self):
-        if os.name == "nt":
-            self.skipTest("Windows ends a process without a signal.")
+    def test_an_export_that_is_terminated_or_killed_cannot_be_imported(self):
         sql = "INSERT INTO msg_jobs(topic, value) SELECT 't', hex(zeroblob(5000)) FROM json_each(?)"
         self.db.execute(sql, [str([*range(200)])])
-        process = self.start("export")
-        first = process.stdout.read(1)  # The rest does not fit into the pipe, so the export is still running.
-        process.terminate()
-        lines = first + process.stdout.read()
-        process.communicate(timeout=PATIENCE_S)
-        self.assertEqual(process.returncode, 143)
-        self.copy(lines, status=1)
+        for end in "terminate", "kill":
+            process = self.start("export")
+            first = process.stdout.readline()  # The rest does not fit into the pipe, so the export is still running.
+            getattr(process, end)()
+            lines = first + process.stdout.read()
+            process.communicate(timeout=PATIENCE_S)
+            self.assertNotEqual(process.returncode, 0)
+            self.assertEqual(self.everything(self.copy(lines, status=1)[0]), [])
+
+    def test_only_the_last_write_of_an_export_ends_a_line(self):
+        sqlite_msg.enqueue_many(self.db, "t", ["a", "b", "c"])
+        with mock.patch("sys.stdout") as stdout, mock.patch("sys.stderr"):
+            self.assertEqual(main(["export", str(self.folder / "shop.db"), "--queue", self.queue]), 0)
+        writes = [call.args[0].encode() for call in stdout.write.call_args_list if call.args[0]]
+        for count in range(1, len(writes)):
+            self.copy(b"".join(writes[:count]), status=1)
+        self.assertEqual(self.copy(b"".join(writes))[1], "Imported 3 jobs.\n")
 
     def test_what_is_left_out_is_said(self):
         claims = {}
@@ -168,7 +176,7 @@ class Command(ExportCase):
         failing = mock.patch("sqlite_msg._admin.copies._losses", side_effect=[[], admin.AdminError("It failed.")])
         with failing, redirect_stdout(io.StringIO()) as lines, mock.patch("sys.stderr"):
             self.assertEqual(main(["export", str(self.folder / "shop.db"), "--queue", self.queue]), 1)
-        self.assertIn("line 2", self.refused(lines.getvalue()))
+        self.assertIn("line 1", self.refused(lines.getvalue()))
 
     def test_a_value_may_be_longer_than_a_cell_and_a_line(self):
         sqlite_msg.enqueue_many(self.db, "t", ["é" * 500, "x"])
