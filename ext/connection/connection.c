@@ -189,6 +189,16 @@ int msg_connection_add_help(msg_connection *c, msg_help help) {
   return SQLITE_OK;
 }
 
+/* SQLite before 3.39 cannot list its schemas without SQL. */
+const char *msg_connection_schema(const msg_connection *c, int index) {
+#if SQLITE_VERSION_NUMBER >= 3039000
+  if (sqlite3_libversion_number() >= 3039000)
+    return sqlite3_db_name(c->db, index);
+#endif
+  (void)c;
+  return index == 0 ? "main" : NULL;
+}
+
 sqlite3 *msg_connection_db(msg_connection *c) {
   return c->db;
 }

@@ -101,6 +101,8 @@ void msg_connection_ref(msg_connection *c);
 /** A destructor of SQLite's registrations too, hence void *. NULL allowed. */
 void msg_connection_unref(void *connection);
 sqlite3 *msg_connection_db(msg_connection *c);
+/** Names the host's database with this index, or returns NULL past the last one. */
+const char *msg_connection_schema(const msg_connection *c, int index);
 
 /* SQLite passes this to a function or module. It holds a reference to the connection. */
 typedef struct msg_registration {

@@ -6,16 +6,6 @@
 #include "ext/connection/nested.h"
 #include "ext/functions/functions.h"
 
-/* SQLite before 3.39 cannot list its schemas without SQL. */
-static const char *schema_at(sqlite3 *db, int index) {
-#if SQLITE_VERSION_NUMBER >= 3039000
-  if (sqlite3_libversion_number() >= 3039000)
-    return sqlite3_db_name(db, index);
-#endif
-  (void)db;
-  return index == 0 ? "main" : NULL;
-}
-
 /* A connection opens the -shm file at its first read. In WAL mode a read waits for no writer. */
 static int open_wal_index(msg_connection *c, const char *schema, msg_err *err) {
   char *sql = sqlite3_mprintf("PRAGMA \"%w\".schema_version", schema);
@@ -27,7 +17,7 @@ static int open_wal_index(msg_connection *c, const char *schema, msg_err *err) {
 int msg_check_locks(msg_connection *c, msg_err *warning, msg_err *err) {
   sqlite3 *db = msg_connection_db(c);
   const char *schema;
-  for (int i = 0; (schema = schema_at(db, i)) != NULL; i++) {
+  for (int i = 0; (schema = msg_connection_schema(c, i)) != NULL; i++) {
     const char *path = sqlite3_db_filename(db, schema);
     if (!path || !*path)
       continue;

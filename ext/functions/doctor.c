@@ -8,6 +8,7 @@
 #include "base/str.h"
 #include "engine/monitor/monitor.h"
 #include "engine/node/cursors.h"
+#include "ext/connection/destinations.h"
 #include "ext/connection/intake.h"
 #include "ext/connection/nested.h"
 #include "ext/connection/state.h"
@@ -111,22 +112,16 @@ static int tell_hidden_tables(const struct examination *x, msg_err *err) {
       "an INSERT into this table does not reach the queue: rename it if that is not intended");
 }
 
-/* A node on MongoDB reports the outbox itself. Any other node would hide what waits there. */
-static int tell_unattended_outbox(const struct examination *x, msg_err *err) {
-  char text[512];
-  if ((x->o && x->o->channel) ||
-      sqlite3_table_column_metadata(x->c->db, "main", "msg_store_outbox", NULL, NULL, NULL, NULL,
-                                    NULL, NULL) != SQLITE_OK)
+static int tell_unattended_outbox(void *arg, const msg_destination *destination, msg_err *err) {
+  char text[1024];
+  (void)err;
+  if (destination->channel)
     return MSG_OK;
-  int rc = msg_nested_text(x->c,
-                           "SELECT 'up to ' || sum(n) || ' entries wait for ' ||"
-                           " group_concat(destination) FROM (SELECT destination, count(*) AS n"
-                           " FROM main.msg_store_outbox GROUP BY 1)",
-                           text, sizeof text, err);
-  if (rc != MSG_OK || !text[0])
-    return rc == MSG_NOMEM || rc == MSG_INTERRUPTED ? rc : MSG_OK;
-  return tell(x, "outbox of another queue", text,
-              "only a node on that MongoDB queue shows and delivers them: open one on this file");
+  snprintf(text, sizeof text, "up to %lld entries wait for %s", (long long)destination->rows,
+           destination->name);
+  return tell(arg, "outbox of another queue", text,
+              "only a node with these hosts, this database, layout and queue delivers them: open "
+              "one on this file");
 }
 
 static msg_lock_probe stays_locked;
@@ -184,14 +179,14 @@ static int tell_large_wal(const struct examination *x) {
                        "each query or close its cursor. Then run PRAGMA wal_checkpoint(TRUNCATE)");
 }
 
-static int tell_connection(const struct examination *x, msg_err *err) {
+static int tell_connection(struct examination *x, msg_err *err) {
   int rc = tell_trust(x, err);
   if (rc == MSG_OK)
     rc = tell_hidden_tables(x, err);
   if (rc == MSG_OK)
     rc = msg_doctor_stray_jobs(x->c, x->fn, x->arg, err);
   if (rc == MSG_OK)
-    rc = tell_unattended_outbox(x, err);
+    rc = msg_connection_destinations(x->c, tell_unattended_outbox, x, err);
   if (rc != MSG_OK)
     return rc;
   return tell(x, "temp tables", x->c->temp_up ? "made" : "not made yet",
@@ -340,7 +335,7 @@ static int tell_store(struct examination *x, msg_err *err) {
   if (rc == MSG_OK)
     rc = msg_dispatch_describe(x->o, x->fn, x->arg, err);
   if (rc == MSG_OK && x->o->channel)
-    rc = msg_channel_describe(x->o->channel, x->fn, x->arg, err);
+    rc = msg_channel_describe(x->o->channel, x->fn, x->arg);
   if (rc == MSG_OK && x->o->channel)
     rc = tell_outbox_file(x, err);
   if (rc == MSG_OK && x->o->channel)

@@ -6,6 +6,7 @@
 #include "engine/monitor/metrics.h"
 #include "engine/monitor/monitor.h"
 #include "engine/monitor/rates.h"
+#include "ext/connection/destinations.h"
 #include "ext/functions/functions.h"
 #include "ext/host/values.h"
 #include "ext/monitor/report.h"
@@ -78,6 +79,19 @@ static int run_monitor(msg_invocation *in, msg_err *err) {
 
 enum { METRICS, REPORT };
 
+static int write_metrics(msg_connection *c, msg_channel *channel, msg_session *session,
+                         const char *queue, msg_str *out, msg_err *err) {
+  msg_other_outboxes others = {.queue = queue, .own = channel};
+  int rc = msg_metrics_write(session, channel, queue, out, err);
+  if (rc == MSG_OK)
+    rc = msg_connection_destinations(c, msg_metrics_add_destination, &others, err);
+  msg_str_append(out, others.entries.s);
+  msg_str_append(out, others.ages.s);
+  msg_str_clear(&others.entries);
+  msg_str_clear(&others.ages);
+  return rc;
+}
+
 static int run_export(msg_invocation *in, msg_err *err) {
   msg_opened *o;
   msg_call call;
@@ -99,7 +113,7 @@ static int run_export(msg_invocation *in, msg_err *err) {
     return rc;
   const char *queue = msg_settings_queue(&settings);
   rc = in->verb == REPORT ? msg_report_write(in->c, call.session, queue, &text, err)
-                          : msg_metrics_write(call.session, o->channel, queue, &text, err);
+                          : write_metrics(in->c, o->channel, call.session, queue, &text, err);
   if (rc == MSG_OK && text.nomem)
     rc = msg_err_nomem(err);
   if (rc == MSG_OK)

@@ -52,7 +52,6 @@ typedef struct msg_outbox_table msg_outbox_table;
 /* Receives a borrowed row. MSG_NOTFOUND ends the scan successfully; any other failure is its
  * result. */
 typedef int (*msg_outbox_row_fn)(void *arg, const msg_outbox_row *row);
-typedef int (*msg_outbox_destination_fn)(void *arg, const char *destination, int64_t rows);
 
 /* `host` is the host connection, and may only be passed by the thread that is inside it. */
 typedef struct msg_outbox_ops {
@@ -87,8 +86,6 @@ typedef struct msg_outbox_ops {
   int (*insert)(msg_outbox_table *table, msg_outbox_row *row, msg_err *err);
   /** Removes a row if it exists. A seq can be reused, so the batch has to match too. */
   int (*remove)(msg_outbox_table *table, int64_t seq, int64_t batch, msg_err *err);
-  /** Counts the rows of every other destination in the table. */
-  int (*others)(msg_outbox_table *table, msg_outbox_destination_fn fn, void *arg, msg_err *err);
   /** Tells whether the host's count of changed rows, which `insert` sets to 1, is above 0. */
   bool (*changed_rows)(void *host);
   /** Sets that count to 0. SQLite cannot set it to another number without writing as many rows. */

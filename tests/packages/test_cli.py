@@ -5,10 +5,13 @@ import os
 import pty
 import re
 import select
+import socket
+import sqlite3
 import subprocess
 import sys
 import termios
 import uuid
+from contextlib import closing
 
 import sqlite_msg
 from installed import MONGODB, PATIENCE_S, SOURCE, Case, column, until
@@ -242,6 +245,21 @@ class Local(CommandCase):
             column(self.db, "SELECT msg_cancel(?)", id)  # On a slow machine, its topic would count as stalled.
             self.assertEqual(self.call("doctor", "--quiet"), "")
         self.assertIn("11 topics?", self.call("pause", *"abcdefghijk", status=1))
+
+    def test_the_doctor_reports_the_outbox_while_the_server_is_away(self):
+        with socket.socket() as closed, closing(sqlite3.connect(self.folder / "till.db")) as db:
+            closed.bind(("127.0.0.1", 0))
+            target = f"mongodb://ann:hunter2@127.0.0.1:{closed.getsockname()[1]}/app?serverSelectionTimeoutMS=100"
+            sqlite_msg.load(db, target, offline=True)
+            with db:
+                sqlite_msg.enqueue(db, "sales", 1)
+            for layout in "standard", "auto":
+                process = self.start("doctor", "--target", target, "--layout", layout, file="till.db")
+                printed = b"".join(process.communicate(timeout=PATIENCE_S)).decode()
+                self.assertEqual(process.returncode, 1)
+                self.assertRegex(printed, "outbox backlog:? +1 entries")
+                self.assertIn("Warning: store: not reachable", printed)
+                self.assertNotIn("hunter2", printed)
 
     def test_looking_changes_nothing(self):
         self.add("mail", 1)

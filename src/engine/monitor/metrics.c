@@ -264,3 +264,29 @@ int msg_metrics_write(msg_session *s, msg_channel *channel, const char *queue, m
   write_series(out, "msg_store_up", queue, NULL, rc == MSG_OK);
   return channel && channel->files ? write_outbox(channel, queue, out, err) : MSG_OK;
 }
+
+/* With a node on that queue, its receipts tell which of the rows are delivered already. */
+int msg_metrics_add_destination(void *arg, const msg_destination *destination, msg_err *err) {
+  msg_other_outboxes *others = arg;
+  if (others->own && strcmp(others->own->destination, destination->name) == 0)
+    return MSG_OK;
+  const int64_t now_ms = msg_clock_now_ms();
+  outbox o = {.oldest_ms = now_ms};
+  if (!destination->channel ||
+      msg_channel_pending(destination->channel, add_entry, &o, err) != MSG_OK)
+    o = (outbox){{destination->rows, 0}, destination->oldest_ms};
+  msg_str *entries = &others->entries, *ages = &others->ages;
+  if (entries->n == 0) {
+    write_family(entries, "msg_outbox_other_entries", "gauge",
+                 "Writes in this file's outbox for another server or queue.");
+    write_family(ages, "msg_outbox_other_oldest_age_seconds", "gauge",
+                 "Longest wait of such a write.");
+  }
+  begin_series(entries, "msg_outbox_other_entries", others->queue, NULL);
+  write_label(entries, ",destination", destination->name);
+  end_series(entries, o.entries[0] + o.entries[1]);
+  begin_series(ages, "msg_outbox_other_oldest_age_seconds", others->queue, NULL);
+  write_label(ages, ",destination", destination->name);
+  write_seconds(ages, "} ", o.oldest_ms < now_ms ? now_ms - o.oldest_ms : 0, "\n");
+  return entries->nomem || ages->nomem ? msg_err_nomem(err) : MSG_OK;
+}

@@ -57,6 +57,14 @@ typedef struct msg_channel {
   msg_err fallback; /* why the last commit could not use the outbox; rc is MSG_OK if it could */
 } msg_channel;
 
+/* These are the rows that the host's files hold for one queue. Some may be delivered already. */
+typedef struct msg_destination {
+  const char *name;
+  int64_t rows, oldest_ms;
+  msg_channel *channel; /* This is NULL unless the connection has a node on that queue. */
+} msg_destination;
+typedef int (*msg_destination_fn)(void *arg, const msg_destination *destination, msg_err *err);
+
 /* ---- channel.c ---- */
 
 /** Opens a channel and starts to deliver what the host's files hold for it. `cluster` names the
@@ -165,6 +173,6 @@ int msg_channel_flush(msg_channel *channel, const msg_call *call, int64_t timeou
  *  Errors: MSG_UNAVAILABLE if one remains; MSG_INTERRUPTED; MSG_NOMEM. */
 int msg_channel_deliver_changes(msg_channel *channel, const msg_call *call, msg_err *err);
 /** Lists facts for msg_doctor. Needs no network. */
-int msg_channel_describe(msg_channel *channel, msg_describe_fn fn, void *arg, msg_err *err);
+int msg_channel_describe(msg_channel *channel, msg_describe_fn fn, void *arg);
 
 #endif

@@ -1,6 +1,5 @@
 /* pending.c - showing and flushing what waits in the outbox. */
 #include <stdio.h>
-#include <string.h>
 
 #include "engine/outbox/channel.h"
 #include "engine/outbox/holds.h"
@@ -104,9 +103,6 @@ int msg_channel_deliver_changes(msg_channel *channel, const msg_call *call, msg_
 /* --- the doctor ---------------------------------------------------------------------------- */
 
 struct report {
-  const msg_channel *channel;
-  msg_describe_fn fn;
-  void *arg;
   size_t count, refused, bytes;
   int64_t oldest_ms;
   msg_err error;
@@ -124,25 +120,13 @@ static int count_entry(void *arg, const msg_pending *entry) {
   return MSG_OK;
 }
 
-static int describe_other(void *arg, const char *destination, int64_t rows) {
-  const struct report *r = arg;
-  char value[FACT_MAX];
-  for (const msg_channel *c = r->channel->txn->channels; c; c = c->next)
-    if (strcmp(c->destination, destination) == 0)
-      return MSG_OK;
-  snprintf(value, sizeof value, "up to %lld entries wait for %s", (long long)rows, destination);
-  return r->fn(r->arg, "outbox of another queue", value,
-               "only a node with these hosts, this database, layout and queue delivers them: open "
-               "one on this file");
-}
-
-int msg_channel_describe(msg_channel *channel, msg_describe_fn fn, void *arg, msg_err *err) {
+int msg_channel_describe(msg_channel *channel, msg_describe_fn fn, void *arg) {
   if (!channel->settings.outbox)
     return fn(arg, "outbox", "off",
               "a crash during COMMIT can lose a job or send a message without its rows: leave "
               "setting outbox on");
   int64_t now_ms = msg_clock_now_ms();
-  struct report r = {.channel = channel, .fn = fn, .arg = arg, .oldest_ms = now_ms};
+  struct report r = {.oldest_ms = now_ms};
   msg_err unreadable = MSG_ERR_INIT;
   int rc = msg_channel_pending(channel, count_entry, &r, &unreadable);
   if (channel->fallback.rc != MSG_OK)
@@ -162,15 +146,6 @@ int msg_channel_describe(msg_channel *channel, msg_describe_fn fn, void *arg, ms
              r.error.text);
     bool is_stuck = r.refused > 0 || r.error.rc != MSG_OK || now_ms - r.oldest_ms >= STUCK_MS;
     rc = fn(arg, "outbox backlog", value, is_stuck ? advice : NULL);
-  }
-  for (const msg_channel_file *f = channel->files; rc == MSG_OK && f; f = f->next) {
-    const msg_backlog *b = msg_relay_backlog(f->relay);
-    msg_outbox_table *table;
-    if (b->ops->open(channel->txn->host, &b->file, b->destination, MSG_OUTBOX_READ, 0, &table,
-                     NULL) != MSG_OK)
-      continue;
-    rc = b->ops->others(table, describe_other, &r, err);
-    b->ops->close(table);
   }
   return rc;
 }

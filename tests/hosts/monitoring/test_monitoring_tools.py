@@ -32,6 +32,9 @@ class Tools(support.Case):
         db.rows("SELECT msg_reject(id, 'broken') FROM msg_claim('broken')")
         db.rows("INSERT INTO msg_schedules(name, schedule, topic, next_at) VALUES"
                 " ('late', '@daily', 't', '2020-01-01'), ('early', '@daily', 't', '2100-01-01')")
+        db.con.executescript("""
+            CREATE TABLE msg_store_outbox(seq, destination, writer, batch, created_at, body);
+            INSERT INTO msg_store_outbox(destination, created_at) VALUES ('former:27017/app#standard#msg', 1)""")
         samples = re.findall(r"^(msg_\S+) (\S+)$", db.one("SELECT msg_metrics()"), re.MULTILINE)
         page = pathlib.Path(support.SOURCE, "docs/operations/checklist.md").read_text("utf-8")
         pathlib.Path(self.directory, "rules.yml").write_text(re.search(r"```yaml\n(.*?)```", page, re.DOTALL)[1])
@@ -44,7 +47,7 @@ class Tools(support.Case):
                 "eval_time": "10m",
                 "exp_samples": [{"labels": f'{{alertname="{name}", topic="{topic}"}}', "value": 1}
                                 for name, topic in firing.items()]
-                + [{"labels": '{alertname="ScheduleLate"}', "value": 1}],
+                + [{"labels": f'{{alertname="{name}"}}', "value": 1} for name in ("ScheduleLate", "OutboxStranded")],
             }],
         }
         path = pathlib.Path(self.directory, "test.yml")

@@ -37,6 +37,54 @@ class Checks(Case):
         db.con.executescript("DELETE FROM msg_jobs; DELETE FROM msg_schedules")
         self.assertEqual([item for item in self.warnings(self.db()) if "left" in item], [])
 
+    def test_the_doctor_reports_every_kind_of_message_that_was_sent_to_the_file(self):
+        db, unopened = self.db(), support.connect(self.path)
+        self.addCleanup(unopened.close)
+        unopened.execute("SELECT msg_open('local')")
+        self.assertNotIn("messages sent to the file", self.warnings(db))
+        unopened.executescript("""
+            SELECT msg_send('news', 1), msg_send('note', 1, json_object('recipients', json_array('b')));
+            SELECT msg_enqueue('t', 1), msg_enqueue('t', 1, json_object('ttl_ms', '1h'))""")
+        self.assertEqual(self.warnings(db)["messages sent to the file"], "2 in the local queue 'msg'")
+        expire = "UPDATE msg_store_message SET delete_at = 1000 * unixepoch('now', ?) WHERE delete_at"
+        unopened.execute(expire, ["-1 hour"])
+        self.assertEqual(self.warnings(db)["messages sent to the file"], "3 in the local queue 'msg'")
+        unopened.execute(expire, ["-25 hours"])
+        self.assertNotIn("messages sent to the file", self.warnings(db))
+
+    def test_the_metrics_count_the_outbox_entries_of_every_destination(self):
+        def others(db):
+            lines = [line.split() for line in db.execute("SELECT msg_metrics()").fetchone()[0].splitlines()]
+            return {line[0]: float(line[1]) for line in lines if line[0].startswith("msg_outbox_other")}
+
+        db, local = self.db(), support.connect(self.path)
+        self.addCleanup(local.close)
+        local.execute("SELECT msg_open('local')")
+        db.con.executescript("CREATE TABLE app(x); INSERT INTO app VALUES (msg_enqueue('t', 1))")
+        self.assertEqual(others(db.con), {})
+        db.open(options={"queue": "second"})  # The delivered entry is still in the file, but its receipt is known.
+        self.assertEqual([*others(db.con).values()], [0, 0])
+        db.close()
+
+        db = self.db()
+        with socket.socket() as closed:
+            closed.bind(("127.0.0.1", 0))
+            host = f"127.0.0.1:{closed.getsockname()[1]}"
+            former = self.worker()
+            former.rows("SELECT msg_open(?, json_object('offline', 1))", f"mongodb://user:hunter2@{host}/app")
+            former.rows("INSERT INTO msg_jobs(topic) VALUES ('a'), ('b')")
+            former.kill()
+        clock.advance(HOUR_MS)
+        attaching = support.connect(":memory:")
+        self.addCleanup(attaching.close)
+        attaching.execute("ATTACH ? AS \"a'b\"", [self.path])
+        attaching.execute("SELECT msg_open('local')")
+        for each in db.con, local, attaching:
+            (entries, count), (age, seconds) = [item for item in others(each).items() if host in item[0]]
+            self.assertRegex(entries, rf'^msg_outbox_other_entries{{queue="msg",destination="[^@]*{host}/app#\w+#msg"}}')
+            self.assertEqual(age, entries.replace("_entries", "_oldest_age_seconds"))
+            self.assertEqual((count, seconds >= 3600), (2, True))
+
     def test_in_an_outage_the_metrics_show_the_outbox_and_no_counts(self):
         lines = self.db().one("SELECT msg_metrics()").splitlines()
         self.assertIn('msg_store_up{queue="msg"} 1', lines)

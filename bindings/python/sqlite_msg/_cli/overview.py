@@ -2,6 +2,7 @@
 
 import argparse
 import json
+import os
 import re
 import sys
 import time
@@ -12,7 +13,7 @@ from itertools import islice
 
 from .. import _admin as admin
 from .._admin.filters import matching
-from .._client.connection import is_temporary
+from .._client.connection import is_outage, is_temporary
 from . import UsageError, open_queue, output, whole_number
 
 _BARS = 15
@@ -189,8 +190,20 @@ def add_doctor_arguments(parser: argparse.ArgumentParser) -> None:
     output.add_json_argument(parser)
 
 
+def _open_for_doctor(arguments: argparse.Namespace) -> admin.Database:
+    """The findings about a file's outbox matter most while its server is away, and then only an offline node opens."""
+    try:
+        return open_queue(arguments)
+    except admin.AdminError as error:
+        if not is_outage(error.__context__ or error) or not os.path.isfile(arguments.file):
+            raise
+        output.note(str(error))
+    # Only the server knows the layout. With the wrong one, the entries show as those of another queue.
+    return open_queue(arguments, offline=True, **({"layout": "standard"} if arguments.layout == "auto" else {}))
+
+
 def doctor(arguments: argparse.Namespace) -> int:
-    with open_queue(arguments) as db:
+    with _open_for_doctor(arguments) as db:
         findings = [row for row in admin.doctor(db) if row["warning"] or not arguments.quiet]
     warnings = [row for row in findings if row["warning"]]
     if arguments.json:

@@ -17,19 +17,7 @@
 /* This byte of a database header is 2 in WAL mode. */
 #define WRITE_VERSION_OFFSET 18
 
-enum statement {
-  CREATE,
-  INDEX,
-  LOCK,
-  PROBE,
-  OLDEST,
-  NEWEST,
-  BODY,
-  INSERT,
-  REMOVE,
-  OTHERS,
-  STATEMENTS
-};
+enum statement { CREATE, INDEX, LOCK, PROBE, OLDEST, NEWEST, BODY, INSERT, REMOVE, STATEMENTS };
 
 const char msg_local_outbox_sql[] =
     "CREATE TABLE IF NOT EXISTS " TABLE "(seq INTEGER PRIMARY KEY,"
@@ -50,7 +38,6 @@ static const char *const SQL[STATEMENTS] = {
     [INSERT] = "INSERT INTO " TABLE "(destination, writer, batch, created_at, body)"
                " VALUES (?1, ?2, ?3, ?4, ?5)",
     [REMOVE] = "DELETE FROM " TABLE " WHERE destination = ?1 AND seq = ?2 AND batch = ?3",
-    [OTHERS] = "SELECT destination, count(*) FROM " TABLE " WHERE destination <> ?1 GROUP BY 1",
 };
 
 struct msg_outbox_table {
@@ -400,20 +387,6 @@ static int remove_row(msg_outbox_table *t, int64_t seq, int64_t batch, msg_err *
   return run(t, REMOVE, err);
 }
 
-static int others(msg_outbox_table *t, msg_outbox_destination_fn fn, void *arg, msg_err *err) {
-  sqlite3_stmt *stmt;
-  int code = SQLITE_DONE;
-  int rc = prepare(t, OTHERS, &stmt, err);
-  while (rc == MSG_OK && (code = sqlite3_step(stmt)) == SQLITE_ROW) {
-    const char *destination = (const char *)sqlite3_column_text(stmt, 0);
-    rc = destination ? fn(arg, destination, sqlite3_column_int64(stmt, 1)) : msg_err_nomem(err);
-  }
-  if (rc == MSG_OK && code != SQLITE_DONE)
-    rc = fail(t, code, err);
-  sqlite3_reset(stmt);
-  return rc;
-}
-
 static bool changed_rows(void *host) {
   return sqlite3_changes64(host) > 0;
 }
@@ -434,7 +407,6 @@ const msg_outbox_ops msg_local_outbox_ops = {
     .read_body = read_body,
     .insert = insert,
     .remove = remove_row,
-    .others = others,
     .changed_rows = changed_rows,
     .reset_changes = reset_changes,
 };
