@@ -9,7 +9,8 @@ cd "$(dirname "$0")/../.."
 export MSG_CACHE=${MSG_CACHE:-${XDG_CACHE_HOME:-$HOME/.cache}/sqlite-msg}
 cache=$MSG_CACHE/packages
 work=$cache/work-$(cksum <<<"$PWD" | cut -d ' ' -f 1)
-jdbc=3.50.3.0
+jdbc=org.xerial:sqlite-jdbc:3.50.3.0
+hikari=(com.zaxxer:HikariCP:7.0.2 org.slf4j:slf4j-{api,nop}:2.0.17)
 python=${MSG_PYTHON:-/usr/bin/python3}
 frameworks=('django~=5.2' 'django-tasks~=0.12' gunicorn 'sqlalchemy~=2.0' 'alembic~=1.13' 'celery~=5.7' 'rich~=15.0'
   'Flask~=3.1' 'waitress~=3.0' tzdata 'sentry-sdk~=3.1' 'opentelemetry-sdk~=1.46' 'watchfiles~=1.0' mypy django-stubs
@@ -73,12 +74,25 @@ step_frameworks() {
   install_better_sqlite3 || { echo "$no_node" >&2 && exit 1; }
 }
 
+# class_path GROUP:NAME:VERSION...: fetches the jars that the cache lacks, and prints their paths.
+class_path() (
+  mkdir -p "$cache" && exec 9>"$cache/jars.lock" && flock 9
+  local artifact name jars=() IFS=:
+  for artifact; do
+    name=${artifact#*:}
+    jars+=("$cache/${name/:/-}.jar")
+    [[ -e ${jars[-1]} ]] ||
+      mvn --batch-mode --quiet dependency:copy -Dartifact="$artifact" -DoutputDirectory="$cache" >&2 || exit 1
+  done
+  echo "${jars[*]}"
+)
+
 # build_examples EXAMPLES PROGRAMS: the latter has the Go and Rust programs that load the extension.
 # The other drivers use the system's SQLite where they can.
 build_examples() {
-  [[ -e $cache/sqlite-jdbc-$jdbc.jar ]] || mvn --batch-mode --quiet dependency:copy \
-    -Dartifact="org.xerial:sqlite-jdbc:$jdbc" -DoutputDirectory="$cache"
-  ln -sf "$cache/sqlite-jdbc-$jdbc.jar" "$work/bin/sqlite-jdbc.jar"
+  local jar
+  jar=$(class_path "$jdbc")
+  ln -sf "$jar" "$work/bin/sqlite-jdbc.jar"
   javac -cp "$work/bin/sqlite-jdbc.jar" -d "$work/bin" "$1/java/Orders.java"
   (cd "$2/go" &&
     GOCACHE=$cache/go CGO_CFLAGS=-O0 go build -buildvcs=false -tags libsqlite3 -o "$work/bin/orders-go")
@@ -287,7 +301,8 @@ copy_for_drivers() {
   local tools
   tools=$(tests/ci/drivers.sh)
   MSG_DATA_TOOLS=$(tests/ci/data-tools.sh)
-  export MSG_DATA_TOOLS
+  MSG_JARS=$(class_path "$jdbc" "${hikari[@]}")
+  export MSG_DATA_TOOLS MSG_JARS
   copy_packages "$tools"                       # Node.js finds the npm packages in the folder above.
   rm "$work/built/node_modules/better-sqlite3" # That one is built for another Node.js.
   PATH=$tools/node/bin:$tools/node_modules/.bin:$PATH
