@@ -60,7 +60,7 @@ class Tills(Case):
         self.prices, self.tills, self.sold = {}, {}, {"north": [], "south": []}
 
     def rows(self, name, sql):
-        """Reads a file without the extension, which would deliver its outbox."""
+        """Runs SQL on a file without the extension, which would deliver its outbox."""
         with closing(sqlite3.connect(self.folder / f"{name}.db", timeout=PATIENCE_S)) as db:
             return db.execute(sql).fetchall()
 
@@ -84,8 +84,8 @@ class Tills(Case):
     def wait_for_ledger(self):
         until(lambda: len(self.rows("office", "SELECT 1 FROM ledger")) >= sum(map(len, self.sold.values())))
 
-    def wait_until_done(self, job):
-        until(lambda: sqlite_msg.status(self.queue, job)["state"] == "done")
+    def jobs(self, topic):
+        return column(self.queue, "SELECT id FROM msg_jobs WHERE topic = ?", topic)
 
     def test_sales_and_prices_survive_an_outage_a_kill_and_a_restore(self):
         link = Proxy(self)
@@ -99,6 +99,10 @@ class Tills(Case):
         self.sell("north", 1, "tea", 120)
         self.sell("south", 1, "tea", 120)
         self.wait_for_ledger()
+
+        # This request stands for a new till whose worker has not subscribed yet.
+        sqlite_msg.send(self.queue, "till.started", {"till": "east"})
+        until(lambda: self.jobs("prices-for-east"))
 
         # The till behind the cut link sells at its old price, and its backup holds undelivered sales.
         link.down.set()
@@ -114,13 +118,18 @@ class Tills(Case):
         self.sell("south", 2, "tea", 130)
         self.assertEqual(self.rows("office", "SELECT number FROM ledger WHERE till = 'north'"), [(1,)])
 
+        # One booking fails, and the later sales must wait for its retry.
+        refuse = "BEFORE INSERT ON ledger WHEN new.number = 3 BEGIN SELECT RAISE(ABORT, 'not now'); END"
+        self.rows("office", f"CREATE TRIGGER refuse {refuse}")
         link.down.clear()
+        until(lambda: column(self.queue, "SELECT id FROM msg_runs WHERE topic = 'bookkeeping' AND outcome = 'failed'"))
+        self.rows("office", "DROP TRIGGER refuse")
         self.set_price("milk", 90)
         self.wait_for_prices()
         self.sell("north", 14, "milk", 90)
         self.wait_for_ledger()
-        until(lambda: not column(self.queue, "SELECT id FROM msg_jobs WHERE topic = 'price-lists'"))
-        until(lambda: not column(self.queue, "SELECT id FROM msg_jobs WHERE topic = 'prices-for-north'"))
+        until(lambda: not self.jobs("price-lists"))
+        until(lambda: not self.jobs("prices-for-north"))
 
         # No job is left that could bring the restored till up to date. It also uses the numbers 12 and 13 again.
         self.assertEqual(self.tills["north"].end(), 0)
@@ -133,10 +142,11 @@ class Tills(Case):
         self.wait_for_ledger()
 
         late = [{"item": "tea", "cents": 120, "version": 1}]
-        self.wait_until_done(sqlite_msg.enqueue(self.queue, "prices-for-north", late))
+        sqlite_msg.result(self.queue, sqlite_msg.enqueue(self.queue, "prices-for-north", late), PATIENCE_S * 1000)
         self.assertEqual(self.prices_of("north"), self.prices)
+        self.assertEqual(len(self.jobs("prices-for-east")), 3)  # These are the list and both later changes.
 
-        until(lambda: not column(self.queue, "SELECT id FROM msg_jobs WHERE topic = 'bookkeeping'"))
+        until(lambda: not self.jobs("bookkeeping"))
         for program in (*self.tills.values(), self.office):
             self.assertEqual(program.end(), 0)
         ledger = self.run_program(*command("FROM ledger")).splitlines()
