@@ -89,6 +89,8 @@ check_drivers() {
   need rubocop command -v rubocop
   need "php-cli php-sqlite3" php -r 'new SQLite3(":memory:");'
   need php-codesniffer command -v phpcs
+  need default-jdk-headless command -v javac
+  need maven command -v mvn
 }
 check_packages() {
   check_dist

@@ -12,6 +12,7 @@ import sys
 import termios
 import uuid
 from contextlib import closing
+from functools import partial
 
 import sqlite_msg
 from installed import MONGODB, PATIENCE_S, SOURCE, Case, column, until
@@ -246,21 +247,6 @@ class Local(CommandCase):
             self.assertEqual(self.call("doctor", "--quiet"), "")
         self.assertIn("11 topics?", self.call("pause", *"abcdefghijk", status=1))
 
-    def test_the_doctor_reports_the_outbox_while_the_server_is_away(self):
-        with socket.socket() as closed, closing(sqlite3.connect(self.folder / "till.db")) as db:
-            closed.bind(("127.0.0.1", 0))
-            target = f"mongodb://ann:hunter2@127.0.0.1:{closed.getsockname()[1]}/app?serverSelectionTimeoutMS=100"
-            sqlite_msg.load(db, target, offline=True)
-            with db:
-                sqlite_msg.enqueue(db, "sales", 1)
-            for layout in "standard", "auto":
-                process = self.start("doctor", "--target", target, "--layout", layout, file="till.db")
-                printed = b"".join(process.communicate(timeout=PATIENCE_S)).decode()
-                self.assertEqual(process.returncode, 1)
-                self.assertRegex(printed, "outbox backlog:? +1 entries")
-                self.assertIn("Warning: store: not reachable", printed)
-                self.assertNotIn("hunter2", printed)
-
     def test_looking_changes_nothing(self):
         self.add("mail", 1)
         top = self.start("top", "--json")
@@ -278,6 +264,23 @@ class Local(CommandCase):
         self.assertIn("invalid choice", self.call("jobs", "--state", "lost\n", status=2))
         self.assertIn("is not a time", self.call("jobs", "--since", "yesterday", status=2))
         self.assertNotIn("secret", self.call("jobs", "mongodb://ann:secret@localhost/app", status=2))
+
+
+class Outage(CommandCase):
+    def test_the_doctor_reports_the_outbox_while_the_server_is_away(self):
+        with socket.socket() as closed, closing(sqlite3.connect(self.folder / "till.db")) as db:
+            closed.bind(("127.0.0.1", 0))
+            target = f"mongodb://ann:hunter2@127.0.0.1:{closed.getsockname()[1]}/app?serverSelectionTimeoutMS=100"
+            sqlite_msg.load(db, target, offline=True)
+            with db:
+                sqlite_msg.enqueue(db, "sales", 1)
+            doctor = partial(self.start, "doctor", "--target", target, file="till.db")
+            for process in doctor(), doctor("--layout", "auto"):
+                printed = b"".join(process.communicate(timeout=PATIENCE_S)).decode()
+                self.assertEqual(process.returncode, 1)
+                self.assertRegex(printed, "outbox backlog:? +1 entries")
+                self.assertIn("Warning: store: not reachable", printed)
+                self.assertNotIn("hunter2", printed)
 
 
 class MongoDB(Local):

@@ -67,11 +67,14 @@ def known_tests():
     return re.findall(r"^ *Test +#\d+: (\S+)$", listed.stdout, re.MULTILINE)
 
 
+EXAMPLES = ["examples/bus/README.md", "examples/tills/README.md"]
+
+
 class Links(unittest.TestCase):
     maxDiff = None
 
     def setUp(self):
-        self.texts = {page: read(page) for page in [*pages(), "CHANGELOG.md", "examples/bus/README.md"]}
+        self.texts = {page: read(page) for page in [*pages(), "CHANGELOG.md", *EXAMPLES]}
 
     def test_no_link_is_dead(self):
         found = [dead(link, page, self.texts) for page, text in self.texts.items() for link in LINK.findall(prose(text))]

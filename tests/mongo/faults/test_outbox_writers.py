@@ -151,6 +151,28 @@ class Writers(OwnServer):
             self.assertEqual(job["value"], value)
             self.other.rows("SELECT msg_ack(?)", job["id"])
 
+    def test_the_commits_order_a_shared_group_whenever_its_sends_were_made(self):
+        self.other.rows("INSERT INTO msg_subscriptions(name, topic) VALUES ('ledger', 'sale')")
+        for function, topic in ("msg_enqueue", "ledger"), ("msg_send", "sale"):
+            self.stall("update", namespace=f"{self.database}.msg_keys")
+            workers = [self.worker(None, {"offline": True}) for _ in range(3)]
+            for value in 2, 1, 0:
+                workers[value].rows("BEGIN")
+                workers[value].rows(f"SELECT {function}(?, ?, json_object('group', 'g'))", topic, value)
+                clock.advance(1000)
+            for worker in workers:
+                worker.rows("COMMIT")
+            for worker in workers:
+                worker.kill()
+            self.fail_point("off")
+            clock.advance(1000)
+            before = self.transactions()
+            self.assertEqual(self.db().one("SELECT msg_flush()"), 0)
+            self.assertEqual((self.transactions() - before)["deliveries"], 1)
+            taken = [self.other.rows("SELECT value, msg_ack(id, token) FROM msg_claim('ledger')") for _ in workers]
+            self.assertEqual(taken, [[(value, 1)] for value in range(3)])
+            self.dbs[-1].close()
+
     def test_sets_are_delivered_writer_by_writer(self):
         for options in '{"part_of": "s"}', '{"wait_for": "s"}':
             with self.subTest(options):
