@@ -2,7 +2,6 @@
 
 import io
 import json
-import os
 import sqlite3
 from contextlib import redirect_stdout
 from unittest import mock

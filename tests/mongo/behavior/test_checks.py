@@ -81,7 +81,7 @@ class Checks(Case):
         attaching.execute("SELECT msg_open('local')")
         for each in db.con, local, attaching:
             (entries, count), (age, seconds) = [item for item in others(each).items() if host in item[0]]
-            self.assertRegex(entries, rf'^msg_outbox_other_entries{{queue="msg",destination="[^@]*{host}/app#\w+#msg"}}')
+            self.assertRegex(entries, rf'^msg_outbox_other_entries{{queue="msg",destination="{host}/app#\w+#msg"}}')
             self.assertEqual(age, entries.replace("_entries", "_oldest_age_seconds"))
             self.assertEqual((count, seconds >= 3600), (2, True))
 

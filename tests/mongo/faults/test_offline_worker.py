@@ -9,6 +9,7 @@ AWAY = {"ok": 0, "code": 91, "codeName": "ShutdownInProgress", "errmsg": "The se
 WRITES = "INSERT INTO app VALUES (msg_enqueue('next', :value))"
 SENDS = "SELECT msg_enqueue('next', :value)"
 ACKS_FIRST = "SELECT msg_ack(:id, :token); SELECT msg_enqueue('next', :value)"
+ACK = "INSERT INTO msg_acks(id, token, allow_lapsed) VALUES (?, ?, ?)"
 LEASE_MS = 600_000
 
 
@@ -32,7 +33,8 @@ class OfflineWorker(Case):
             if text.removeprefix("-- ") == moment and not taken:
                 clock.advance(LEASE_MS + 1)
                 second.start(*work(sql))
-                taken.append(until(lambda: self.reader.column("SELECT attempts FROM msg_jobs WHERE topic = 't'") != [1]))
+                attempts = "SELECT attempts FROM msg_jobs WHERE topic = 't'"
+                taken.append(until(lambda: self.reader.column(attempts) != [1]))
 
         first.con.set_trace_callback(pause)
         done = first.one(*work(sql, run="SELECT 'before the transaction'"))
@@ -74,7 +76,7 @@ class OfflineWorker(Case):
             job = db.claim("t", LEASE_MS)
             db.rows("CREATE VIRTUAL TABLE IF NOT EXISTS temp.msg_acks USING msg_acks")
             db.rows(begin)
-            db.rows("INSERT INTO msg_acks(id, token, allow_lapsed) VALUES (?, ?, ?)", job["id"], job["token"], allow_lapsed)
+            db.rows(ACK, job["id"], job["token"], allow_lapsed)
             outage = link.refuse(lambda command: True, AWAY)
             db.rows("COMMIT")
             outage.end()

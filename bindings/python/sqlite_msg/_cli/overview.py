@@ -199,7 +199,9 @@ def _open_for_doctor(arguments: argparse.Namespace) -> admin.Database:
             raise
         output.note(str(error))
     # Only the server knows the layout. With the wrong one, the entries show as those of another queue.
-    return open_queue(arguments, offline=True, **({"layout": "standard"} if arguments.layout == "auto" else {}))
+    if arguments.layout == "auto":
+        arguments.layout = "standard"
+    return open_queue(arguments, offline=True)
 
 
 def doctor(arguments: argparse.Namespace) -> int:
