@@ -11,7 +11,7 @@ const spec = JSON.parse(process.argv[2]);
 function connect() {
   const db = open(spec.file);
   db.exec("PRAGMA busy_timeout = 120000");
-  msg.load(db, spec.target);
+  msg.load(db, spec.target, spec.settings);
   return db;
 }
 
@@ -68,6 +68,7 @@ const BEFORE_TRANSACTION = {
   outage: linger,
   signal: (job) => msg.signal(other, job.id, "go"),
   step: (job) => job.step("charge", async () => charge(job)),
+  taken_step: (job) => job.step("send", async () => () => IN_TRANSACTION.send_taken(job)),
   noted_step: (job) => BEFORE_TRANSACTION.step(job).then(note),
   partial_step: (job) => job.step("pages", async () => (await awaitSignal(job)) && write),
   unstorable_step: (job) => job.step("tags", async () => new Set([1])),
@@ -90,6 +91,7 @@ const IN_TRANSACTION = {
   write,
   effect,
   send: (job) => void msg.enqueue(db, `${spec.topic}.out`, job.value),
+  send_taken: (job) => void msg.enqueue(db, `${spec.topic}.out`, job.value, { id: job.id }),
   violate: () => void db.exec("INSERT INTO child VALUES (1)"),
   sleep: () => void block(110), // This exceeds the scenarios' timeouts.
   linger,

@@ -32,7 +32,7 @@ worker, snoozed, cancelled = None, [], []
 def connect(**how):
     db = sqlite3.connect(spec["file"], timeout=60, **how)
     db.execute("PRAGMA foreign_keys = on")
-    msg.load(db, spec["target"])
+    msg.load(db, spec["target"], **spec["settings"])
     return db
 
 
@@ -164,6 +164,9 @@ def use_job(step, job, real, db):
         effect(job)
         real.before_commit(lambda: take_step("write", job, db))
 
+    def send_taken():
+        real.before_commit(lambda: take_step("send_taken", job, db))
+
     def stop_early():
         await_signal(real)
         real.before_commit(lambda: take_step("write", job, db))
@@ -194,6 +197,7 @@ def use_job(step, job, real, db):
 
     actions = {
         "step": lambda: real.step("charge", charge),
+        "taken_step": lambda: real.step("send", send_taken),
         "noted_step": lambda: noted(real.step("charge", charge)),
         "partial_step": lambda: real.step("pages", stop_early),
         "unstorable_step": lambda: real.step("tags", lambda: {1}),
@@ -219,6 +223,7 @@ def take_step(step, job, db, real=None):
     actions = {
         "write": lambda: db.execute("INSERT INTO done VALUES (?)", [job.value]),
         "send": lambda: msg.enqueue(db, f"{topic}.out", job.value),
+        "send_taken": lambda: msg.enqueue(db, f"{topic}.out", job.value, id=job.id),
         "violate": lambda: db.execute("INSERT INTO child VALUES (1)"),
         "fail": lambda: throw(ValueError("boom")),
         "reject": lambda: throw(msg.Reject("card declined")),
@@ -330,7 +335,7 @@ def django_task(name):
     job = current_job()
     plain = PlainJob(name, job.id, job.token)
     steps = steps_of(plain)
-    in_transaction = {"write", "send", "violate", "linger"} | ({"fail"} if "linger" in steps else set())
+    in_transaction = {"write", "send", "send_taken", "violate", "linger"} | ({"fail"} if "linger" in steps else set())
     for step in steps:
         result = None
         if step == "await_signal":
@@ -349,7 +354,7 @@ def work_with_django():
 
     queue, options = topic.removeprefix("django."), spec["options"]
     os.environ["MSG_TARGET"] = spec["target"]
-    os.environ["MSG_OPTIONS"] = json.dumps({"lease_ms": options.get("lease_ms", "30s")})
+    os.environ["MSG_OPTIONS"] = json.dumps({"lease_ms": options.get("lease_ms", "30s"), **spec["settings"]})
     database = {"ENGINE": "django.db.backends.sqlite3", "NAME": spec["file"]}
     settings.configure(
         INSTALLED_APPS=["sqlite_msg.django"],
@@ -376,7 +381,7 @@ def work_with_celery():
 
     app, done = Celery(broker=f"sqlitemsg:///{spec['file']}"), []
     app.conf.update(task_acks_late=True, task_default_queue=topic, worker_enable_remote_control=False)
-    app.conf.broker_transport_options = {"target": spec["target"], **spec["options"]}
+    app.conf.broker_transport_options = {"target": spec["target"], **spec["options"], **spec["settings"]}
 
     @app.task(bind=True)
     def run(self):

@@ -50,7 +50,7 @@ class Scenario:
     def run(self):
         with closing(sqlite3.connect(self.path)) as self.db:
             self.db.executescript("PRAGMA journal_mode = wal; CREATE TABLE done(value)")
-            msg.load(self.db, self.case.proxy.target)
+            msg.load(self.db, self.case.proxy.target, failed_commit=self.case.failed_commit)
             with self.db:
                 msg.enqueue(self.db, self.name, 1, max_attempts=1)
             self.db.set_trace_callback(self.trace)
@@ -65,6 +65,7 @@ class Scenario:
 
 class MongoDB(Case):
     target = MONGODB
+    failed_commit = "rollback"
 
     def setUp(self):
         super().setUp()
@@ -97,12 +98,17 @@ class MongoDB(Case):
                     self.proxy.down.clear()
 
         calls, pings = [], []
-        self.target = self.proxy.target
-        db = self.connect(isolation_level=None)
+        db = self.enterContext(closing(sqlite3.connect(self.folder / "shop.db", isolation_level=None)))
+        msg.load(db, self.proxy.target, failed_commit=self.failed_commit)
         msg.enqueue(db, "repeated", 1, max_attempts=1)
         db.set_trace_callback(trace)
         self.assertEqual(msg.Worker(db, "repeated", calls.append, idle_ms=0, lease_ms="1h").run(), 1)
         self.assertEqual((len(calls), column(db, "SELECT state FROM msg_jobs WHERE topic = 'repeated'")), (1, []))
+
+
+@needs("slow")
+class KeepingFailedCommits(MongoDB):
+    failed_commit = "keep"
 
 
 TASKS = """

@@ -26,9 +26,11 @@ def driver_error(error: BaseException | None) -> sqlite3.Error | None:
 
 
 def result_code(error: sqlite3.Error) -> int:
-    """Return SQLite's primary result code."""
-    if code := getattr(error, "sqlite_errorcode", None):
-        return int(code) & 0xFF
+    """Return SQLite's primary result code, as it is without the setting failed_commit."""
+    code = int(getattr(error, "sqlite_errorcode", None) or 0) & 0xFF
+    # With 'keep', any COMMIT that the extension fails has the code BUSY, and only its own code tells the cause.
+    if code and not (code == BUSY and engine_code(error)):
+        return code
     return next((code for code, text in _TEXTS.items() if re.match(text, str(error))), ERROR)
 
 

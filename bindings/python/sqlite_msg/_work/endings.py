@@ -131,7 +131,9 @@ def _delay_ms(snooze: Snooze) -> int:
 
 def _is_fault_of_queue(db: sqlite3.Connection, error: sqlite3.Error) -> bool:
     """Tell whether the queue's own file is as full, damaged or read-only as `error` says."""
-    code = getattr(error, "sqlite_errorcode", None) or errors.result_code(error)
+    code = errors.result_code(error)
+    if (extended := getattr(error, "sqlite_errorcode", None) or 0) & 0xFF == code:
+        code = extended
     with suppress(sqlite3.Error):  # In doubt, the fault is the job's.
         return query(db, "SELECT msg_file_fault(?)", code) == [(1,)]
     return False

@@ -11,6 +11,7 @@ from typing import Any, TypeVar, cast
 from weakref import WeakValueDictionary
 
 from .._client.connection import LEGACY_TRANSACTION_CONTROL, query
+from .._client.errors import driver_error, engine_code
 
 T = TypeVar("T")
 
@@ -21,9 +22,17 @@ _DEFAULT_BUSY_MS = 5000  # This is the busy timeout of sqlite3.connect().
 _numbers = itertools.count(1)
 
 
-def commit(db: sqlite3.Connection) -> None:
-    if db.in_transaction:
-        query(db, "COMMIT")
+def commit(db: sqlite3.Connection, how: Callable[[], object] | None = None) -> None:
+    """Commit, by a framework's `how` if it is given. Only a locked file leaves the transaction open."""
+    try:
+        if how:
+            how()
+        elif db.in_transaction:
+            query(db, "COMMIT")
+    except Exception as error:
+        if (cause := driver_error(error)) and engine_code(cause) not in (None, "BUSY"):
+            rollback(db)  # SQLite has done this already, unless the setting failed_commit is 'keep'.
+        raise
 
 
 def rollback(db: sqlite3.Connection) -> None:

@@ -31,7 +31,7 @@ from .._work.endings import Outcome
 from .._work.loops import HandlerLoop, outcome_of
 from .._work.scopes import Scope
 from .._work.state import RunState
-from .._work.transaction import waiting_half_a_lease
+from .._work.transaction import commit, waiting_half_a_lease
 from . import _api
 from ._admins import configure_worker_logging
 from ._asgiref import awaiting_on
@@ -263,8 +263,9 @@ def declare(backend: Backend) -> None:
 
 def _commit_unless_atomic(backend: Backend) -> None:
     """Commit our own writes in a project that has turned AUTOCOMMIT off."""
-    if not connections[backend.database].in_atomic_block:
-        connections[backend.database].commit()
+    connection = connections[backend.database]
+    if not connection.in_atomic_block:
+        commit(connection.connection, connection.commit)
 
 
 def work(alias: str, queues: Sequence[str], options: dict[str, Any], child: Child) -> None:
