@@ -157,6 +157,21 @@ class RubyWorker(WorkerCase):
         self.assert_stored("quick")
         self.assertEqual(self.log.read_text(), "")
 
+    def test_a_failed_commit_is_reported_and_retried(self):
+        if self.target == "local":
+            self.skipTest("The extension fails a COMMIT only on MongoDB.")
+        taken = sqlite_msg.enqueue(self.db, "other", None)
+        send = f"INSERT INTO msg_jobs(topic, id) VALUES ('other', '{taken}')"
+        self.db.execute(f"CREATE TRIGGER refuse AFTER INSERT ON checksums WHEN new.path <> 'quick' BEGIN {send}; END")
+        refused = self.enqueue(self.upload("refused"))
+        self.start_worker()
+        self.wait_for_failure(refused, "msg: EXISTS:")
+        self.assertEqual(self.attempts_when_done(self.enqueue(self.upload("quick"))), 1)
+        self.assert_stored("quick")
+        self.db.execute("DROP TRIGGER refuse")
+        self.assertGreater(self.attempts_when_done(refused), 1)
+        self.assert_stored("quick", "refused")
+
     def test_a_locked_file_costs_no_attempt(self):
         job = self.enqueue("slow")
         with self.worker_in_job("slow", busy_timeout_ms=100):
