@@ -11,7 +11,7 @@ from django.db import connections, transaction
 from .._client.connection import query
 from .._work.attempt import Attempt
 from .._work.steps import Steps
-from .._work.transaction import TAKE_WRITE_LOCK, commit
+from .._work.transaction import TAKE_WRITE_LOCK
 from ._database import in_transaction_of_task, queue_connection
 
 T = TypeVar("T")
@@ -49,7 +49,7 @@ class DjangoSteps(Steps):
             query(self._connection(), TAKE_WRITE_LOCK)
             yield
         if not connection.in_atomic_block:
-            commit(connection.connection, connection.commit)  # The project may have turned AUTOCOMMIT off.
+            connection.commit()  # The project may have turned AUTOCOMMIT off.
 
     def _undo(self) -> None:
         if not connections[self._alias].in_atomic_block:
