@@ -105,8 +105,7 @@ static int note(void *arg, const bson_t *doc, msg_err *err) {
 }
 
 static int look(msg_mongo_session *s, msg_mongo_use *u, struct due *d, msg_err *err) {
-  msg_auto_bson *filter = MSG_BSON({"$or": [{"sq.until": {"$lte": Date(d->now_ms)}},
-                                            {"delete_at": {"$lte": Date(d->now_ms)}}]});
+  msg_auto_bson *filter = msg_mongo_due_filter(d->now_ms);
   msg_auto_bson *opts = MSG_BSON({"limit": Long(BATCH), "projection": {
     "topic": 1, "delete_at": 1, "sq.state": 1, "sq.until": 1, "sq.lease": 1, "sq.at": 1,
     "sq.group": 1, "processed_by": 1, "name": 1, "sender": 1, "recipients": 1, "exclusive": 1,
@@ -257,7 +256,7 @@ static int move(msg_mongo_session *s, msg_mongo_use *u, struct due *d, msg_err *
   d->affected.ids = d->back.at;
   d->affected.n = d->ends_claims ? d->back.n : 0; /* A member may have died. */
   if (rc == MSG_OK)
-    rc = msg_mongo_groups_report(s, u, msg_mongo_follow_up(s, u, &d->affected, err), err);
+    rc = msg_mongo_groups_drop_refusal(s, u, msg_mongo_follow_up(s, u, &d->affected, err), err);
   if (rc == MSG_OK && d->settled.n)
     rc = note_settled(s, u, &d->settled, err);
   return rc;
@@ -328,11 +327,11 @@ static int tend_groups(msg_mongo_session *s, msg_mongo_use *u, int *moved, msg_e
   if (!p)
     return msg_err_nomem(err);
   if (is_turn(s, &p->passed, PASS_MS, false)) {
-    rc = msg_mongo_groups_report(s, u, msg_mongo_groups_pass(s, u, moved, err), err);
+    rc = msg_mongo_groups_drop_refusal(s, u, msg_mongo_groups_pass(s, u, moved, err), err);
     end_turn(s, &p->passed, LONGEST_MS);
   }
   if (rc == MSG_OK && is_turn(s, &p->repaired, REPAIR_MS, false)) {
-    rc = msg_mongo_groups_report(s, u, msg_mongo_groups_repair(s, u, err), err);
+    rc = msg_mongo_groups_drop_refusal(s, u, msg_mongo_groups_repair(s, u, err), err);
     end_turn(s, &p->repaired, LONGEST_MS);
   }
   return rc;
