@@ -91,7 +91,8 @@ int msg_doctor_unfinished_move(msg_session *session, msg_doctor_fn fn, void *arg
 int msg_doctor_left_in_file(msg_connection *c, msg_doctor_fn fn, void *arg, msg_err *err) {
   static const char MOVE[] =
       "nodes on MongoDB do not see them: move them with migrate_big_bang.sql, and let "
-      "a worker with the target 'local' and run_schedules false finish what cannot move";
+      "a worker with the target 'local' and run_schedules false finish what cannot move. "
+      "If new ones appear, a connection has not called msg_open";
   static const struct {
     const char *item, *table, *condition, *advice;
   } KINDS[] = {

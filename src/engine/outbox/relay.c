@@ -16,7 +16,7 @@
 #define CLOSE_MS         1000 /* a close waits this long for the backlog to drain */
 #define STOP_MS          100  /* and this long for a delivery under way */
 #define LASTING_FAILURES 5
-#define FIRST_BATCHES    64 /* A relay may start with the backlog of an outage, so it begins small. */
+#define FIRST_BATCHES    64 /* A new relay begins with this many, as it may find a backlog. */
 #define WRITERS_MAX      32 /* One transaction delivers the batches of at most this many writers. */
 
 struct msg_relay {
@@ -68,7 +68,7 @@ static bool is_own(const msg_relay *r, const msg_oid *writer) {
 }
 
 /* Tells whether the waiting batches of different writers may share a transaction. Only settlements
- * and sends without a set may, because other writes rely on what their process knows about the queue. */
+ * and sends without a set may. Other writes rely on what their process knows about the queue. */
 static bool can_combine_locked(const msg_relay *r) {
   return msg_store_has(r->store, MSG_CAP_WHOLE) &&
          r->backlog.waiting.first->serial > r->backlog.complex_serial;
