@@ -191,7 +191,8 @@ typedef struct msg_unit {
   size_t signal_count;
   const msg_receipt *receipt; /* NULL unless the unit comes from the outbox */
   /* The caller can repeat the unit in parts. Apply then gives MSG_TOOBIG if the jobs of its events
-   * do not fit into one transaction, instead of making them afterwards. */
+   * do not fit into one transaction, instead of making them afterwards. It also does not repeat
+   * an upload whose connection has failed. */
   bool is_divisible;
   bool reached;   /* out of a failed apply: something of it may be in the store all the same.
                  * In an undo it says that the call has timed out. */

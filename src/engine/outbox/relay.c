@@ -67,7 +67,7 @@ static bool is_own(const msg_relay *r, const msg_oid *writer) {
   return msg_oid_cmp(writer, &r->backlog.writer) == 0;
 }
 
-/* Tells whether the waiting batches of different writers may share a transaction. Only settlements
+/* Tells whether all waiting batches may share a transaction with other writers. Only settlements
  * and sends without a set may. Other writes rely on what their process knows about the queue. */
 static bool can_combine_locked(const msg_relay *r) {
   return msg_store_has(r->store, MSG_CAP_WHOLE) &&
@@ -87,12 +87,12 @@ static bool is_left_to_writer_locked(msg_relay *r) {
   return age_ms >= 0 && age_ms < MSG_ABANDONED_MS && now_ms - r->left_since_ms < OTHERS_MS;
 }
 
-/* Finds or adds the receipt of the row's writer. Returns NULL if `most` others are there. */
-static msg_receipt *receipt_for(delivery *d, const msg_outbox_row *row, size_t most) {
+/* Finds or adds the receipt of the row's writer. Returns NULL if there is no room. */
+static msg_receipt *receipt_for(delivery *d, const msg_outbox_row *row) {
   for (size_t i = 0; i < d->writers; i++)
     if (msg_oid_cmp(&d->receipts[i].writer, &row->writer) == 0)
       return &d->receipts[i];
-  if (d->writers == most)
+  if (d->writers == WRITERS_MAX)
     return NULL;
   msg_receipt *receipt = &d->receipts[d->writers++];
   *receipt = (msg_receipt){.writer = row->writer, .first = row->batch};
@@ -123,14 +123,25 @@ static bool joins_sends(const delivery *d, const msg_outbox_row *last, const msg
          row->created_ms == last->created_ms && msg_record_step_id(row->body, row->size, &job);
 }
 
+/* The rows of one transaction are adjacent, and have the same writer and time. A set's hold covers
+ * them all, so the settlement of a member must not go with another writer's batches either. */
+static bool is_plain_transaction(const msg_entry *first) {
+  for (const msg_entry *e = first; e && e->row.created_ms == first->row.created_ms &&
+                                   msg_oid_cmp(&e->row.writer, &first->row.writer) == 0;
+       e = e->next)
+    if (!msg_record_is_plain(e->body, e->row.size))
+      return false;
+  return true;
+}
+
 static void gather_locked(const msg_relay *r, const msg_entry *entry, delivery *d) {
   d->first = entry->row;
   d->batches = 1;
-  msg_receipt *receipt = receipt_for(d, &entry->row, 1);
+  msg_receipt *receipt = receipt_for(d, &entry->row);
   receipt->last = entry->row.batch;
   receipt->retry = msg_backlog_refusal_locked(&r->backlog, &entry->row) != NULL;
   bool single = receipt->retry || entry->serial <= r->single_until;
-  size_t most = can_combine_locked(r) && entry->serial > r->separate_until ? WRITERS_MAX : 1;
+  bool may_mix = msg_store_has(r->store, MSG_CAP_WHOLE) && entry->serial > r->separate_until;
   /* A unit keeps only the first send of a key, so it must not reach past a key's window. */
   int64_t keys_until_ms = MSG_NEVER;
   int64_t now_ms = msg_clock_now_ms(), newest_ms = r->backlog.last_created_ms;
@@ -144,13 +155,16 @@ static void gather_locked(const msg_relay *r, const msg_entry *entry, delivery *
       bool full = d->n >= MSG_BATCH_RECORDS || bytes >= MSG_BATCH_BYTES ||
                   topics.n == MSG_BATCH_TOPICS || row->created_ms - ahead_ms >= keys_until_ms ||
                   d->batches >= msg_retry_most_parts(&r->retry);
+      bool mixes = d->writers > 1 || msg_oid_cmp(&row->writer, &receipt->writer) != 0;
       if (single || (full && !joins_sends(d, &last->row, row)) ||
-          !(receipt = receipt_for(d, row, most)))
+          (mixes && !(may_mix && is_plain_transaction(entry))) || !(receipt = receipt_for(d, row)))
         return;
       receipt->last = row->batch;
       d->batches++;
     }
     d->last_serial = entry->serial;
+    may_mix = may_mix && (entry->serial > r->backlog.complex_serial ||
+                          msg_record_is_plain(row->body, row->size));
     if (msg_grow(&d->records, &d->cap, d->n + 1, sizeof *d->records) != MSG_OK) {
       msg_err_nomem(&d->error);
       return;

@@ -63,6 +63,10 @@ static int work(msg_mongo_session *s, msg_mongo_use *u, void *arg, msg_err *err)
   if (rc == MSG_OK && receipt && !u->attempt.session)
     rc = msg_mongo_outbox_receipt_write(s, u, receipt, err);
   a->worked = a->worked || rc == MSG_OK; /* An earlier run may have committed. */
+  /* A link that has dropped during this upload may do so again, so the caller sends less. */
+  if (rc != MSG_OK && a->unit->is_divisible && u->attempt.session &&
+      mongoc_client_session_get_dirty(u->attempt.session))
+    u->attempt.again = false;
   return rc;
 }
 

@@ -10,9 +10,9 @@ HELD = {"dispatch": "concurrent", "dispatch_delay_ms": 60000}
 
 
 class Narrow(Between):
-    """An insert of more than `most_jobs` takes longer than any timeout, and never arrives."""
+    """An insert of more than `most_jobs` never arrives. By default, it takes longer than any timeout."""
 
-    most_jobs = 1000
+    most_jobs, delay_ms = 1000, 100000
 
     def __init__(self, host):
         super().__init__(host)
@@ -24,7 +24,7 @@ class Narrow(Between):
         self.limits_ms.append(struct.unpack_from("<i", command.body.partition(b"maxTimeMS\0")[2])[0])
         self.sizes.append(command.size // JOB_BYTES)
         if self.sizes[-1] > self.most_jobs:
-            clock.skip(100000)
+            clock.skip(self.delay_ms)
             raise OSError("The link drops this connection.")
 
 
@@ -66,6 +66,17 @@ class DeliveryTimeouts(OwnServer):
         outage.end()
         self.assert_stored(41)
         self.assertEqual(self.narrow.sizes, [1, 4, 10, 22, 3])
+
+    def test_an_upload_that_loses_its_connection_is_not_repeated_whole(self):
+        node = self.db("n", {"offline": True, "write_timeout_ms": 600000})
+        self.narrow.most_jobs, self.narrow.delay_ms = 4, 0
+        first = self.hold("insert")
+        self.enqueue(node, [0])
+        first.arrived()
+        self.enqueue(node, range(1, 9))
+        first.release()
+        self.assert_stored(9)
+        self.assertEqual(self.narrow.sizes, [1, 8, 1, 4, 3])
 
     def test_a_new_relay_does_not_take_a_whole_backlog_at_once(self):
         outage = self.narrow.refuse(lambda command: True, AWAY)

@@ -184,6 +184,13 @@ class Writers(OwnServer):
                 inserts = self.profile({"command.insert": "msg"})
                 self.assertEqual([insert["ninserted"] for insert in inserts], [1, 1])
 
+    def test_a_set_does_not_keep_the_batches_before_it_from_sharing(self):
+        self.abandon(("a", 1), ("b", 2), ("a", 3), ("b", 4, '{"part_of": "s"}'), ("a", 5), ("b", 6))
+        with self.profiling():
+            self.assertEqual(self.db().one("SELECT msg_flush()"), 0)
+        self.assertEqual([insert["ninserted"] for insert in self.profile({"command.insert": "msg"})], [3, 1, 2])
+        self.assertEqual(self.stored(), [1, 2, 3, 4, 5, 6])
+
     def test_a_kill_during_the_shared_transaction_loses_and_repeats_nothing(self):
         for step in "update", "insert", "commitTransaction":
             with self.subTest(step):
