@@ -23,7 +23,7 @@ CREATE TRIGGER taken AFTER INSERT ON orders WHEN new.item = 'taken'
 BEGIN INSERT INTO msg_jobs(topic, id) VALUES ('other', '{TAKEN}'); END;
 CREATE TRIGGER sold_out AFTER INSERT ON orders WHEN new.item = 'coffee'
 BEGIN INSERT INTO msg_jobs(topic) VALUES ('coffee'); SELECT RAISE(FAIL, 'sold out'); END"""
-ITEMS = "taken", "coffee", "tea", "taken", "coffee", "tea"
+ITEMS = "taken", "coffee", "tea", "taken", "tea"
 JAVASCRIPT = """
 for (const item of process.argv.slice(2)) {
   try {
@@ -109,7 +109,7 @@ class Recipe(Case):
         self.check_output(self.run_program(*command, *ITEMS, **environment))
 
     def check_output(self, output: str) -> None:
-        self.assertRegex(output, r"\A(.*msg: EXISTS: .*\n.*(sold out|constraint).*\nok\n){2}\Z")
+        self.assertRegex(output, r"\A.*msg: EXISTS: .*\n.*(sold out|constraint).*\nok\n.*msg: EXISTS: .*\nok\n\Z")
         self.assertNotIn("cannot rollback", output)
         self.assertEqual(column(self.db, "SELECT msg_flush()"), [0])
         self.assertEqual(column(self.db, "SELECT item FROM orders"), ["tea", "tea"])

@@ -26,7 +26,7 @@ DJANGO = """
 import os, sqlite_msg
 from django.db import connection, transaction
 
-for item in "taken", "undone", "tea":
+for item in "taken", "undone", "taken", "tea":
     try:
         with transaction.atomic():
             connection.cursor().execute("INSERT INTO orders VALUES (%s)", [item])
@@ -78,6 +78,8 @@ class Drivers(Shop):
     def check(self, place_order: Callable[[str], object]) -> None:
         self.assertRaisesRegex(Exception, "msg: EXISTS:", place_order, "taken")
         self.assertRaises(LookupError, place_order, "undone")
+        self.assertRaisesRegex(Exception, "msg: EXISTS:", place_order, "taken")
+        self.db.executescript("BEGIN IMMEDIATE; ROLLBACK")  # The failed transaction has freed the write lock.
         place_order("tea")
         self.assert_stored("tea")
 
@@ -112,10 +114,19 @@ class Drivers(Shop):
                 self.enqueue(session, item)
                 session.commit()
 
+        def place_order_on_connection(item: str) -> None:
+            with engine.connect() as connection:
+                connection.execute(text(INSERT), {"item": item})
+                self.enqueue(connection, item)
+                connection.commit()
+
         engine = create_engine(f"sqlite:///{self.path}", connect_args=how, pool_size=1)
         self.addCleanup(engine.dispose)
         msg.load(engine, self.target, failed_commit=self.failed_commit)
         self.check(place_order)
+        self.db.executescript("DELETE FROM orders")
+        self.db.execute("DELETE FROM msg_jobs WHERE topic = ?", [self.topic])
+        self.check(place_order_on_connection)
 
     def check_aiosqlite(self, **how: object) -> None:
         async def connect() -> aiosqlite.Connection:
@@ -171,9 +182,10 @@ class Drivers(Shop):
 
     def test_an_async_engine(self) -> None:
         async def place_order(item: str) -> None:
-            async with engine.begin() as connection:
+            async with engine.connect() as connection:
                 await connection.execute(text(INSERT), {"item": item})
                 await connection.run_sync(self.enqueue, item)
+                await connection.commit()
 
         loop, engine = self.enterContext(asyncio.Runner()), create_async_engine(f"sqlite+aiosqlite:///{self.path}")
         self.addCleanup(lambda: loop.run(engine.dispose()))
@@ -182,7 +194,7 @@ class Drivers(Shop):
 
     def test_django(self) -> None:
         output = self.manage("shell", "-v0", "-c", DJANGO, TOPIC=self.topic, taken=self.taken)
-        self.assertRegex(output, r"\Amsg: EXISTS: .*\nundone\n\Z")
+        self.assertRegex(output, r"\Amsg: EXISTS: .*\nundone\nmsg: EXISTS: .*\n\Z")
         self.assert_stored("tea")
 
     def manage(self, *arguments: str, **environment: str) -> str:
@@ -193,6 +205,17 @@ class Drivers(Shop):
 
 class DriversWithKeep(Drivers):
     failed_commit = "keep"
+
+    def test_sqlalchemy_keeps_its_transaction_after_an_error_in_a_later_row(self) -> None:
+        engine = create_engine(f"sqlite:///{self.path}")
+        self.addCleanup(engine.dispose)
+        msg.load(engine, self.target, failed_commit="keep")
+        with engine.begin() as connection:
+            connection.execute(text(INSERT), {"item": "tea"})
+            rows = connection.execute(text("SELECT msg_duration_ms(value) FROM json_each(json_array(1, 2, 'x'))"))
+            self.assertRaisesRegex(Exception, "msg: INVALID:", rows.fetchall)
+            self.enqueue(connection, "tea")
+        self.assert_stored("tea")
 
     def test_a_step_in_a_django_project_without_autocommit(self) -> None:
         (self.folder / "sending.py").write_text(DJANGO_STEP)

@@ -40,6 +40,11 @@ def engine_code(error: BaseException) -> str | None:
     return found[1] if found else None
 
 
+def forbids_commit(error: BaseException) -> bool:
+    """Tell whether the extension has failed a commit for good, which a locked file has not."""
+    return (cause := driver_error(error)) is not None and engine_code(cause) not in (None, "BUSY")
+
+
 def is_json_too_deep(error: sqlite3.Error, placeholder: str) -> bool:
     """Tell whether an INSERT into one of our tables has failed in json(?). Any other failure has a code of its own."""
     return placeholder != "?" and not engine_code(error) and result_code(error) == ERROR

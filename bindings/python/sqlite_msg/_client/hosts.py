@@ -7,6 +7,7 @@ from contextlib import AbstractContextManager, nullcontext, suppress
 from contextvars import copy_context
 from typing import TYPE_CHECKING, Any, Protocol, TypeAlias, TypeVar, cast
 
+from .errors import forbids_commit
 from .private_names import require
 
 if TYPE_CHECKING:
@@ -153,9 +154,16 @@ def prepare_connections(engine: Any, prepare: Callable[[sqlite3.Connection], Non
             _call_with_driver(driver, prepare)
             record.info[prepare] = True
 
+    def on_error(context: Any) -> None:
+        """SQLAlchemy takes a failed commit for the end of its transaction, which failed_commit='keep' leaves open."""
+        is_commit = context.connection is not None and context.statement is None and context.execution_context is None
+        if is_commit and forbids_commit(context.original_exception):
+            roll_back(context.connection.connection)
+
     engine = getattr(engine, "sync_engine", engine)
     _require_sqlite(engine)
     event.listen(engine, "checkout", on_checkout)
+    event.listen(engine, "handle_error", on_error)
 
 
 def is_engine(host: object) -> bool:

@@ -11,7 +11,7 @@ from typing import Any, TypeVar, cast
 from weakref import WeakValueDictionary
 
 from .._client.connection import LEGACY_TRANSACTION_CONTROL, query
-from .._client.errors import driver_error, engine_code
+from .._client.errors import forbids_commit
 
 T = TypeVar("T")
 
@@ -30,7 +30,7 @@ def commit(db: sqlite3.Connection, how: Callable[[], object] | None = None) -> N
         elif db.in_transaction:
             query(db, "COMMIT")
     except Exception as error:
-        if (cause := driver_error(error)) and engine_code(cause) not in (None, "BUSY"):
+        if forbids_commit(error):
             rollback(db)  # SQLite has done this already, unless the setting failed_commit is 'keep'.
         raise
 
