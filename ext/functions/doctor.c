@@ -121,7 +121,7 @@ static int tell_unattended_outbox(void *arg, const msg_destination *destination,
            destination->name);
   return tell(arg, "outbox of another queue", text,
               "only a node with these hosts, this database, layout and queue delivers them: open "
-              "one on this file");
+              "one on this file, or if the server has moved, update msg_store_outbox.destination");
 }
 
 static msg_lock_probe stays_locked;
@@ -340,8 +340,10 @@ static int tell_store(struct examination *x, msg_err *err) {
     rc = tell_outbox_file(x, err);
   if (rc == MSG_OK && x->o->channel)
     rc = msg_doctor_left_in_file(x->c, x->fn, x->arg, err);
-  if (rc == MSG_OK)
-    rc = msg_connection_call(x->c, x->o, MSG_CALL_READ, &call, err);
+  if (rc == MSG_OK &&
+      (rc = msg_connection_call(x->c, x->o, MSG_CALL_READ, &call, err)) == MSG_AUTH &&
+      x->o->channel) /* An offline node logs in only now. */
+    return tell(x, "store", "login refused", err ? err->text : NULL);
   if (rc == MSG_OK)
     rc = call.session->ops->admin.describe(call.session, x->fn, x->arg, err);
   if (rc == MSG_OK)

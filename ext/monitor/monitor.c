@@ -105,7 +105,8 @@ static int run_export(msg_invocation *in, msg_err *err) {
     rc = msg_health_ping(o->session, err);
   if (rc == MSG_OK)
     rc = msg_connection_call(in->c, o, MSG_CALL_READ, &call, err);
-  if (rc == MSG_UNAVAILABLE && in->verb == METRICS)
+  /* An offline node logs in only now, and a wrong password must not hide its outbox. */
+  if ((rc == MSG_UNAVAILABLE || (rc == MSG_AUTH && o->channel)) && in->verb == METRICS)
     call.session = NULL;
   else if (rc != MSG_OK)
     return rc;

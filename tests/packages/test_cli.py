@@ -285,3 +285,11 @@ class Outage(CommandCase):
 
 class MongoDB(Local):
     target = MONGODB
+
+    def test_the_doctor_reports_the_outbox_after_a_refused_login(self):
+        target = self.target.replace("://", "://nobody:hunter2@")
+        sqlite_msg.load(self.db, target, offline=True)
+        sqlite_msg.enqueue(self.db, "sales", 1)
+        printed = b"".join(self.start("doctor", "--target", target).communicate(timeout=PATIENCE_S)).decode()
+        self.assertRegex(printed, "(?s)outbox backlog:? +1 entries.*Warning: store: login refused")
+        self.assertNotIn("hunter2", printed)

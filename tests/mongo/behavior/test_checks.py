@@ -85,6 +85,18 @@ class Checks(Case):
             self.assertEqual(age, entries.replace("_entries", "_oldest_age_seconds"))
             self.assertEqual((count, seconds >= 3600), (2, True))
 
+    def test_a_refused_login_does_not_hide_the_outbox(self):
+        db = self.db()
+        target = support.target_of(self.path).replace("://", "://nobody:hunter2@")
+        db.rows("SELECT msg_open(?, json_object('offline', 1))", target)
+        db.enqueue("t", 1)
+        lines = db.one("SELECT msg_metrics()").splitlines()
+        self.assertIn('msg_store_up{queue="msg"} 0', lines)
+        self.assertIn('msg_outbox_entries{queue="msg",state="waiting"} 1', lines)
+        facts = dict(db.rows("SELECT item, value FROM msg_doctor"))
+        self.assertEqual((facts["store"], facts["outbox backlog"][:9]), ("login refused", "1 entries"))
+        self.assertNotIn("hunter2", db.one("SELECT msg_doctor()"))
+
     def test_in_an_outage_the_metrics_show_the_outbox_and_no_counts(self):
         lines = self.db().one("SELECT msg_metrics()").splitlines()
         self.assertIn('msg_store_up{queue="msg"} 1', lines)

@@ -13,7 +13,8 @@ from itertools import islice
 
 from .. import _admin as admin
 from .._admin.filters import matching
-from .._client.connection import is_outage, is_temporary
+from .._client.connection import is_temporary
+from .._client.errors import engine_code
 from . import UsageError, open_queue, output, whole_number
 
 _BARS = 15
@@ -191,11 +192,11 @@ def add_doctor_arguments(parser: argparse.ArgumentParser) -> None:
 
 
 def _open_for_doctor(arguments: argparse.Namespace) -> admin.Database:
-    """The findings about a file's outbox matter most while its server is away, and then only an offline node opens."""
+    """The findings about a file's outbox matter most without its server, and then only an offline node opens."""
     try:
         return open_queue(arguments)
     except admin.AdminError as error:
-        if not is_outage(error.__context__ or error) or not os.path.isfile(arguments.file):
+        if engine_code(error.__context__ or error) not in ("UNAVAILABLE", "AUTH") or not os.path.isfile(arguments.file):
             raise
         output.note(str(error))
     # Only the server knows the layout. With the wrong one, the entries show as those of another queue.
