@@ -111,8 +111,9 @@ class LocalToLocal(ExportCase):
 
     def test_only_the_last_write_of_an_export_ends_a_line(self):
         sqlite_msg.enqueue_many(self.db, "t", ["a", "b", "c"])
+        arguments = ["export", str(self.folder / "shop.db"), "--target", self.target, "--queue", self.queue]
         with mock.patch("sys.stdout") as stdout, mock.patch("sys.stderr"):
-            self.assertEqual(main(["export", str(self.folder / "shop.db"), "--queue", self.queue]), 0)
+            self.assertEqual(main(arguments), 0)
         writes = [call.args[0].encode() for call in stdout.write.call_args_list if call.args[0]]
         for count in range(1, len(writes)):
             self.copy(b"".join(writes[:count]), status=1)

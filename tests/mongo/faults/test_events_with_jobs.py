@@ -62,8 +62,8 @@ class MergedBatches(PublishCase):
         self.assert_each_has(events)
 
     def test_the_relay_splits_a_backlog(self):
-        self.subscribe(5)
-        events = self.commit_during_outage(1000, 2000)
+        self.subscribe(80)
+        events = self.commit_during_outage(62, 2000)  # A new relay merges up to 64 batches.
         self.deliver()
         self.assert_published(events, 2)
 
