@@ -12,6 +12,8 @@ PIECE_BYTES = 65536
 SLOW_PIECE_BYTES = 4096  # Small pieces let the connections share a slow link, as packets do.
 # The driver sends these commands to connect and to monitor the server.
 DRIVER_COMMANDS = {"hello", "isMaster", "ismaster", "saslStart", "saslContinue", "endSessions"}
+# A proxy that refuses every command with this error looks like an outage.
+AWAY = {"ok": 0, "code": 91, "codeName": "ShutdownInProgress", "errmsg": "The server is shutting down."}
 
 # `collection` is None if the command names none. `body` is its BSON, and `size` includes the documents of an insert.
 Command = collections.namedtuple("Command", "name collection in_transaction size body")

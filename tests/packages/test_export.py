@@ -3,6 +3,7 @@
 import io
 import json
 import sqlite3
+import sys
 from contextlib import redirect_stdout
 from unittest import mock
 
@@ -100,13 +101,13 @@ class LocalToLocal(ExportCase):
     def test_an_export_that_is_terminated_or_killed_cannot_be_imported(self):
         sql = "INSERT INTO msg_jobs(topic, value) SELECT 't', hex(zeroblob(5000)) FROM json_each(?)"
         self.db.execute(sql, [str([*range(200)])])
-        for end in "terminate", "kill":
+        for end, signal_number in ("terminate", 15), ("kill", 9):
             process = self.start("export")
             first = process.stdout.readline()  # The rest does not fit into the pipe, so the export is still running.
             getattr(process, end)()
             lines = first + process.stdout.read()
             process.communicate(timeout=PATIENCE_S)
-            self.assertNotEqual(process.returncode, 0)
+            self.assertEqual(process.returncode, 1 if sys.platform == "win32" else -signal_number)
             self.assertEqual(self.everything(self.copy(lines, status=1)[0]), [])
 
     def test_only_the_last_write_of_an_export_ends_a_line(self):

@@ -2,10 +2,10 @@
 
 import struct
 
+from between import AWAY
 from harness import Between, OwnServer, clock, main, until
 
 JOB_BYTES = 10000
-AWAY = {"ok": 0, "code": 91, "codeName": "ShutdownInProgress", "errmsg": "The server is shutting down."}
 HELD = {"dispatch": "concurrent", "dispatch_delay_ms": 60000}
 
 
@@ -41,15 +41,18 @@ class DeliveryTimeouts(OwnServer):
         until(lambda: len(self.find()) >= count)
         self.assertEqual(sorted(int(job["value"]) for job in self.find()), list(range(count)))
 
-    def test_the_relay_merges_fewer_batches_and_remembers_the_longer_timeout(self):
-        node = self.db("n", {"offline": True})
-        self.narrow.most_jobs = 4
+    def deliver_one_and_then_eight(self, node):
         first = self.hold("insert")
         self.enqueue(node, [0])
         first.arrived()
         self.enqueue(node, range(1, 9))
         first.release()
         self.assert_stored(9)
+
+    def test_the_relay_merges_fewer_batches_and_remembers_the_longer_timeout(self):
+        node = self.db("n", {"offline": True})
+        self.narrow.most_jobs = 4
+        self.deliver_one_and_then_eight(node)
         self.enqueue(node, [9])
         self.assert_stored(10)
         self.assertEqual(self.narrow.sizes, [1, 8, 4, 4, 1])
@@ -70,12 +73,7 @@ class DeliveryTimeouts(OwnServer):
     def test_an_upload_that_loses_its_connection_is_not_repeated_whole(self):
         node = self.db("n", {"offline": True, "write_timeout_ms": 600000})
         self.narrow.most_jobs, self.narrow.delay_ms = 4, 0
-        first = self.hold("insert")
-        self.enqueue(node, [0])
-        first.arrived()
-        self.enqueue(node, range(1, 9))
-        first.release()
-        self.assert_stored(9)
+        self.deliver_one_and_then_eight(node)
         self.assertEqual(self.narrow.sizes, [1, 8, 1, 4, 3])
 
     def test_a_new_relay_does_not_take_a_whole_backlog_at_once(self):

@@ -2,11 +2,11 @@
 
 import sqlite3
 
+from between import AWAY
 from harness import Case, clock, main, until
 
 KEEP = {"failed_commit": "keep"}
 SQLITE_ERROR, SQLITE_BUSY = 1, 5
-AWAY = {"ok": 0, "code": 91, "codeName": "ShutdownInProgress", "errmsg": "The server is shutting down."}
 ENQUEUE = "INSERT INTO msg_jobs(topic, value) VALUES ('t', ?)"
 TAKEN = "0123456789abcdef01234567"
 ENQUEUE_TAKEN = f"INSERT INTO msg_jobs(topic, id) VALUES ('u', '{TAKEN}')"

@@ -2,10 +2,10 @@
 
 import json
 
+from between import AWAY
 from harness import Case, clock, main, until
 
 OFFLINE = {"offline": True}
-AWAY = {"ok": 0, "code": 91, "codeName": "ShutdownInProgress", "errmsg": "The server is shutting down."}
 WRITES = "INSERT INTO app VALUES (msg_enqueue('next', :value))"
 SENDS = "SELECT msg_enqueue('next', :value)"
 ACKS_FIRST = "SELECT msg_ack(:id, :token); SELECT msg_enqueue('next', :value)"
