@@ -4,7 +4,7 @@
 --
 -- Stop all programs that use the file first, and do not load the extension. The script changes nothing while any queue
 -- of the file has an unfinished job or a dead letter, or while the outbox has entries.
--- docs/operations/upgrading.md has all steps.
+-- docs/operations/backup.md has all steps.
 .bail on
 .timeout 10000
 BEGIN IMMEDIATE;

@@ -1,6 +1,6 @@
 /* regex_syntax.h - translates our regular expressions into the syntax of PCRE2. They are POSIX
  * extended regular expressions as glibc reads them in the locale C.UTF-8, with some additions from
- * Perl. docs/reference/patterns.md describes them. */
+ * Perl. docs/reference/limits.md describes them. */
 #ifndef MSG_MODEL_REGEX_SYNTAX_H
 #define MSG_MODEL_REGEX_SYNTAX_H
 

@@ -10,7 +10,7 @@ from go_programs import build_go
 from installed import MONGODB, SOURCE, column, outlast_lease, until
 
 PROGRAMS = Path(__file__).parent / "intake"
-PAGE = (SOURCE / "docs/languages/intake.md").read_text("utf-8")
+PAGE = (SOURCE / "docs/languages/drivers.md").read_text("utf-8")
 # The open transaction makes the client take another connection from its pool.
 PRINT_TIMEOUTS = """
 for (const connection of [await db.transaction("deferred"), db]) {

@@ -1,4 +1,4 @@
-"""The examples of docs/languages/orms.md commit their jobs with their rows, and a second copy of SQLite is refused."""
+"""The examples of docs/languages/node.md commit their jobs with their rows, and a second copy of SQLite is refused."""
 
 import json
 import re
@@ -8,7 +8,7 @@ from contextlib import closing
 
 from installed import MONGODB, SOURCE, Case, column
 
-PAGE = (SOURCE / "docs/languages/orms.md").read_text("utf-8")
+PAGE = (SOURCE / "docs/languages/node.md").read_text("utf-8")
 TABLES = """PRAGMA journal_mode = wal;
 CREATE TABLE orders(id INTEGER PRIMARY KEY, item TEXT CHECK (item NOT LIKE 'bad%'));
 CREATE TABLE shipments(id INTEGER PRIMARY KEY, item TEXT)"""

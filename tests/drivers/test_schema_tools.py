@@ -1,4 +1,4 @@
-"""The settings of docs/operations/schema-tools.md keep real schema tools away from the queue's tables."""
+"""The settings of docs/operations/checklist.md keep real schema tools away from the queue's tables."""
 
 import json
 import re
@@ -7,7 +7,7 @@ import sys
 import sqlite_msg
 from installed import SOURCE, Case, column
 
-PAGE = (SOURCE / "docs/operations/schema-tools.md").read_text("utf-8")
+PAGE = (SOURCE / "docs/operations/checklist.md").read_text("utf-8")
 
 ALEMBIC = """
 import sqlalchemy

@@ -102,7 +102,7 @@ class Local(CommandCase):
         for order in (4711, 4712):
             sqlite_msg.enqueue(self.db, "tasks.bill", {"args": [order]})
             column(self.db, "SELECT msg_reject(id, 'KeyError: ' || ?, token) FROM msg_claim('tasks.bill')", order)
-        self.check_examples("incidents.md")
+        self.check_examples("repairing.md")
 
     def check_examples(self, name):
         page = (SOURCE / "docs/operations" / name).read_text("utf-8")

@@ -76,7 +76,7 @@ class Target:
         self.assert_is_the_library(top / self.file, top / "licenses")
         self.assertEqual((top / "LICENSE").read_text(), (SOURCE / "LICENSE").read_text())
         self.assertTrue((top / "sql/migrate_bridge.sql").exists())
-        self.assertTrue((top / "docs/start/platforms.md").exists())
+        self.assertTrue((top / "docs/start/install.md").exists())
 
 
 class Linux(Target):

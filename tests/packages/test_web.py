@@ -20,7 +20,7 @@ from sqlite_msg.web import create_app
 from web_support import PAGES, WebCase, markup
 from werkzeug.middleware.proxy_fix import ProxyFix
 
-RECIPES = re.findall(r"```python\n(.*?)```", (SOURCE / "docs/operations/dashboard.md").read_text("utf-8"), re.DOTALL)
+RECIPES = re.findall(r"```python\n(.*?)```", (SOURCE / "docs/operations/cli.md").read_text("utf-8"), re.DOTALL)
 
 
 def text(page):

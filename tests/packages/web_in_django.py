@@ -1,4 +1,4 @@
-"""Retries the only job of shop.db through the urls.py of docs/operations/dashboard.md. test_web.py runs this."""
+"""Retries the only job of shop.db through the urls.py of docs/operations/cli.md. test_web.py runs this."""
 
 import asyncio
 import html

@@ -48,7 +48,7 @@ class Reference(unittest.TestCase):
         with self.assertRaisesRegex(sqlite3.Error, "known are ") as caught:
             self.db.execute("SELECT msg_send('t', 1, json_object('zzzzzzzz', 1))")
         names = set(str(caught.exception).split("known are ")[1].split(", "))
-        self.assert_named(names, "docs/reference/options.md", "man/msg.7")
+        self.assert_named(names, "docs/reference/messages.md", "man/msg.7")
 
     def test_settings(self):
         rows = self.db.execute("""SELECT name, iif(runtime, '†', ''), "default", help FROM msg_settings""")

@@ -1,4 +1,4 @@
-/* cache.h - Morphium's cache synchronisation protocol, which docs/messaging/cache.md describes.
+/* cache.h - Morphium's cache synchronisation protocol, which docs/messaging/locks.md describes.
  *
  * A msg_cache holds the tables that one connection has registered, and belongs to the thread inside
  * that connection. It receives through an automatic node of its own, so that no await, pause or

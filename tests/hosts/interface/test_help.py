@@ -62,7 +62,7 @@ class Help(Case):
         )
 
     def test_functions_name_their_arguments_as_the_manual_does(self) -> None:
-        pages = ("docs/reference/functions.md", "docs/messaging/cache.md")
+        pages = ("docs/reference/functions.md", "docs/messaging/locks.md")
         manual = "".join(Path(SOURCE, page).read_text("utf-8") for page in pages)
         signatures = [re.findall(r"\w+", call) for call in re.findall(r"`(msg_\w+\(.*?\))`", manual)]
         longest = {name: usage for name, usage, _ in self.entries("function")}

@@ -111,7 +111,7 @@ class Removal(Case):
         db.enqueue("work", 4, priority=7, delay_ms=HOUR_MS)
         query = "SELECT id, value, state, priority, deliver_at, key, wait_for FROM {} ORDER BY id"
         jobs = db.rows(query.format("msg_jobs"))
-        page = (ROOT / "docs/operations/upgrading.md").read_text("utf-8")
+        page = (ROOT / "docs/operations/backup.md").read_text("utf-8")
         steps = re.search(r"CREATE TABLE saved_jobs.*?(?=```)", page, re.DOTALL)[0]
         db.con.executescript(re.sub(r"sqlite>|\.\.\.>", "", steps))
         db.close()

@@ -546,7 +546,7 @@ class Doctor(Sets):
 
 
 class Model:
-    """The rules of docs/jobs/dependencies.md, for jobs that are dicts of their options and state."""
+    """The rules of docs/jobs/steps.md, for jobs that are dicts of their options and state."""
 
     def __init__(self):
         self.jobs = {}

@@ -147,7 +147,7 @@ class Conversion:
         by_name = {each.name: each for each in found}
         if len(names := list(takewhile(by_name.__contains__, self._wrapper.parameters))) >= count:
             return [by_name[name] for name in names]
-        # Nothing tells which parameters the decorator supplies, so docs/python/arguments.md sets a rule.
+        # Nothing tells which parameters the decorator supplies, so docs/python/tasks.md sets a rule.
         found = list(takewhile(lambda each: each.name not in kwargs, found))
         for each in [each for each in found if self._form(each).problem]:
             if rest or len(found) > count:
