@@ -14,13 +14,14 @@ int msg_run_connection_state(msg_invocation *in, msg_err *err) {
   sqlite3 *db = sqlite3_context_db_handle(in->ctx);
   unsigned version = 0;
   sqlite3_file_control(db, "main", SQLITE_FCNTL_DATA_VERSION, &version);
-  char json[128];
+  char json[160];
   /* The statement that calls this function is running too, and is not counted. */
   sqlite3_snprintf(sizeof json, json,
                    "{\"in_transaction\":%s,\"open_statements\":%d,\"serial\":%lld,"
-                   "\"data_version\":%u}",
+                   "\"data_version\":%u,\"commit_failed\":%s}",
                    sqlite3_get_autocommit(db) ? "false" : "true", count_running_statements(db) - 1,
-                   (long long)in->c->serial, version);
+                   (long long)in->c->serial, version,
+                   in->c->failed_commit.rc != MSG_OK ? "true" : "false");
   sqlite3_result_text(in->ctx, json, -1, SQLITE_TRANSIENT);
   sqlite3_result_subtype(in->ctx, 'J');
   return MSG_OK;

@@ -217,6 +217,21 @@ class DriversWithKeep(Drivers):
             self.enqueue(connection, "tea")
         self.assert_stored("tea")
 
+    def test_sqlalchemy_rolls_back_a_commit_that_meets_a_stale_snapshot(self) -> None:
+        engine = create_engine(f"sqlite:///{self.path}")
+        self.addCleanup(engine.dispose)
+        msg.load(engine, self.target, failed_commit="keep", offline=True)  # Such a node always writes its outbox.
+        with engine.connect() as connection:
+            driver = connection.connection.driver_connection
+            connection.execute(text("BEGIN"))
+            connection.execute(text("SELECT * FROM orders")).all()
+            connection.execute(text("SELECT msg_enqueue(:topic, 'stale')"), {"topic": self.topic}).all()
+            self.db.execute("CREATE TABLE other(x)")
+            self.assertFalse(errors.has_failed_commit(driver))
+            self.assertRaisesRegex(Exception, "msg: BUSY:", connection.commit)
+            self.assertEqual((driver.in_transaction, errors.has_failed_commit(driver)), (False, False))
+        self.assert_stored()
+
     def test_a_step_in_a_django_project_without_autocommit(self) -> None:
         (self.folder / "sending.py").write_text(DJANGO_STEP)
         self.manage("shell", "-c", "from sending import send; send.enqueue(True); send.enqueue(False)")

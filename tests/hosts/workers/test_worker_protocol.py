@@ -572,8 +572,8 @@ class ForPrograms(Case):
             db.load_extension(support.MSG_SO)
 
             def state():
-                sql = "SELECT value FROM json_each(msg_connection_state()) WHERE key NOT IN ('serial', 'data_version')"
-                return db.execute(sql).fetchall()
+                sql = "SELECT value FROM json_each(msg_connection_state()) WHERE key IN (?, ?)"
+                return db.execute(sql, ["in_transaction", "open_statements"]).fetchall()
 
             self.assertEqual(state(), [(0,), (0,)])
             cursors = [db.execute("VALUES (1), (2), (3)") for _ in range(2)]

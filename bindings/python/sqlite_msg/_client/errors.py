@@ -2,6 +2,7 @@
 
 import re
 import sqlite3
+from contextlib import closing, suppress
 
 # These are SQLite's result codes. Python names them only from version 3.11 on.
 ERROR, BUSY, READONLY, IOERR, CORRUPT, FULL, NOTADB = 1, 5, 8, 10, 11, 13, 26
@@ -40,9 +41,13 @@ def engine_code(error: BaseException) -> str | None:
     return found[1] if found else None
 
 
-def forbids_commit(error: BaseException) -> bool:
-    """Tell whether the extension has failed a commit for good, which a locked file has not."""
-    return (cause := driver_error(error)) is not None and engine_code(cause) not in (None, "BUSY")
+def has_failed_commit(db: sqlite3.Connection) -> bool:
+    """Tell whether the setting failed_commit has kept a transaction open that can never commit."""
+    # The connection may be closed, or lack the extension.
+    with suppress(sqlite3.Error), closing(db.cursor()) as cursor:
+        cursor.row_factory = None
+        return bool(cursor.execute("SELECT msg_connection_state() ->> 'commit_failed'").fetchall()[0][0])
+    return False
 
 
 def is_json_too_deep(error: sqlite3.Error, placeholder: str) -> bool:

@@ -7,7 +7,7 @@ from contextlib import AbstractContextManager, nullcontext, suppress
 from contextvars import copy_context
 from typing import TYPE_CHECKING, Any, Protocol, TypeAlias, TypeVar, cast
 
-from .errors import forbids_commit
+from .errors import engine_code, has_failed_commit
 from .private_names import require
 
 if TYPE_CHECKING:
@@ -157,8 +157,10 @@ def prepare_connections(engine: Any, prepare: Callable[[sqlite3.Connection], Non
     def on_error(context: Any) -> None:
         """SQLAlchemy takes a failed commit for the end of its transaction, which failed_commit='keep' leaves open."""
         is_commit = context.connection is not None and context.statement is None and context.execution_context is None
-        if is_commit and forbids_commit(context.original_exception):
-            roll_back(context.connection.connection)
+        if is_commit and engine_code(context.original_exception):
+            pooled = context.connection.connection
+            if _call_with_driver(pooled.dbapi_connection, has_failed_commit):
+                roll_back(pooled)
 
     engine = getattr(engine, "sync_engine", engine)
     _require_sqlite(engine)

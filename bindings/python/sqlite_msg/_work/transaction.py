@@ -11,7 +11,7 @@ from typing import Any, TypeVar, cast
 from weakref import WeakValueDictionary
 
 from .._client.connection import LEGACY_TRANSACTION_CONTROL, query
-from .._client.errors import forbids_commit
+from .._client.errors import has_failed_commit
 
 T = TypeVar("T")
 
@@ -29,9 +29,9 @@ def commit(db: sqlite3.Connection, how: Callable[[], object] | None = None) -> N
             how()
         elif db.in_transaction:
             query(db, "COMMIT")
-    except Exception as error:
-        if forbids_commit(error):
-            rollback(db)  # SQLite has done this already, unless the setting failed_commit is 'keep'.
+    except Exception:
+        if has_failed_commit(db):
+            rollback(db)
         raise
 
 
