@@ -5,7 +5,8 @@
 #include "ext/connection/state.h"
 #include "ext/host/errors.h"
 
-static char *new_query(const msg_connection *c) {
+/* Unlike <>, the two comparisons use the index, so the rows of `except` are never read. */
+static char *new_query(const msg_connection *c, const char *except) {
   sqlite3_str *sql = sqlite3_str_new(c->db);
   const char *schema;
   sqlite3_str_appendall(sql, "SELECT destination, count(*), min(created_at)"
@@ -13,15 +14,18 @@ static char *new_query(const msg_connection *c) {
   for (int i = 0; (schema = msg_connection_schema(c, i)) != NULL; i++)
     if (sqlite3_table_column_metadata(c->db, schema, "msg_store_outbox", NULL, NULL, NULL, NULL,
                                       NULL, NULL) == SQLITE_OK)
-      sqlite3_str_appendf(
-          sql, " UNION ALL SELECT destination, created_at FROM \"%w\".msg_store_outbox", schema);
+      sqlite3_str_appendf(sql,
+                          " UNION ALL SELECT destination, created_at FROM \"%w\".msg_store_outbox"
+                          " WHERE destination < %Q OR destination > %Q",
+                          schema, except, except);
   sqlite3_str_appendall(sql, ") GROUP BY 1");
   return sqlite3_str_finish(sql);
 }
 
-int msg_connection_destinations(msg_connection *c, msg_destination_fn fn, void *arg, msg_err *err) {
+int msg_connection_destinations(msg_connection *c, const msg_channel *own, msg_destination_fn fn,
+                                void *arg, msg_err *err) {
   sqlite3_stmt *stmt = NULL;
-  char *sql = new_query(c);
+  char *sql = new_query(c, own ? own->destination : "");
   int rc = MSG_OK, code = sql ? sqlite3_prepare_v2(c->db, sql, -1, &stmt, NULL) : SQLITE_NOMEM;
   while (rc == MSG_OK && stmt && (code = sqlite3_step(stmt)) == SQLITE_ROW) {
     msg_destination found = {.name = (const char *)sqlite3_column_text(stmt, 0),

@@ -186,7 +186,8 @@ static int tell_connection(struct examination *x, msg_err *err) {
   if (rc == MSG_OK)
     rc = msg_doctor_stray_jobs(x->c, x->fn, x->arg, err);
   if (rc == MSG_OK)
-    rc = msg_connection_destinations(x->c, tell_unattended_outbox, x, err);
+    rc = msg_connection_destinations(x->c, x->o ? x->o->channel : NULL, tell_unattended_outbox, x,
+                                     err);
   if (rc != MSG_OK)
     return rc;
   return tell(x, "temp tables", x->c->temp_up ? "made" : "not made yet",

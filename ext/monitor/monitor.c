@@ -81,10 +81,10 @@ enum { METRICS, REPORT };
 
 static int write_metrics(msg_connection *c, msg_channel *channel, msg_session *session,
                          const char *queue, msg_str *out, msg_err *err) {
-  msg_other_outboxes others = {.queue = queue, .own = channel};
+  msg_other_outboxes others = {.queue = queue};
   int rc = msg_metrics_write(session, channel, queue, out, err);
   if (rc == MSG_OK)
-    rc = msg_connection_destinations(c, msg_metrics_add_destination, &others, err);
+    rc = msg_connection_destinations(c, channel, msg_metrics_add_destination, &others, err);
   msg_str_append(out, others.entries.s);
   msg_str_append(out, others.ages.s);
   msg_str_clear(&others.entries);

@@ -268,8 +268,6 @@ int msg_metrics_write(msg_session *s, msg_channel *channel, const char *queue, m
 /* With a node on that queue, its receipts tell which of the rows are delivered already. */
 int msg_metrics_add_destination(void *arg, const msg_destination *destination, msg_err *err) {
   msg_other_outboxes *others = arg;
-  if (others->own && strcmp(others->own->destination, destination->name) == 0)
-    return MSG_OK;
   const int64_t now_ms = msg_clock_now_ms();
   outbox o = {.oldest_ms = now_ms};
   if (!destination->channel ||

@@ -12,7 +12,6 @@ int msg_metrics_write(msg_session *s, msg_channel *channel, const char *queue, m
 /* The lines of a family must stay together, so the two families are collected apart. */
 typedef struct msg_other_outboxes {
   const char *queue;
-  const msg_channel *own; /* msg_metrics_write has covered this channel, unless it is NULL. */
   msg_str entries, ages;
 } msg_other_outboxes;
 /** This is a msg_destination_fn that adds its series to a msg_other_outboxes. */
