@@ -18,7 +18,7 @@ COMPILE = tests/ci/quietly.sh Compiling cmake --build "$(BUILD)"
 COMPILE_EXTENSION = $(CONFIGURE) $(KEEP_TESTS) && $(COMPILE) --target msg
 C_FILES = find src ext packaging tests examples -name '*.[ch]' -print0 | xargs -0r $(CLANG_FORMAT)
 
-.PHONY: build windows macos run run-mongodb mongodb demo test check test-all test-packages lint shell bench dist install uninstall format format-check clean help deps-run deps-demo deps-test deps-bench deps-test-all deps-lint deps-windows deps-macos
+.PHONY: build windows macos run run-mongodb mongodb demo test check test-all test-packages lint shell bench dist install uninstall man format format-check clean help deps-run deps-demo deps-test deps-bench deps-test-all deps-lint deps-windows deps-macos
 
 build: # the extension alone
 	@$(CONFIGURE) $(KEEP_TESTS)
@@ -98,6 +98,10 @@ uninstall: # what install put there
 
 lint: deps-lint # static analysis of the files added since version 0.1.0
 	@tests/ci/lint.sh
+
+man: build # the lists of names in man/msg.7, from msg_help
+	@"$(SQLITE3)" -batch -bail -init /dev/null -cmd '.load "$(MSG_SO)"' :memory: <man/generate.sql >"$(BUILD)/msg.7"
+	@mv "$(BUILD)/msg.7" man/msg.7
 
 format: # the C files, in place
 	@$(C_FILES) -i
