@@ -86,9 +86,9 @@ int main(int count, char **arguments) {
 """
 
 
-def recipe(page: str, containing: str) -> str:
-    """Returns the page's block of code with that text. A constant replaces its call, which needs a responder."""
-    text = (SOURCE / "docs/languages" / page).read_text("utf-8")
+def recipe(containing: str) -> str:
+    """Returns the guide's block of code with that text. A constant replaces its call, which needs a responder."""
+    text = (SOURCE / "docs/languages/compiled.md").read_text("utf-8")
     [code] = [code for code in re.findall(r"^```\w+\n(.*?)^```", text, re.DOTALL | re.MULTILINE) if containing in code]
     return re.sub(r"msg_call\('price', (\S+), '20s'\)", r"length(\1)", code)
 
@@ -192,13 +192,13 @@ class Compiled(Recipe):
 
     def test_go(self) -> None:
         self.copy_project("go", "go.mod", "go.sum")
-        (self.folder / "main.go").write_text(GO + recipe("go.md", "func order").replace("sqlitemsg.DB", "sql.DB"))
+        (self.folder / "main.go").write_text(GO + recipe("func order").replace("sqlitemsg.DB", "sql.DB"))
         self.check(build_go(self.folder, "."), EXTENSION)
 
     def test_rust(self) -> None:
         self.copy_project("rust", "Cargo.toml")
         (self.folder / "src").mkdir()
-        (self.folder / "src/main.rs").write_text(RUST + recipe("rust.md", "fn order"))
+        (self.folder / "src/main.rs").write_text(RUST + recipe("fn order"))
         built = Path(os.environ["MSG_CACHE"]) / "drivers/cargo"
         self.run_program("cargo", "install", "--quiet", "--debug", "--path=.", "--root=.", f"--target-dir={built}")
         self.check(self.folder / "bin/orders", EXTENSION)
@@ -208,7 +208,7 @@ class Compiled(Recipe):
         shop = (SOURCE / "examples/c/shop.c").read_text()
         helpers = shop[shop.index("static void check") : shop.index("static sqlite3 *open_shop")]
         includes = "".join(f"#include <{name}.h>\n" for name in ("sqlite3", "stdbool", "stdio", "stdlib"))
-        order = f"static void order(sqlite3 *db, const char *item) {{\n{recipe('c.md', 'COMMIT')}}}"
+        order = f"static void order(sqlite3 *db, const char *item) {{\n{recipe('COMMIT')}}}"
         (self.folder / "main.c").write_text(includes + helpers + order + C)
         self.run_program("cc", "main.c", "-lsqlite3")
         self.check_output("".join(self.run_program("./a.out", EXTENSION, item, fails=item != "tea") for item in ITEMS))

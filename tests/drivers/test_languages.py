@@ -13,7 +13,7 @@ from installed import MONGODB, PATIENCE_S, SOURCE, Case, column, outlast_lease, 
 def guide(heading):
     """Returns the code under a heading of the guide, with the path of the extension under test."""
     page = (SOURCE / "docs/languages/drivers.md").read_text("utf-8")
-    code = re.search(rf"^## {heading}\n.*?^```\w+\n(.*?)^```", page, re.DOTALL | re.MULTILINE)[1]
+    code = re.search(rf"^###? {heading}\n.*?^```\w+\n(.*?)^```", page, re.DOTALL | re.MULTILINE)[1]
     return code.replace("/usr/local/lib/sqlite3/msg.so", str(EXTENSION)).removeprefix("<?php")
 
 

@@ -83,7 +83,7 @@ for (const value of [...scalars, { a: [1] }, true]) {
 
 
 def block(heading):
-    return re.search(rf"^## {heading}\n.*?^```js\n(.*?)^```", PAGE, re.DOTALL | re.MULTILINE)[1]
+    return re.search(rf"^### {heading}\n.*?^```js\n(.*?)^```", PAGE, re.DOTALL | re.MULTILINE)[1]
 
 
 class Orm:
@@ -96,7 +96,7 @@ class Orm:
         (self.folder / "package.json").write_text('{"type": "module"}')
 
     def run_script(self, script, **how):
-        (self.folder / "main.mjs").write_text(block(self.heading) + block("Working") + script)
+        (self.folder / "main.mjs").write_text(block(self.heading) + block("The worker's connection") + script)
         return self.run_program("node", "main.mjs", **how)
 
     def test_jobs_commit_and_roll_back_with_their_own_request(self):

@@ -37,7 +37,7 @@ load "./schema.rb"
 
 
 def setting(tool):
-    return re.search(rf"^## {tool}\n.*?^```\w+\n(.*?)^```", PAGE, re.DOTALL | re.MULTILINE)[1]
+    return re.search(rf"^For {tool}, .*?^```\w+\n(.*?)^```", PAGE, re.DOTALL | re.MULTILINE)[1]
 
 
 class SchemaTools(Case):

@@ -56,9 +56,9 @@ def once(build):
     return built
 
 
-def guide(page, language):
-    """Returns the page's blocks of code in that language."""
-    text = (SOURCE / "docs/languages" / page).read_text("utf-8")
+def guide(language):
+    """Returns the guide's blocks of code in that language."""
+    text = (SOURCE / "docs/languages/compiled.md").read_text("utf-8")
     return re.findall(rf"^```{language}\n(.*?)^```", text, re.DOTALL | re.MULTILINE)
 
 
@@ -93,7 +93,7 @@ def c_fetched(folder):
     amalgamation = run("bash", "-ec", ". tests/ci/debian.sh; debian_sqlite", cwd=SOURCE).splitlines()[-1]
     (folder / "sqlite").symlink_to(amalgamation)
     shutil.copy(SOURCE / "examples/c/shop.c", folder)
-    (folder / "CMakeLists.txt").write_text(with_paths(guide("c.md", "cmake")[0]))
+    (folder / "CMakeLists.txt").write_text(with_paths(guide("cmake")[0]))
     options = " ".join(f"-DSQLITE_{option}" for option in RECOMMENDED.split())
     cmake(folder, f"-DCMAKE_C_FLAGS={options}", "-DCMAKE_INTERPROCEDURAL_OPTIMIZATION=ON")
     shutil.copy(folder / "build/shop", folder)
@@ -113,12 +113,12 @@ def build_go(folder, installed, commands):
 
 @once
 def go(folder):
-    build_go(folder, prefix(), guide("go.md", "sh")[:1])
+    build_go(folder, prefix(), guide("sh")[:1])
 
 
 @once
 def go_static(folder):
-    build_go(folder, prefix_without_mongodb(), guide("go.md", "sh"))
+    build_go(folder, prefix_without_mongodb(), guide("sh"))
 
 
 def build_rust(folder, dependencies, vendored=False):
@@ -134,7 +134,7 @@ def build_rust(folder, dependencies, vendored=False):
 
 @once
 def rust(folder):
-    build_rust(folder, guide("rust.md", "toml")[0])
+    build_rust(folder, guide("toml")[0])
 
 
 @once

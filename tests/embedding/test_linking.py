@@ -66,7 +66,7 @@ class Linking(Case):
     def test_the_code_of_each_guide_comes_from_its_example(self):
         for language, example in ("c", "c/shop.c"), ("go", "go/main.go"), ("rust", "rust/src/main.rs"):
             source = " ".join((SOURCE / "examples" / example).read_text().split())
-            blocks = builds.guide(f"{language}.md", language)
+            blocks = builds.guide(language)
             self.assertTrue(blocks)
             for block in blocks:
                 self.assertIn(" ".join(block.split()), source)
