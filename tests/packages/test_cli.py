@@ -95,17 +95,11 @@ class Local(CommandCase):
         return json.loads(self.call(*arguments, "--json", command=WITHOUT_EXTRA))
 
     def test_the_examples_of_the_manual(self):
-        self.check_examples("cli.md")
-
-    def test_the_examples_of_incidents(self):
         self.db.execute("INSERT INTO msg_policies(topic, keep_ms) VALUES ('*', '1d')")
         for order in (4711, 4712):
             sqlite_msg.enqueue(self.db, "tasks.bill", {"args": [order]})
             column(self.db, "SELECT msg_reject(id, 'KeyError: ' || ?, token) FROM msg_claim('tasks.bill')", order)
-        self.check_examples("repairing.md")
-
-    def check_examples(self, name):
-        page = (SOURCE / "docs/operations" / name).read_text("utf-8")
+        page = (SOURCE / "docs/operations/cli.md").read_text("utf-8")
         lines = "".join(re.findall(r"```console\n(.*?)```", page, re.DOTALL)).splitlines()
         script = [f'sqlite-msg() {{ {" ".join(COMMAND)} "$@"; }}', *(line[2:] for line in lines if line[0] == "$")]
         printed = self.run_program("bash", "-ec", "\n".join(script), **self.environment)

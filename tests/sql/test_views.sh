@@ -68,6 +68,13 @@ SELECT topic, \"group\", head_state, waiting FROM msg_check_blocked WHERE topic 
 [[ $(tail -2 out) == "fifo|1|1
 fifo|g|claimed|1" ]] || fail "long claims and blocked groups: $(cat out)"
 
+# The manual names everything that the script creates.
+names=$(sed -nE 's/^CREATE .* IF NOT EXISTS (temp\.)?(\w+) .*/\2/p' "$views")
+[[ $(wc -l <<<"$names") == "$(grep -c '^CREATE' "$views")" ]] || fail "not all names of msg_views.sql were recognized"
+for name in $names; do
+  grep -qF "\`$name\`" "$source_dir/docs/operations/inspecting.md" || fail "inspecting.md does not name $name"
+done
+
 # Nothing of it stays in the file.
 [[ -z $("$SQLITE3" t.db "SELECT name FROM sqlite_schema WHERE type = 'view'") ]] || fail "views were left in the file"
 exit "$failed"

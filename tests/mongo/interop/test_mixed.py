@@ -2,10 +2,11 @@
 if none can."""
 import json
 import os
+import re
 import subprocess
 import threading
 
-from harness import Background, Case, clock, long, main, now_ms, support, until
+from harness import Background, Case, clock, date, golden, home, lane, long, main, now_ms, oid, support, until
 
 NAMES = {"standard": "StandardMessaging", "multi": "MultiCollectionMessaging", "dual": "DualChannelMessaging"}
 OTHERS = [*NAMES.values(), "SomethingMessaging"]
@@ -211,6 +212,42 @@ class Advice(Mixed):
         main, lane, topic = ("msg", "standard"), ("msg_dm_away", "dual"), ("msg_mail", "multi")
         self.assertEqual({layout: self.stranded(layout) for layout in NAMES},
                          {"standard": [lane, topic], "dual": [topic], "multi": [main, lane]})
+
+
+class Manual(Mixed):
+    def exchange(self, layout, topic, responder, took_ms, request_stays=True, lifetime_ms=support.HOUR_MS):
+        """Stores a request of the node shop and its answer, as Java nodes have written them."""
+        folder = "" if layout == "standard" else layout + "/"
+        now, id = now_ms(), oid()
+        both = {"topic": topic, "name": topic, "delete_at": date(now + lifetime_ms)}
+        request = golden(folder + "request_processed") | both
+        request |= {"_id": id, "sender": "shop", "timestamp": long(now - took_ms)}
+        answer = golden(folder + "answer_processed") | both
+        answer |= {"_id": oid(), "sender": responder, "timestamp": long(now)}
+        answer |= {"in_answer_to": id, "recipients": ["shop"]}
+        if request_stays:
+            self.insert(request, collection=home(topic, layout))
+        self.insert(answer, collection="msg" if layout == "standard" else lane("shop", layout))
+
+    def check_who_answers_whom(self, layout):
+        with open(os.path.join(support.SOURCE, "docs", "operations", "inspecting.md")) as page:
+            example = re.search(r"^sqlite> (WITH .*?;)\n(.*?)^```", page.read(), re.DOTALL | re.MULTILINE)
+        self.exchange(layout, "price", "pricing", 30)
+        self.exchange(layout, "price", "pricing", 50)
+        self.exchange(layout, "price", "pricing", 900, lifetime_ms=-support.HOUR_MS)
+        self.exchange(layout, "stock", "store", 10, request_stays=False)
+        rows = self.node(layout, read_only=True).dicts(example[1].replace("   ...> ", ""))
+        printed = ["|".join("" if cell is None else str(cell) for cell in row.values()) for row in rows]
+        self.assertEqual(["|".join(rows[0]), *printed], example[2].splitlines())
+
+    def test_who_answers_whom_on_standard(self):
+        self.check_who_answers_whom("standard")
+
+    def test_who_answers_whom_on_dual(self):
+        self.check_who_answers_whom("dual")
+
+    def test_who_answers_whom_on_multi(self):
+        self.check_who_answers_whom("multi")
 
 
 class Auto(Mixed):
