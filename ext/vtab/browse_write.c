@@ -68,6 +68,8 @@ int msg_target_read(msg_browse_table *t, msg_target *target, msg_err *err) {
                       : rc;
 }
 
+/* The last batch is written here or in xClose, and never in xRelease. UPDATE ... FROM gets no
+ * xRelease, and an error there would roll back the whole transaction without our text. */
 int msg_target_end(msg_browse_table *t, msg_target *target, int rc, msg_err *err) {
   msg_message_clear(&target->m);
   if ((rc != MSG_OK && rc != MSG_NOTFOUND) || t->writes.written < t->writes.asked)

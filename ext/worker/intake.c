@@ -123,6 +123,8 @@ static void restart(msg_intake_scan *scan) {
   scan->full_count = 0;
 }
 
+/* We add no index to a user's table, so a poll continues behind the rows that it has skipped. They
+ * are read again at intervals, because nothing reports that a user has cleared a row's error. */
 static void restart_if_due(msg_intake_scan *scan) {
   if (msg_clock_mono_ms() >= scan->began_ms + scan->skipped / SKIPPED_PER_MS)
     restart(scan);
@@ -295,7 +297,8 @@ static int move_rows(mover *m, msg_err *err) {
   return MSG_OK;
 }
 
-/* Sets *more if further rows may be ready to move. */
+/* Sets *more if further rows may be ready to move. The rows are found again under the write lock,
+ * because another worker may have emptied the table, after which SQLite reuses the ids. */
 static int move_batch(mover *m, bool *more, msg_err *err) {
   const msg_opened *sender = m->intake->sender;
   m->rows = m->bytes = 0;

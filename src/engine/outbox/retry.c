@@ -21,6 +21,7 @@ enum msg_verdict msg_retry_judge(msg_retry *retry, const msg_err *error, bool di
   /* These errors may be about the store, such as a quota, so they must never drop a message. */
   bool possible = rc == MSG_BACKEND || rc == MSG_UNSUPPORTED || rc == MSG_CORRUPT;
   bool rejected = !error->retry && (certain || (possible && fate != MSG_REFUSED_DROPPED));
+  /* Only a batch that stays in the file may be given up after an unknown error. */
   bool unclear = rc == MSG_BACKEND && !certain && fate == MSG_REFUSED_KEPT;
   retry->rejections = rejected && !divisible ? retry->rejections + 1 : 0;
   if (retry->rejections >= (unclear ? UNCLEAR_REJECTIONS : REJECTIONS))

@@ -206,7 +206,8 @@ static void hide_ending(msg_job_status *status) {
 }
 
 /* A failover can undo what only the primary has. If the job has ended there, or is gone, the
- * status is therefore what a majority has: the ending, or the state before it. */
+ * status is therefore what a majority has: the ending, or the state before it. The primary is read
+ * first, because an unfinished job needs no confirmation. */
 static int look_at_replica_set(msg_use *u, msg_session *session, search *s) {
   int rc = look_at_store(u, session, false, s);
   const bool ended = s->out->final;

@@ -235,6 +235,8 @@ static int check(const plan *p, msg_err *err) {
   rc = build_unit(channel, 0, false, &builder, err);
   if (rc == MSG_OK)
     rc = channel->session->ops->transaction.check(channel->session, &builder.unit, err);
+  /* A statement's read of a claim may outlast write_timeout_ms, so that the driver can repeat it
+   * on the next primary and the handler's writes survive. The checks of COMMIT may not. */
   channel->session->checks_commit = true;
   if (rc == MSG_OK)
     rc = msg_channel_check_steps(channel, &builder.unit, err);
@@ -243,6 +245,7 @@ static int check(const plan *p, msg_err *err) {
   channel->session->checks_commit = false;
   if (rc == MSG_OK)
     skip_repeated(&channel->txn->buffer, &builder.unit);
+  /* The next commit would otherwise hold the write lock until the same check times out again. */
   if (rc == MSG_UNAVAILABLE)
     msg_health_report(channel->store, MSG_HEALTH_DOWN, err);
   msg_unit_builder_clear(&builder);

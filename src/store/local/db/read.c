@@ -236,6 +236,7 @@ int msg_local_audience_take(msg_local_session *s, const char *node, msg_local_au
   msg_local_audience *kept = node ? &s->node_listeners : &s->queue_listeners;
   *out = *kept;
   *kept = (msg_local_audience)MSG_LOCAL_AUDIENCE_INIT;
+  /* Another process with the same sender_id may have changed the table since the last use. */
   int rc = compare_listeners(s, node, out, err);
   if (rc != MSG_NOTFOUND)
     return rc;

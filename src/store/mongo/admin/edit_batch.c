@@ -161,7 +161,9 @@ static int edit_work(msg_mongo_session *at, msg_mongo_use *u, void *arg, msg_err
   return rc;
 }
 
-/* The locks are read first, so that the transaction is open for one round trip less. */
+/* Keys, runs and groups must follow only the jobs that were written. A bulk write does not say
+ * which those are, so the transaction reads and tests the jobs first.
+ * The locks are read before it, so that the transaction is open for one round trip less. */
 static int transact(part *p, msg_mongo_use *u, msg_err *err) {
   const msg_mongo_places place = {&p->at.place, 1, 1};
   int rc = msg_mongo_locks_read(u, &place, NULL, msg_mongo_now_ms(p->at.store), &p->locks, err);

@@ -375,8 +375,8 @@ static int note_followers(struct removing *w, msg_err *err) {
   return MSG_OK;
 }
 
-/* Deletes a job without reading it first. MSG_NOTFOUND aborts the transaction, which brings back a
- * job that turns out not to be as expected. */
+/* Deletes a job without reading it first, which saves a round trip. MSG_NOTFOUND aborts the
+ * transaction, which brings back a job that turns out not to be as expected. */
 static int remove_unread_work(msg_mongo_session *s, msg_mongo_use *u, void *arg, msg_err *err) {
   struct removing *w = arg;
   msg_mongo_target *read = &w->read;

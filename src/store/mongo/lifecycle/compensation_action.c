@@ -84,7 +84,8 @@ static int find_sends(msg_mongo_session *s, msg_mongo_use *u, void *arg, msg_err
   return rc;
 }
 
-/* The transaction only reads. Its commit waits until a majority has what it has read. */
+/* A repeated send keeps the first message, because another process may already rely on that job.
+ * The transaction only reads. Its commit waits until a majority has what it has read. */
 static int confirm_sends(msg_mongo_session *s, msg_mongo_use *u, struct running *r, msg_err *err) {
   int rc = msg_mongo_transact(s, u, "send", find_sends, r, err);
   for (size_t i = 0; rc == MSG_OK && i < r->unit->put_count; i++)

@@ -116,7 +116,8 @@ static int find_sends(delivery *d, const msg_unit *unit, msg_err *err) {
 }
 
 /* Another sender may have stored the key of a job that was sent together with its signal. That
- * send was then dropped as a duplicate, so the signal goes to the job that it repeats. */
+ * send was then dropped as a duplicate, so the signal goes to the job that it repeats. It does so
+ * even beyond that job's limit, because the sender has committed and can no longer be told. */
 static int redirect(delivery *d, const msg_unit *unit, msg_err *err) {
   int rc = find_sends(d, unit, err);
   if (rc != MSG_OK)
