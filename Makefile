@@ -77,10 +77,11 @@ shell: deps-run # sqlite3 on FILE with the extension loaded
 	  "  SELECT * FROM msg_backlogs;" >&2
 	@"$(SQLITE3)" -cmd '.load "$(MSG_SO)"' -cmd 'SELECT 1 WHERE msg_safe_updates(1) IS NULL' "$(FILE)"
 
-bench: deps-bench # the figures of docs/operations/speed.md, in about ten minutes; MSG_BENCH: all, python, node, local, mongo, sharded, or names of benches
+bench: deps-bench # the figures of docs/operations/speed.md, in about twelve minutes; MSG_BENCH: all, python, node, local, mongo, sharded, or names of benches
 	@$(CONFIGURE) -DMSG_TESTS=ON -DCMAKE_BUILD_TYPE=RelWithDebInfo
 	@cmake --build "$(BUILD)" --target msg bench
 	@packaging/venv.sh "$(BUILD)" huey==3.5.5 litequeue==0.9 nats-py==2.17.0 pymongo==4.20.3
+	@tests/bench/honker.sh "$(BUILD)/venv" 0.5.0
 	@MONGOC_DISABLE_SHM=1 "$(BUILD)/bench/bench" $(MSG_BENCH)
 
 dist: # wheels and archives for Linux, macOS and Windows, the npm package and a .deb, in dist/

@@ -1,6 +1,6 @@
 """The application of task_queues.py: the same tasks on each product, with the product's own defaults.
 
-The files are in the current folder, and $BENCH_TARGET names our store.
+The files are in the current folder. $BENCH_TARGET names our store, and $BENCH_SYNCHRONOUS is the setting of our file.
 """
 
 import asyncio
@@ -57,7 +57,11 @@ def now(_number: int) -> float:
     return time.monotonic()
 
 
-tasks = sqlite_msg.Tasks("tasks.db", os.environ.get("BENCH_TARGET"), journal_mode="wal")
+def set_synchronous(db: sqlite3.Connection) -> None:
+    db.execute(f"PRAGMA synchronous = {os.environ['BENCH_SYNCHRONOUS']}")
+
+
+tasks = sqlite_msg.Tasks("tasks.db", os.environ.get("BENCH_TARGET"), on_connect=set_synchronous, journal_mode="wal")
 our_task = tasks.task(now)
 huey = SqliteHuey(filename=os.path.abspath("huey.db"))
 huey_task = huey.task()(now)

@@ -1,4 +1,4 @@
-"""`Tasks` beside huey as a user meets them: with their own defaults, worker commands and stored results."""
+"""`Tasks` beside huey and honker as a user meets them: with their own defaults, worker commands and stored results."""
 
 import importlib
 import os
@@ -8,7 +8,7 @@ import tempfile
 import time
 import uuid
 from collections.abc import Callable, Iterator
-from contextlib import AbstractContextManager, closing, contextmanager
+from contextlib import AbstractContextManager, ExitStack, closing, contextmanager
 from functools import partial
 from pathlib import Path
 from statistics import median
@@ -30,7 +30,7 @@ class Queue(NamedTuple):
 
     enqueue: Callable[[int], Any]
     result: Callable[[Any], Any]
-    worker_command: str
+    worker_commands: list[str]
 
 
 class Rates(NamedTuple):
@@ -42,15 +42,19 @@ Product = Callable[[], AbstractContextManager[Queue]]
 
 
 @contextmanager
-def new_app(target: str) -> Iterator[ModuleType]:
+def import_in_new_folder(module: str) -> Iterator[ModuleType]:
     with tempfile.TemporaryDirectory(dir=FOLDER) as folder:
         os.chdir(folder)
-        os.environ["BENCH_TARGET"] = target
-        sys.modules.pop("task_app", None)
-        app = importlib.import_module("task_app")
-        with closing(app.huey.storage):
-            yield app
+        sys.modules.pop(module, None)
+        yield importlib.import_module(module)
         os.chdir(FOLDER)
+
+
+@contextmanager
+def new_app(target: str, synchronous: str = "FULL") -> Iterator[ModuleType]:
+    os.environ.update(BENCH_TARGET=target, BENCH_SYNCHRONOUS=synchronous)
+    with import_in_new_folder("task_app") as app, closing(app.huey.storage):
+        yield app
 
 
 def new_database() -> str:
@@ -58,34 +62,53 @@ def new_database() -> str:
 
 
 @contextmanager
-def ours(options: str, on_mongodb: bool = False) -> Iterator[Queue]:
-    with new_app(new_database() if on_mongodb else "local") as app, closing(app.tasks.connect()) as db:
+def ours(options: str, on_mongodb: bool = False, synchronous: str = "FULL") -> Iterator[Queue]:
+    with new_app(new_database() if on_mongodb else "local", synchronous) as app, closing(app.tasks.connect()) as db:
 
         def enqueue(number: int) -> Any:
             with db:
                 return app.our_task.enqueue(db, number)
 
         command = f"sqlite_msg worker task_app:tasks {options}"
-        yield Queue(enqueue, lambda job: sqlite_msg.result(db, job.id, WAIT_S * 1000), command)
+        yield Queue(enqueue, lambda job: sqlite_msg.result(db, job.id, WAIT_S * 1000), [command])
 
 
 @contextmanager
 def hueys() -> Iterator[Queue]:
     with new_app("local") as app:
         command = "huey.bin.huey_consumer task_app.huey --workers 2 --worker-type process"
-        yield Queue(app.huey_task, lambda job: job.get(blocking=True, timeout=WAIT_S, max_delay=0.01), command)
+        yield Queue(app.huey_task, lambda job: job.get(blocking=True, timeout=WAIT_S, max_delay=0.01), [command])
 
 
 @contextmanager
-def workers(worker_command: str) -> Iterator[int]:
-    """Run the command, and yield its process id."""
-    command = [sys.executable, "-B", "-m", *worker_command.split()]
+def honkers() -> Iterator[Queue]:
+    with import_in_new_folder("honker_app") as app, closing(app.db):
+
+        def result(job: Any) -> Any:
+            """Poll as for huey, because job.get() would wake at each commit and compete with the workers."""
+            deadline = time.monotonic() + WAIT_S
+            while (value := app.queue.get_result(job.id)[1]) is None:
+                if time.monotonic() > deadline:
+                    raise TimeoutError("honker has not run a task.")
+                time.sleep(0.01)
+            return value
+
+        yield Queue(app.now, result, ["honker worker honker_app:db"] * 2)
+        if app.db.query("SELECT id FROM _honker_live UNION ALL SELECT id FROM _honker_dead"):
+            raise AssertionError("honker has not acknowledged every task.")
+
+
+@contextmanager
+def workers(*worker_commands: str) -> Iterator[int]:
+    """Run the commands, and yield the process id of the last one."""
     environment = {**os.environ, "PYTHONPATH": str(Path(__file__).parent)}
-    with subprocess.Popen(command, env=environment, stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL) as process:
-        try:
-            yield process.pid
-        finally:
-            process.terminate()
+    with ExitStack() as stack:
+        for worker_command in worker_commands:
+            command = [sys.executable, "-B", "-m", *worker_command.split()]
+            process = subprocess.Popen(command, env=environment, stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL)
+            stack.enter_context(process)
+            stack.callback(process.terminate)
+        yield process.pid
 
 
 def drain(product: Product, count: int) -> Rates:
@@ -95,7 +118,7 @@ def drain(product: Product, count: int) -> Rates:
         start = time.perf_counter()
         jobs = [queue.enqueue(number) for number in range(count)]
         seconds = time.perf_counter() - start
-        with workers(queue.worker_command):
+        with workers(*queue.worker_commands):
             # The last job comes first, because reading the others meanwhile would compete with the workers.
             times = [queue.result(job) for job in reversed(jobs)]
     return Rates(count / seconds, count / (max(times) - min(times)))
@@ -109,7 +132,7 @@ def drain_in_turn(count: int, *products: Product) -> list[Rates]:
 
 def start_ms(product: Product) -> float:
     """Return the median time from an enqueue until the task runs, after half a second without a task."""
-    with product() as queue, workers(queue.worker_command):
+    with product() as queue, workers(*queue.worker_commands):
         queue.result(queue.enqueue(0))
         delays = []
         for number in range(9):
@@ -122,14 +145,22 @@ def start_ms(product: Product) -> float:
 def bench_tasks() -> None:
     counts = (1, 4) if VARIANTS else ()
     options = ("--processes 2", "--processes 2 --batch 100", *(f"--processes {count}" for count in counts))
-    huey, two, batch, *others = drain_in_turn(5000, hueys, *(partial(ours, each) for each in options))
+    like_honker = partial(ours, options[0], synchronous="NORMAL")
+    products = hueys, honkers, like_honker, *(partial(ours, each) for each in options)
+    huey, honker, normal, two, batch, *others = drain_in_turn(5000, *products)
     report("Tasks enqueued : huey", two.enqueued, huey.enqueued, "/s")
+    report("Tasks enqueued : honker", two.enqueued, honker.enqueued, "/s")
+    report("Tasks enqueued, NORMAL : honker", normal.enqueued, honker.enqueued, "/s")
     report("Tasks run by two processes : huey", two.run, huey.run, "/s")
+    report("Tasks run by two processes : honker", two.run, honker.run, "/s")
     report("The same with --batch 100 : huey without", batch.run, huey.run, "/s")
+    report("Tasks run by two processes, NORMAL : honker", normal.run, honker.run, "/s")
     for count, other in zip(counts, others, strict=True):
         report(f"Tasks run with --processes {count} : with 2", other.run, two.run, "/s")
-    delay_ms = start_ms(partial(ours, "--processes 2"))
-    report("Until an idle worker starts a task : huey", delay_ms, start_ms(hueys), "ms")
+    huey_ms, honker_ms, normal_ms, two_ms = map(start_ms, products[:4])
+    report("Until an idle worker starts a task : huey", two_ms, huey_ms, "ms")
+    report("Until an idle worker starts a task : honker", two_ms, honker_ms, "ms")
+    report("The same, NORMAL : honker", normal_ms, honker_ms, "ms")
 
 
 def bench_mongo_tasks() -> None:
