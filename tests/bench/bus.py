@@ -13,10 +13,12 @@ import subprocess
 import tempfile
 import time
 import uuid
+from collections.abc import Callable
 from concurrent.futures import ProcessPoolExecutor
 from contextlib import closing, contextmanager
 from functools import partial
-from statistics import median
+from itertools import chain
+from statistics import median, quantiles
 
 import nats
 import sqlite_msg
@@ -28,6 +30,7 @@ ROUNDS = 3
 WINDOW_S = 2
 WAIT_S = 60
 IN_FLIGHT = 100
+LONE_CALLS = 700  # A round has at least this many, so that over 20 calls of all rounds lie beyond the 99th percentile.
 BROADCASTS = 10  # The publisher sends this many together, and then waits until every listener has them.
 VALUE = b"x" * 256
 
@@ -159,9 +162,9 @@ async def delivery_rate(bus):
     return delivered / seconds
 
 
-async def keep_calling(bus):
+async def keep_calling(bus, at_least=0):
     times, end = [], time.perf_counter() + WINDOW_S
-    while (start := time.perf_counter()) < end:
+    while (start := time.perf_counter()) < end or len(times) < at_least:
         value = uuid.uuid4().bytes + VALUE[16:]
         if await bus.call(value) != value:
             raise AssertionError("A call got the answer to another one.")
@@ -169,9 +172,9 @@ async def keep_calling(bus):
     return times
 
 
-async def lone_call_ms(bus):
+async def lone_calls_ms(bus):
     await bus.call(VALUE)  # The first call opens a connection.
-    return median(await keep_calling(bus)) * 1000
+    return [seconds * 1000 for seconds in await keep_calling(bus, LONE_CALLS)]
 
 
 async def call_rate(bus):
@@ -205,21 +208,29 @@ def in_turn(measure, *products):
     return [median(turns) for turns in zip(*rounds, strict=True)]
 
 
+def lone_calls_in_turn(*products: Callable[[], Ours | Nats]) -> list[list[float]]:
+    """Lets the products take turns, and returns the milliseconds of all calls of each."""
+    rounds = [[with_responder(lone_calls_ms, product()) for product in products] for _ in range(ROUNDS)]
+    return [list(chain(*turns)) for turns in zip(*rounds, strict=True)]
+
+
 def bench_bus(on_mongodb=False):
     ours, batched = partial(Ours, on_mongodb), partial(Ours, on_mongodb, batch=IN_FLIGHT)
     in_sql, responder = partial(OursInSql, on_mongodb), partial(OursWithResponder, on_mongodb)
-    alone, together = partial(with_responder, lone_call_ms), partial(with_responder, call_rate)
+    together = partial(with_responder, call_rate)
     with nats_server() as url:
         peer = partial(Nats, url)
         report("Deliveries to 200 listeners : NATS", *in_turn(partial(in_new_process, delivery_rate), ours, peer), "/s")
-        report("One msg_call : NATS", *in_turn(alone, in_sql, peer), "ms")
+        calls = lone_calls_in_turn(in_sql, peer)
+        report("One msg_call, median : NATS", *map(median, calls), "ms")
+        report("One msg_call, 99th percentile : NATS", *(quantiles(times, n=100)[98] for times in calls), "ms")
         plain_rate, batched_rate, nats_rate = in_turn(together, ours, batched, peer)
         report("call_async, 100 in flight : NATS", plain_rate, nats_rate, "/s")
         report("The same with batch 100 : NATS", batched_rate, nats_rate, "/s")
         if not VARIANTS:
             return
         report("The same to an async responder : NATS", *in_turn(together, responder, peer), "/s")
-        batched_ms, responder_ms, nats_ms = in_turn(alone, batched, responder, peer)
+        batched_ms, responder_ms, nats_ms = map(median, lone_calls_in_turn(batched, responder, peer))
         report("One call_async to msg_serve with batch 100 : NATS", batched_ms, nats_ms, "ms")
         report("One call_async to an async responder : NATS", responder_ms, nats_ms, "ms")
         costs = [in_new_process(listener_costs, product()) for product in (ours, peer)]
