@@ -263,6 +263,7 @@ static const struct {
                {"mongo", "mongo_tasks", MONGO(bench_mongo_tasks)},
                {"mongo", "mongo_waiting", MONGO(bench_mongo_waiting)},
                {"mongo", "mongo_node_waiting", MONGO(bench_mongo_node_waiting)},
+               {"mongo", "mongo_agenda", MONGO(bench_mongo_agenda)},
                {"mongo", "mongo_bus", MONGO(bench_mongo_bus)},
                {"mongo", "mongo_scale", MONGO(bench_mongo_scale)},
                {"mongo", "mongo_scale_kinds", MONGO(bench_mongo_scale_kinds)},
@@ -307,11 +308,11 @@ static int play(int argc, char **argv) {
   return 127;
 }
 
-/* A run without arguments measures what docs/operations/speed.md shows, within ten minutes. */
+/* A run without arguments measures what docs/operations/speed.md shows, in about 12 minutes. */
 static bool is_default(const char *name) {
   static const char *const NAMES[] = {
-      "python_tasks", "python_waiting", "python_bus",    "local_send",    "local_plain",
-      "local_claim",  "local_work",     "local_history", "mongo_request", "mongo_send",
+      "python_tasks", "python_waiting", "python_bus",    "local_send",   "local_plain",
+      "local_claim",  "local_work",     "local_history", "mongo_agenda", "mongo_send",
       "mongo_claim",  "mongo_bus",      "mongo_scale"};
   for (size_t i = 0; i < sizeof NAMES / sizeof *NAMES; i++)
     if (!strcmp(name, NAMES[i]))

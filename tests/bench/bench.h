@@ -84,6 +84,7 @@ void bench_sharded_scale(void);
 void bench_mongo_serve(void);
 void bench_node_waiting(void);
 void bench_mongo_node_waiting(void);
+void bench_mongo_agenda(void);
 int bench_role_peers(int argc, char **argv);
 int bench_role_node(int argc, char **argv);
 void bench_local_send(void);

@@ -204,11 +204,9 @@ void bench_mongo_request(void) {
   int pid = answerer("mongo-bare-answerer", "bench_ask_bare", NULL, 1);
   floor.stream = watch(&floor.b, true);
   pair("msg_call answered by msg_serve", "bench_call", "serve", &floor);
-  if (bench_variants) {
-    pair("request and answer, idle, p50", "bench_ask", "await", &floor);
-    pair("exclusive request and answer, idle, p50", "bench_ask_exclusive", "claim", &floor);
-    pair("request and answer on dual, idle, p50", "bench_ask_dual", "dualawait", &floor);
-  }
+  pair("request and answer, idle, p50", "bench_ask", "await", &floor);
+  pair("exclusive request and answer, idle, p50", "bench_ask_exclusive", "claim", &floor);
+  pair("request and answer on dual, idle, p50", "bench_ask_dual", "dualawait", &floor);
   bench_stop(pid);
   mongoc_change_stream_destroy(floor.stream);
   bare_close(&floor.b);

@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
-# node.sh LIBRARY NAME FOLDER: runs the benchmark NAME of node_worker.js in FOLDER, on a copy of this
-# checkout's npm package that has LIBRARY as its extension. peers.c starts it.
+# node.sh LIBRARY NAME FOLDER: runs the benchmark NAME of node_worker.js or node_agenda.js in FOLDER, on a copy of
+# this checkout's npm package that has LIBRARY as its extension. peers.c starts it.
 set -euo pipefail
 cd "$(dirname "$0")/../.."
 MSG_CACHE=${MSG_CACHE:-${XDG_CACHE_HOME:-$HOME/.cache}/sqlite-msg}
@@ -8,6 +8,7 @@ MSG_CACHE=${MSG_CACHE:-${XDG_CACHE_HOME:-$HOME/.cache}/sqlite-msg}
 . tests/ci/debian.sh
 library=$1 name=$2 folder=$3
 better_sqlite3=12
+agenda=(agenda@6.2.6 @agendajs/mongo-backend@4.0.3 mongodb@7.10.1)
 
 if ! command -v npm >/dev/null || ! node -e 'process.exit(+(parseInt(process.versions.node) < 20))'; then
   echo "The benchmarks of Node.js are left out, because they need npm and Node.js 20 or newer." >&2
@@ -30,6 +31,10 @@ mkdir -p "$package"
 cp -R --parents package.json bindings/node "$package"
 install -D "$library" "$(node -p 'require(path.resolve(process.argv[1])).LIBRARY' "$package/bindings/node/library.js")"
 ln -sfn "$driver/node_modules/better-sqlite3" "$folder/node_modules/better-sqlite3"
-cp tests/bench/node_worker.js "$folder"
+cp tests/bench/node_*.js "$folder"
 cd "$folder"
-exec node node_worker.js "$name"
+[[ $name == agenda ]] || exec node node_worker.js "$name"
+peer=$MSG_CACHE/bench-agenda-$(cksum <<<"${agenda[*]}" | cut -d ' ' -f 1)
+cached "$peer" npm install --no-audit --no-fund --ignore-scripts --prefix . "${agenda[@]}" >/dev/null
+ln -sfn "$peer"/node_modules/{agenda,@agendajs,mongodb} node_modules
+exec node node_agenda.js

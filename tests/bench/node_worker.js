@@ -7,6 +7,7 @@ const { monitorEventLoopDelay } = require("node:perf_hooks");
 const { setTimeout: sleep } = require("node:timers/promises");
 const Database = require("better-sqlite3");
 const { enqueueMany, load, Worker } = require("sqlite-msg");
+const { median, newDatabase, report } = require("./node_shared.js");
 
 const SLOTS = 50;
 const WAIT_MS = 50;
@@ -57,13 +58,6 @@ function withoutQueue() {
     (task) => Promise.all(Array.from({ length: SLOTS }, () => fillSlot(task))).then(() => count),
     () => (isStopped = true),
   );
-}
-
-/** @returns {string} The URL of an empty database on the run's MongoDB servers. */
-function newDatabase() {
-  // The class URL rejects a list of hosts.
-  const servers = String(process.env.MSG_TEST_MONGODB_URI);
-  return servers.replace(/^(.*?\/\/[^/?]*)[^?]*/, `$1/node_${randomUUID().replaceAll("-", "")}`);
 }
 
 /**
@@ -122,16 +116,8 @@ async function withWorker(db, writes) {
  */
 function medians(rounds) {
   /** @param {keyof Figures} name */
-  const median = (name) => rounds.map((round) => round[name]).sort((a, b) => a - b)[rounds.length >> 1];
-  return { rate: median("rate"), delayMs: median("delayMs"), longestMs: median("longestMs") };
-}
-
-/**
- * Prints a line in the format of figures.py.
- * @param {[figure: string, ours: number, baseline: number, unit: string]} fields
- */
-function report(...fields) {
-  console.log(fields.join("\t"));
+  const of = (name) => median(rounds.map((round) => round[name]));
+  return { rate: of("rate"), delayMs: of("delayMs"), longestMs: of("longestMs") };
 }
 
 /** @param {boolean} onMongoDB */

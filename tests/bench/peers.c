@@ -1,4 +1,4 @@
-/* Runs the benchmarks of peers.py and node_worker.js, and reports them. */
+/* Runs the benchmarks of peers.py and node.sh, and reports them. */
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
@@ -110,4 +110,8 @@ void bench_node_waiting(void) {
 
 void bench_mongo_node_waiting(void) {
   run_role("node", "mongo_waiting");
+}
+
+void bench_mongo_agenda(void) {
+  run_role("node", "agenda");
 }
