@@ -206,6 +206,19 @@ class Drivers(Shop):
 class DriversWithKeep(Drivers):
     failed_commit = "keep"
 
+    def test_a_task_on_an_engine_without_load(self) -> None:
+        def place_order(item: str) -> None:
+            with Session(engine) as session:
+                session.execute(text(INSERT), {"item": item})
+                task.enqueue(session)
+                self.enqueue(session, item)
+                session.commit()
+
+        task = msg.Tasks(self.path, self.target, failed_commit="keep").task(name=self.topic)(lambda: None)
+        engine = create_engine(f"sqlite:///{self.path}", pool_size=1)
+        self.addCleanup(engine.dispose)
+        self.check(place_order)
+
     def test_sqlalchemy_keeps_its_transaction_after_an_error_in_a_later_row(self) -> None:
         engine = create_engine(f"sqlite:///{self.path}")
         self.addCleanup(engine.dispose)

@@ -65,6 +65,7 @@ def write_on(host: Host, write: Callable[[sqlite3.Connection], T]) -> T:
     if _is_a(host, "sqlalchemy", "Connection"):
         connection = cast("Connection", host)
         _require_sqlite(connection.engine)
+        _watch_commits(connection.engine)  # A task loads the extension without load(engine).
         if not connection.in_transaction():
             connection.begin()  # Otherwise SQLAlchemy would not know of the write, and its commit() would do nothing.
         return _call_with_driver(connection.connection.dbapi_connection, lambda db: _write(db, write))
@@ -154,18 +155,26 @@ def prepare_connections(engine: Any, prepare: Callable[[sqlite3.Connection], Non
             _call_with_driver(driver, prepare)
             record.info[prepare] = True
 
-    def on_error(context: Any) -> None:
-        """SQLAlchemy takes a failed commit for the end of its transaction, which failed_commit='keep' leaves open."""
-        is_commit = context.connection is not None and context.statement is None and context.execution_context is None
-        if is_commit and engine_code(context.original_exception):
-            pooled = context.connection.connection
-            if _call_with_driver(pooled.dbapi_connection, has_failed_commit):
-                roll_back(pooled)
-
     engine = getattr(engine, "sync_engine", engine)
     _require_sqlite(engine)
     event.listen(engine, "checkout", on_checkout)
-    event.listen(engine, "handle_error", on_error)
+    _watch_commits(engine)
+
+
+def _watch_commits(engine: "Engine") -> None:
+    from sqlalchemy import event
+
+    if not event.contains(engine.dialect, "handle_error", _roll_back_failed_commit):
+        event.listen(engine.dialect, "handle_error", _roll_back_failed_commit)
+
+
+def _roll_back_failed_commit(context: Any) -> None:
+    """SQLAlchemy takes a failed commit for the end of its transaction, which failed_commit='keep' leaves open."""
+    is_commit = context.connection is not None and context.statement is None and context.execution_context is None
+    if is_commit and engine_code(context.original_exception):
+        pooled = context.connection.connection
+        if _call_with_driver(pooled.dbapi_connection, has_failed_commit):
+            roll_back(pooled)
 
 
 def is_engine(host: object) -> bool:
