@@ -77,7 +77,7 @@ shell: deps-run # sqlite3 on FILE with the extension loaded
 	  "  SELECT * FROM msg_backlogs;" >&2
 	@"$(SQLITE3)" -cmd '.load "$(MSG_SO)"' -cmd 'SELECT 1 WHERE msg_safe_updates(1) IS NULL' "$(FILE)"
 
-bench: deps-bench # the figures of docs/operations/speed.md, in about twelve minutes; MSG_BENCH: all, python, node, local, mongo, sharded, or names of benches
+bench: deps-bench # the figures of docs/operations/speed.md; MSG_BENCH: all, python, node, local, mongo, sharded, or names of benches
 	@$(CONFIGURE) -DMSG_TESTS=ON -DCMAKE_BUILD_TYPE=RelWithDebInfo
 	@cmake --build "$(BUILD)" --target msg bench
 	@packaging/venv.sh "$(BUILD)" huey==3.5.5 litequeue==0.9 nats-py==2.17.0 pymongo==4.20.3

@@ -308,7 +308,7 @@ static int play(int argc, char **argv) {
   return 127;
 }
 
-/* A run without arguments measures what docs/operations/speed.md shows, in about 12 minutes. */
+/* A run without arguments measures what docs/operations/speed.md shows. */
 static bool is_default(const char *name) {
   static const char *const NAMES[] = {
       "python_tasks", "python_waiting", "python_bus",    "local_send",   "local_plain",
