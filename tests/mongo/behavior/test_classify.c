@@ -4,14 +4,14 @@
 #include "store/mongo/format/template.h"
 #include "support/cmocka_compat.h"
 
-#define SERVER       MONGOC_ERROR_SERVER
-#define CONCERN      MONGOC_ERROR_WRITE_CONCERN
-#define NETWORK      MONGOC_ERROR_STREAM
-#define SELECTION    MONGOC_ERROR_SERVER_SELECTION
-#define ABORTED      "TransientTransactionError"
-#define UNKNOWN      "UnknownTransactionCommitResult"
-#define SOCKET_ERROR MONGOC_ERROR_STREAM_SOCKET
-#define NO_SERVER    MONGOC_ERROR_SERVER_SELECTION_FAILURE
+#define SERVER        MONGOC_ERROR_SERVER
+#define CONCERN       MONGOC_ERROR_WRITE_CONCERN
+#define NETWORK       MONGOC_ERROR_STREAM
+#define SELECTION     MONGOC_ERROR_SERVER_SELECTION
+#define ABORTED       "TransientTransactionError"
+#define UNKNOWN       "UnknownTransactionCommitResult"
+#define BROKEN_SOCKET MONGOC_ERROR_STREAM_SOCKET
+#define NO_SERVER     MONGOC_ERROR_SERVER_SELECTION_FAILURE
 
 /* `repeats` has a letter for each of the phases read, write, work, transaction and commit:
  * n repeats the command now, c repeats it after a pause, and w repeats the work. */
@@ -23,8 +23,8 @@ static const struct row {
   bool is_transient;
   const char *repeats;
 } ROWS[] = {
-    {"a closed socket", NETWORK, SOCKET_ERROR, NULL, MSG_UNAVAILABLE, true, "-cwwc"},
-    {"a closed socket", NETWORK, SOCKET_ERROR, ABORTED, MSG_UNAVAILABLE, true, "-cwww"},
+    {"a closed socket", NETWORK, BROKEN_SOCKET, NULL, MSG_UNAVAILABLE, true, "-cwwc"},
+    {"a closed socket", NETWORK, BROKEN_SOCKET, ABORTED, MSG_UNAVAILABLE, true, "-cwww"},
     {"no server", SELECTION, NO_SERVER, NULL, MSG_UNAVAILABLE, true, "-----"},
     {"no server", SELECTION, NO_SERVER, ABORTED, MSG_UNAVAILABLE, true, "--www"},
     {"no server", SELECTION, NO_SERVER, UNKNOWN, MSG_UNAVAILABLE, true, "----c"},
