@@ -14,7 +14,15 @@ from pathlib import Path
 
 from package_tests import quick_entries
 
-REASONS = {"private_name": "It uses the private name", "wrong_result": "It expects a wrong result:"}
+REASONS = {
+    "private_name": "It uses the private name",
+    "wrong_result": "It expects a wrong result:",
+    "former_page": "It looks for the manual's former page",
+}
+FORMS = [
+    *({"file", "case", reason} for reason in ("private_name", "wrong_result")),
+    *({"file", "line", reason} for reason in ("private_name", "former_page")),
+]
 
 
 def the_one(matches: list):
@@ -51,9 +59,10 @@ def remove_line(text: str, line: str) -> str:
 
 def leave_out(folder: Path, entry: dict[str, str]) -> str:
     """Applies one entry of the list, and returns the line that reports it."""
-    forms = [{"file", "line", "private_name"}, *({"file", "case", reason} for reason in REASONS)]
-    if set(entry) not in forms or not all(entry.values()):
-        raise ValueError("give file, case and either private_name or wrong_result, or file, line and private_name")
+    if set(entry) not in FORMS or not all(entry.values()):
+        raise ValueError("give a case with private_name or wrong_result, or a line with private_name or former_page")
+    if (page := entry.get("former_page")) and not (re.fullmatch(r"docs/.*\.md", page) and page in entry["line"]):
+        raise ValueError("a former page is a file docs/*.md that the line names")
     if "private_name" in entry and not re.search(r"\b_|\.js\b", entry["private_name"]):
         raise ValueError("a private name has a part that begins with an underscore, or names an internal .js file")
     path = folder / entry["file"]
