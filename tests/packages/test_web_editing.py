@@ -43,7 +43,7 @@ class Local(test_web.Dashboard):
 
     def test_a_refused_text_stays_in_the_form(self):
         page = self.editor(self.dead_letter("t", "boom", [1]))
-        self.assertIn("line 2 column 1", self.refusal(page, '["mongodb://host/db </textarea>",\n]'))
+        self.assertIn("line 2 column 1", self.refusal(page, '["mongodb://host/db </textarea>",\nx]'))
         for value in ("", "[NaN]", "[2]\0x", "{a: 1}", "[" * 5000 + "]" * 5000):
             self.assertIn("not saved", self.refusal(page, value))
         moved = self.file.rename(self.folder / "moved.db")
