@@ -167,8 +167,8 @@ class Released(Case):
             {"case": "test_fails", "private_name": "sqlite_msg.Worker"},
             {"case": "Good.test_fails", "private_name": "_a"},
             {"line": "os._exit(0)", "wrong_result": "It was 1."},
-            {"line": "os._exit(0)", "former_page": "docs/a.md"},
-            {"case": "test_fails", "former_page": "docs/a.md"},
+            {"line": "os._exit(0)", "former_page": "docs/README.md"},
+            {"case": "test_fails", "former_page": "docs/README.md"},
         ):
             with self.subTest(entry), self.assertRaises(ValueError):
                 self.leave_out(**entry)
