@@ -42,9 +42,13 @@ class Help(Case):
         core = self.core()
         self.assertEqual(core[15:], ["msg_claim", "msg_ack", "msg_locks", "msg_participants", "msg_lanes"])
         self.assertEqual(list(dict.fromkeys(self.db().column("SELECT name FROM msg_help")))[:20], core)
-        for page, entry in ("docs/reference/functions.md", r"^\| `(msg_\w+)"), ("man/msg.7", r"^\.TP\n.*?(msg_\w+)"):
+        rows = self.db().column("SELECT name FROM msg_help WHERE core")  # A name can have several rows.
+        for page, entry, wanted in (
+            ("docs/reference/functions.md", r"^\| `(msg_\w+)", core),
+            ("man/msg.7", r"^\.TP\n.*?(msg_\w+)", rows),
+        ):
             names = re.findall(entry, Path(SOURCE, page).read_text("utf-8"), re.MULTILINE)
-            self.assertEqual(list(dict.fromkeys(names))[:20], core, page)
+            self.assertEqual(names[: len(wanted)], wanted, page)
 
     def test_rows_are_sorted_and_have_short_sentences(self) -> None:
         rows, rank = self.db().rows("SELECT * FROM msg_help"), {name: n for n, name in enumerate(self.core())}

@@ -572,17 +572,17 @@ class ForPrograms(Case):
             db.load_extension(support.MSG_SO)
 
             def state():
-                sql = "SELECT value FROM json_each(msg_connection_state()) WHERE key IN (?, ?)"
-                return db.execute(sql, ["in_transaction", "open_statements"]).fetchall()
+                sql = "SELECT value FROM json_each(msg_connection_state()) WHERE key NOT IN ('serial', 'data_version')"
+                return db.execute(sql).fetchall()
 
-            self.assertEqual(state(), [(0,), (0,)])
+            self.assertEqual(state(), [(0,), (0,), (0,)])
             cursors = [db.execute("VALUES (1), (2), (3)") for _ in range(2)]
-            self.assertEqual(state(), [(0,), (2,)])
+            self.assertEqual(state(), [(0,), (2,), (0,)])
             db.execute("BEGIN")
             cursors[0].close()
-            self.assertEqual(state(), [(1,), (1,)])
+            self.assertEqual(state(), [(1,), (1,), (0,)])
             self.assertEqual(cursors[1].fetchall(), [(1,), (2,), (3,)])
-            self.assertEqual(state(), [(1,), (0,)])
+            self.assertEqual(state(), [(1,), (0,), (0,)])
             self.assertEqual(db.execute("SELECT msg_node_serial()").fetchall(), [(None,)])
 
     def test_the_write_transaction_of_another_connection(self):
