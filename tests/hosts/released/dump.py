@@ -13,7 +13,7 @@ ROWS = f"{STORE}.rows.jsonl"
 TABLES = f"{STORE}.tables.jsonl"
 STATUSES = f"{STORE}.statuses.jsonl"
 OUTBOXES = f"{STORE}.outboxes.jsonl"
-SURFACE = "surface.jsonl"
+EXPORT = f"{STORE}.export.jsonl"
 PLACEHOLDER = "example:27017/shop"  # Stands for the hosts and the database in a recorded outbox.
 
 
@@ -96,24 +96,3 @@ def table(db, name, columns):
 def statuses(db):
     """The status of each job that has a run."""
     return [json.loads(row[0]) for row in db.rows("SELECT msg_status(id) FROM msg_runs GROUP BY id ORDER BY id")]
-
-
-def surface(db):
-    """Facts about the SQL interface. A later version may add facts, but must keep each of these."""
-    facts = [
-        ["function", *row]
-        for row in db.rows("SELECT name, narg, flags FROM pragma_function_list WHERE name GLOB 'msg*' ORDER BY 1, 2")
-    ]
-    modules = db.rows("SELECT name FROM pragma_module_list WHERE name GLOB 'msg*' ORDER BY name")
-    db.rows("CREATE VIRTUAL TABLE temp.typed USING msg_queue(topic='t', item TEXT, n INTEGER)")
-    for (module,) in modules:
-        if module in ("msg_outbox", "msg_owner"):  # These are internal and have no rows.
-            continue
-        table = "typed" if module == "msg_queue" else module
-        columns = db.rows("SELECT trim(name || ' ' || type), hidden FROM pragma_table_xinfo(?)", table)
-        facts.append(["visible columns", module, [name for name, hidden in columns if not hidden]])
-        # Hidden columns are also the positional arguments of a table-valued function.
-        arguments = [name for name, hidden in columns if hidden]
-        facts += [["hidden column", module, i, name] for i, name in enumerate(arguments)]
-    settings = db.rows('SELECT name, "default", unit, runtime FROM msg_settings ORDER BY name')
-    return facts + [["setting", *row] for row in settings]

@@ -30,17 +30,22 @@ SIGNALS = {name: values for name, values in STEPS.items() if name != "null"}  # 
 WAITERS = {"approved": {"by": "Jürgen"}, "forgotten": None}
 
 
-def run(path, topic, source=support.SOURCE, extension=support.MSG_SO):
-    """Works off a topic with the package of a source tree.
-
-    For each run of the handler, it returns the job's value, its attempts and the steps whose functions were called.
-    """
+def python(arguments, source=support.SOURCE, extension=support.MSG_SO):
+    """Runs Python with the package of a source tree, and returns its output."""
     with tempfile.TemporaryDirectory() as folder:
         package = Path(folder, "sqlite_msg")
         shutil.copytree(Path(source, PACKAGE), package, ignore=shutil.ignore_patterns("msg.so"))
         (package / "msg.so").symlink_to(Path(extension).resolve())
         environment = os.environ | {"PYTHONPATH": os.pathsep.join([folder, str(Path(support.__file__).parent)])}
-        return json.loads(subprocess.check_output([sys.executable, __file__, path, topic], env=environment))
+        return subprocess.check_output([sys.executable, *arguments], env=environment, encoding="utf-8")
+
+
+def run(path, topic, source=support.SOURCE, extension=support.MSG_SO):
+    """Works off a topic with the package of a source tree.
+
+    For each run of the handler, it returns the job's value, its attempts and the steps whose functions were called.
+    """
+    return json.loads(python([__file__, path, topic], source, extension))
 
 
 def main(path, topic):

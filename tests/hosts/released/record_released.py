@@ -17,7 +17,7 @@ from released.package_worker import SIGNALS, STEPS, WAITERS
 DECADES_MS = 80 * 365 * 86_400_000  # Lets a delay, lease or life outlast every run of the tests.
 BRIEF_MS = 3000  # Ends after the data is saved, and before any test reads it.
 # The size of a large claim. On MongoDB, version 0.1.0 writes a lease document for 32 jobs or more.
-BATCH = {"0.1.0": 32, "e213b4c": 32, "e7dbedf": 2, "3d2d655": 2, "79beee4": 2, "ac92d9b": 2, "211da1d": 2}
+BATCH = dict.fromkeys(COMMITS, 2) | {"0.1.0": 32, "e213b4c": 32}
 SETTINGS = dict.fromkeys(("lease_ms", "default_ttl_ms", "key_window_ms"), DECADES_MS)
 TYPED = ("NULL", "9223372036854775807", "19.99", "'Grüße'", "x'00ff'", "json('[1,{}]')")
 TABLES = {"e213b4c": ["msg_policies", "msg_flow", "msg_schedules", "msg_named_locks", "msg_history"]}
@@ -25,7 +25,7 @@ TABLES["e7dbedf"] = [*TABLES["e213b4c"], "msg_runs", "msg_sets"]
 TABLES["3d2d655"] = [*TABLES["e7dbedf"], "msg_steps"]
 TABLES["79beee4"] = [*TABLES["3d2d655"], "msg_signals"]
 TABLES["ac92d9b"] = [*TABLES["79beee4"], "msg_subscriptions"]
-TABLES["211da1d"] = TABLES["ac92d9b"]
+TABLES["68be3cf0"] = TABLES["211da1d"] = TABLES["ac92d9b"]
 STORED_HIDDEN_COLUMNS = ("max_attempts", "part_of", "wait_for", "on_failure", "keep_ms", "for_pause", "holds")
 STORED_HIDDEN_COLUMNS += ("result_type", "value_type", "fair_groups", "pauses_new", "event_id", "event_topic")
 
@@ -405,6 +405,15 @@ def fill_grouped_events(shop, worker):
     shop.rows(event_sql("memo.sent", "unmatched", "a"))
 
 
+def fill_mended_jobs(node):
+    """One job has got a new value and map, and a dead letter has moved to its topic."""
+    first_topic = "mended" if support.LAYOUT == "multi" else "misrouted"  # That layout cannot change a topic.
+    moved, edited = claimed(node, first_topic, "moved"), enqueue(node, "mended", "wrong", map={"a": 1})
+    node.rows("SELECT msg_reject(?, 'no handler')", moved)
+    node.rows("""UPDATE msg_jobs SET value = json('{"n":2}'), map = '{"b":2}' WHERE id = ?""", edited)
+    node.rows("UPDATE msg_jobs SET topic = 'mended' WHERE id = ?", moved)
+
+
 def commit(node, *statements):
     """Runs the statements in a transaction that writes the host's file, and therefore its outbox."""
     for sql in ("BEGIN IMMEDIATE", "CREATE TABLE app(x)", *statements, "COMMIT"):
@@ -434,11 +443,7 @@ class Record(support.Case):
 
     def snapshot(self, node):
         """The files that every release has, by name."""
-        files = {dump.DUMP: dump.save(self)}
-        files[dump.ROWS] = dump.to_lines(dump.messages(node, columns(node, "msg_messages")))
-        if not support.MONGODB:
-            files[dump.SURFACE] = dump.to_lines(dump.surface(node))
-        return files
+        return {dump.DUMP: dump.save(self), dump.ROWS: dump.to_lines(dump.messages(node, columns(node, "msg_messages")))}
 
     def write(self, files):
         dump.folder(self.release).mkdir(exist_ok=True)
@@ -485,6 +490,20 @@ class Record(support.Case):
         if support.MONGODB:  # The grouped event without a subscription is marked as getting no jobs.
             self.assertEqual(files[dump.DUMP].count('"fanout": false'), 1)
         self.write(files)
+
+    def test_68be3cf0(self):
+        self.release = "68be3cf0"
+        shop, worker = self.start_messaging()
+        fill_grouped_events(shop, worker)
+        fill_mended_jobs(shop)
+        self.write(self.record(shop, worker, [*self.outboxes_since_0_6_0(), self.grouped_event_outbox], export=True))
+
+    def export(self):
+        """The release's own Python package exports the jobs."""
+        command = ["-m", "sqlite_msg", "export", self.path, "--target", support.target_of(self.path)]
+        command += ["--layout", support.LAYOUT] if support.LAYOUT else []
+        with self.package_source() as source:
+            return package_worker.python(command, source, extension(self.release))
 
     def start_messaging(self):
         """Writes what every release since 0.6.0 has besides messages. Returns the two nodes."""
@@ -536,10 +555,16 @@ class Record(support.Case):
         self.assertEqual(self.run_package("awaiting"), [[value, 1, list(STEPS)] for value in WAITERS])
         self.assertEqual(shop.one("SELECT sum(msg_signal(id, 'missed')) FROM msg_jobs WHERE topic = 'awaiting'"), 2)
 
-    def run_package(self, topic):
+    @contextlib.contextmanager
+    def package_source(self):
+        """Yields a source tree with the release's Python package."""
         with tempfile.TemporaryDirectory() as source:
             unpack = ["tar", "-xm", package_worker.PACKAGE]
             subprocess.run(unpack, input=sources(COMMITS[self.release]), cwd=source, check=True)
+            yield source
+
+    def run_package(self, topic):
+        with self.package_source() as source:
             return package_worker.run(self.path, topic, source, extension(self.release))
 
     def start_workflows(self):
@@ -561,7 +586,7 @@ class Record(support.Case):
         fill_matches(shop, worker)
         return shop, worker
 
-    def record(self, shop, worker, outboxes):
+    def record(self, shop, worker, outboxes, export=False):
         """Adds the messages, and returns the files by name.
 
         On MongoDB, each of `outboxes` prepares host files and returns a function that finishes and saves them. The
@@ -576,6 +601,8 @@ class Record(support.Case):
         )
         if "msg_runs" in tables:
             files[dump.STATUSES] = dump.to_lines(dump.statuses(shop))
+        if export:
+            files[dump.EXPORT] = self.export()
         if finishers:
             files[dump.OUTBOXES] = dump.to_lines(line for finish in finishers for line in finish())
         return files

@@ -1,6 +1,7 @@
 """Data that the released versions wrote (record_released.py) opens whole and can be worked off."""
 
 import json
+from contextlib import closing
 from datetime import datetime, timezone
 from zoneinfo import ZoneInfo
 
@@ -71,14 +72,19 @@ class ReleasedData(support.Case):
         self.check_release("ac92d9b", [*self.checks_since_0_6_0(), *self.checks_after_decades()])
 
     def test_211da1d(self):
-        checks = [*self.checks_since_0_6_0(), self.check_grouped_events]
-        if support.MONGODB:
-            checks += [self.check_grouped_event_outbox]
-        self.check_release("211da1d", [*checks, *self.checks_after_decades()])
+        self.check_release("211da1d", [*self.checks_since_0_7_0(), *self.checks_after_decades()])
+
+    def test_68be3cf0(self):
+        checks = [self.check_export, *self.checks_since_0_7_0(), self.check_mended_jobs]
+        self.check_release("68be3cf0", [*checks, *self.checks_after_decades()])
 
     def checks_after_decades(self):
         """These checks come last, because they move the clock past every recorded lifetime."""
         return [self.check_expiry_of_runs, self.check_sleep_ends, self.check_wait_ends]
+
+    def checks_since_0_7_0(self):
+        checks = [*self.checks_since_0_6_0(), self.check_grouped_events]
+        return [*checks, self.check_grouped_event_outbox] if support.MONGODB else checks
 
     def checks_since_0_6_0(self):
         checks = [*self.checks_since_0_5_0(), self.check_paused_pattern, self.check_event_marks]
@@ -612,6 +618,23 @@ class ReleasedData(support.Case):
         jobs = """SELECT value, "group", state FROM msg_jobs WHERE topic = 'ledger' ORDER BY value"""
         self.assertEqual(shop.rows(jobs), [("a1", "a", "ready"), ("a2", "a", "blocked"), ("b1", "b", "ready")])
         self.assertEqual(self.work_off(worker, "ledger", 3), ["a1", "b1", "a2"])
+
+    def check_mended_jobs(self, worker, shop):
+        self.assert_states(shop, "misrouted")
+        self.assertEqual(shop.one("SELECT map FROM msg_jobs WHERE topic = 'mended' AND state = 'ready'"), '{"b":2}')
+        self.assertEqual(shop.one("SELECT msg_redrive('mended')"), 1)
+        self.assertCountEqual(self.work_off(worker, "mended"), ['{"n":2}', "moved"])
+
+    def check_export(self, _worker, shop):
+        """Today's package imports the recorded export into a new file, which then has the same jobs as the queue."""
+        path, export = f"{self.path}.imported", dump.folder(self.release) / dump.EXPORT
+        support.connect(path, load=False).close()
+        package_worker.python(["-m", "sqlite_msg", "import", path, str(export), "--target", "local"])
+        jobs = """SELECT id, topic, value, msg, map, additional, sender, recipients, priority, key, "group", part_of,
+            wait_for, max_attempts, state = 'dead' FROM msg_jobs WHERE topic <> 'swept' ORDER BY id"""
+        with closing(support.connect(path)) as imported:
+            imported.execute("SELECT msg_open('local')")
+            self.assertEqual(imported.execute(jobs).fetchall(), shop.rows(jobs))
 
     def check_expiry_of_runs(self, _worker, shop):
         """The recorded runs last for the keep_ms that applied when they ended."""
