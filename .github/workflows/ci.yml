@@ -35,7 +35,7 @@ jobs:
           git config --system --add safe.directory "$GITHUB_WORKSPACE"
       - uses: actions/checkout@v6
         with:
-          fetch-depth: 0 # The linter and the tests of earlier releases read the history.
+          fetch-depth: 0 # The linter reads the history.
           persist-credentials: false
       # Debian's Node.js is too old. This one includes the headers that better-sqlite3 needs.
       - uses: actions/setup-node@v6

@@ -98,7 +98,6 @@ def choose(options: argparse.Namespace) -> tuple[list[str], list[str]]:
     cases = {name: needs for wanted in options.names or [""] for name, needs in find(options.suite, wanted).items()}
     if options.part and not options.names:
         quick = quick_cases(options.suite.with_name("quick.txt"), list(cases))
-        quick = {name for name in quick if cases[name].isdisjoint(options.not_quick)}
         cases = {name: needs for name, needs in cases.items() if (name in quick) == (options.part == "quick")}
     chosen, lacking = [], Counter()
     for name, needs in cases.items():
@@ -108,7 +107,7 @@ def choose(options: argparse.Namespace) -> tuple[list[str], list[str]]:
             lacking[need] += 1
         else:
             chosen.append(name)
-    command = f"MSG_PACKAGE_TESTS='{' '.join(options.names)}' " * bool(options.names) + options.rest
+    command = f"MSG_PACKAGE_TESTS='{' '.join(options.names)}' " * bool(options.names) + "tests/ci/packages.sh all"
     reasons = {need: NEEDS[need].format(command=command) for need in lacking}
     return chosen, [f"LEFT OUT: {count} of the package tests. {reasons[need]}" for need, count in lacking.items()]
 
@@ -166,9 +165,7 @@ def main() -> None:
     parser.add_argument("--only", action="append", choices=NEEDS, help="run only the tests with one of these needs")
     parser.add_argument("--without", action="append", choices=NEEDS, default=[], help="leave out tests with this need")
     parser.add_argument("--part", choices=["quick", "rest"], help="without names, run only this side of ../quick.txt")
-    parser.add_argument("--not-quick", action="append", choices=NEEDS, default=[], help="move such tests to the rest")
     parser.add_argument("--summary", type=Path, help="append the closing lines to this file instead of printing them")
-    parser.add_argument("--rest", default="tests/ci/packages.sh all", help="the command for slow and MongoDB tests")
     parser.add_argument("--times", type=Path, required=True, help="the file that remembers how long each class takes")
     options = parser.parse_intermixed_args()
     sys.stdout.reconfigure(line_buffering=True)

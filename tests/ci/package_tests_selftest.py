@@ -1,13 +1,10 @@
-"""Checks that package_tests.py and released_tests.py hide no failure and leave nothing out silently."""
+"""Checks that package_tests.py hides no failure and leaves nothing out silently."""
 
-import json
 import subprocess
 import sys
 import tempfile
 import unittest
 from pathlib import Path
-
-import released_tests
 
 SAMPLE = """
 import os, signal, subprocess, unittest
@@ -99,79 +96,9 @@ class Runner(Case):
         self.check("--part=rest --without=slow", 0, "test_sample.Remote", "LEFT OUT: 1 ", "0 of 1 ")
         self.check("--part=rest Good", 0, "0 of 1 ")
 
-    def test_the_rest_can_take_the_quick_cases_that_were_left_out(self):
-        self.folder.with_name("quick.txt").write_text("packages.test_sample Good Remote\n")
-        self.check("--part=quick --without=mongodb", 0, "test_sample.Good", "0 of 1 ")
-        self.check("--part=rest --not-quick=mongodb --without=dist", 0, "test_sample.Remote", "0 of 1 ")
-
     def test_the_quick_set_lists_only_tests_that_exist(self):
         self.folder.with_name("quick.txt").write_text("packages.test_sample Goo\n")
         self.check("--part=quick", 1, "'test_sample.Goo'")
-
-
-class ReleasedQuickSet(unittest.TestCase):
-    FILES = {"test_a.py": "", "test_b.py": "import helper", "test_c.py": "from test_b import B", "helper.py": "",
-             "c.js": "", "../quick.txt": "packages.test_a Local\npackages.test_new\n"}
-
-    def quick_set(self, changes, pattern="tests/packages/*.js"):
-        root = Path(self.enterContext(tempfile.TemporaryDirectory()))
-        for tree, files in ("release", self.FILES), ("today", self.FILES | changes):
-            (root / tree / "tests/packages").mkdir(parents=True)
-            for name, text in files.items():
-                if text is not None:
-                    (root / tree / "tests/packages" / name).write_text(text)
-        released_tests.write_quick_set(root / "release", root / "today", {"test_c": [pattern]})
-        return released_tests.quick_entries(root / "release/tests/quick.txt")
-
-    def test_a_file_runs_whole_if_it_or_what_it_uses_has_changed(self):
-        for changes, whole in (
-            ({"test_new.py": ""}, []),
-            ({"test_a.py": "1"}, ["test_a"]),
-            ({"test_c.py": None}, ["test_c"]),
-            ({"helper.py": "1"}, ["test_b", "test_c"]),
-            ({"c.js": "1"}, ["test_c"]),
-        ):
-            with self.subTest(changes):
-                self.assertEqual(self.quick_set(changes), {"test_a": ["Local"]} | {file: [] for file in whole})
-
-    def test_each_data_file_needs_a_reader_and_each_pattern_a_file(self):
-        self.assertRaisesRegex(ValueError, "c.js", self.quick_set, {}, "tests/quick.txt")
-        self.assertRaisesRegex(ValueError, "absent", self.quick_set, {}, "absent")
-
-
-class Released(Case):
-    def leave_out(self, file="test_sample.py", **entry):
-        return released_tests.leave_out(self.folder, {"file": file, **entry})
-
-    def test_only_the_listed_python_is_disabled(self):
-        (self.folder / "test_sample.py").write_text("import _gone" + SAMPLE)
-        self.leave_out(line="import _gone", private_name="_gone")
-        self.assertRegex(self.leave_out(case="Bad.test_exits", private_name="a._b"), r"test_exits.*private.*a\._b")
-        self.check("", 1, "the message")
-        self.assertIn("It was 1.", self.leave_out(case="test_fails", wrong_result="It was 1."))
-        self.check("", 0, "2 skipped")
-
-    def test_only_the_listed_javascript_and_scenario_are_disabled(self):
-        for file, before, after in (
-            ("a.js", 'test("a b", f); test("a", f);', 'test("a b", f); test.skip("a", f);'),
-            ("a.json", json.dumps({"a b": 1, "a": 2}), json.dumps({"a b": 1})),
-        ):
-            (self.folder / file).write_text(before)
-            self.leave_out(file, case="a", wrong_result="It was 1.")
-            self.assertEqual((self.folder / file).read_text(), after)
-
-    def test_an_entry_needs_a_case_that_exists_and_an_allowed_reason(self):
-        for entry in (
-            {"case": "test_fails"},
-            {"case": "test_fails", "flaky": "yes"},
-            {"case": "test_fails", "private_name": "sqlite_msg.Worker"},
-            {"case": "Good.test_fails", "private_name": "_a"},
-            {"line": "os._exit(0)", "wrong_result": "It was 1."},
-            {"line": "os._exit(0)", "former_page": "docs/README.md"},
-            {"case": "test_fails", "former_page": "docs/README.md"},
-        ):
-            with self.subTest(entry), self.assertRaises(ValueError):
-                self.leave_out(**entry)
 
 
 if __name__ == "__main__":

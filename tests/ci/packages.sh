@@ -87,16 +87,16 @@ class_path() (
   echo "${jars[*]}"
 )
 
-# build_examples EXAMPLES PROGRAMS: the latter has the Go and Rust programs that load the extension.
+# Builds the Java example, and the Go and Rust programs that load the extension.
 # The other drivers use the system's SQLite where they can.
 build_examples() {
-  local jar
+  local jar programs=$work/source/tests/packages/programs
   jar=$(class_path "$jdbc")
   ln -sf "$jar" "$work/bin/sqlite-jdbc.jar"
-  javac -cp "$work/bin/sqlite-jdbc.jar" -d "$work/bin" "$1/java/Orders.java"
-  (cd "$2/go" &&
+  javac -cp "$work/bin/sqlite-jdbc.jar" -d "$work/bin" "$work/source/examples/java/Orders.java"
+  (cd "$programs/go" &&
     GOCACHE=$cache/go CGO_CFLAGS=-O0 go build -buildvcs=false -tags libsqlite3 -o "$work/bin/orders-go")
-  cargo build --quiet --manifest-path "$2/rust/Cargo.toml" --target-dir "$cache/cargo"
+  cargo build --quiet --manifest-path "$programs/rust/Cargo.toml" --target-dir "$cache/cargo"
   cp "$cache/cargo/debug/orders" "$work/bin/orders-rust"
 }
 
@@ -165,28 +165,14 @@ run_tests() {
     ${MSG_SUMMARY:+"--summary=$MSG_SUMMARY"} "$@" "${chosen[@]}"
 }
 
-# use_release FOLDER: makes $suite that folder of the last release's tests.
-use_release() {
-  rm -rf "$work/released"
-  /usr/bin/python3 tests/ci/released_tests.py tests/ci/released_tests.toml "$work/released"
-  suite=$work/released/tests/$1
-}
-
 step_test() {
   local mongoc
   read -ra mongoc < <(pkg-config --silence-errors --cflags --libs mongoc2 ||
     pkg-config --cflags --libs libmongoc-1.0)
   mkdir -p "$work/tests/bin"
   cc tests/mongo/host_admin.c -o "$work/tests/bin/host_admin" "${mongoc[@]}"
-  build_examples "$work"/source/{examples,tests/packages/programs}
+  build_examples
   build=$work run_tests --without={clock,slow}
-}
-
-# Runs those tests of the last release that need the built packages. It follows the step `test`.
-step_released_dist() {
-  use_release packages
-  build_examples "$work"/released/{examples,tests/packages/programs}
-  build=$work run_tests --only={dist,source}
 }
 
 copy_node_package() {
@@ -256,32 +242,6 @@ step_all() {
   test_checkout "$@"
 }
 
-# Puts a copy of today's packages beside the examples and package tests of the last release.
-copy_for_release() {
-  run frameworks
-  copy_packages "${TMPDIR:-/tmp}"
-  use_release packages
-}
-
-# test_release FLAG...: runs those package tests.
-test_release() {
-  cp -R sql "$work/released" # One test compares the package's scripts with those of its own checkout.
-  run_tests "${without[@]}" "$@"
-}
-
-# The release's quick set also has the files that differ from today's. See released_tests.py.
-step_released() {
-  copy_for_release
-  echo "Running the SQL examples of the release."
-  MSG_SO=$build/msg.so MSG_SOURCE=$work/released bash "$work/released/tests/sql/test_examples.sh"
-  test_release --part=quick --without={mongodb,slow} --rest='tests/ci/packages.sh released_rest'
-}
-
-step_released_rest() {
-  copy_for_release
-  test_release --part=rest --not-quick={mongodb,slow}
-}
-
 # Runs tests/distant in real time, and prints their figures. The classes mostly wait, so many run at once.
 step_distant() {
   local status=0
@@ -294,8 +254,8 @@ step_distant() {
   return "$status"
 }
 
-# Puts a copy of the packages beside the other drivers and their tools.
-copy_for_drivers() {
+# Runs tests/drivers on a copy of the packages, beside the other drivers and their tools.
+step_drivers() {
   tests/ci/install-deps.sh drivers
   run frameworks
   local tools
@@ -308,45 +268,19 @@ copy_for_drivers() {
   PATH=$tools/node/bin:$tools/node_modules/.bin:$PATH
   # Prisma's command would otherwise download its schema engine and look for updates.
   export PRISMA_SCHEMA_ENGINE_BINARY=/bin/false CHECKPOINT_DISABLE=1
-}
-
-step_released_drivers() {
-  copy_for_drivers
-  use_release drivers
-  PYTHONPATH=$work/released/tests/packages run_tests
-}
-
-step_drivers() {
-  copy_for_drivers
   suite=tests/drivers
   PYTHONPATH=$PWD/tests/packages run_tests
 }
 
-copy_for_embedding() {
+# Builds and runs the programs in C, Go and Rust.
+step_embedding() {
   tests/ci/install-deps.sh drivers
   run frameworks
   copy_packages "${TMPDIR:-/tmp}"
   copy_source
   export JOBS=1 # Each build needs all cores.
-}
-
-# Builds and runs the programs in C, Go and Rust.
-step_embedding() {
-  copy_for_embedding
   suite=tests/embedding
   PYTHONPATH=$PWD/tests/packages run_tests
-}
-
-# Runs the release's programs in those languages, and the tests inside its Go and Rust packages.
-step_released_embedding() {
-  copy_for_embedding
-  use_release embedding
-  # The suite takes the Go package from its own checkout, and the crate from the snapshot.
-  tar -c --exclude='*_test.go' bindings/go | tar -x -C "$work/released"
-  rm -r "$work/source/bindings/rust/tests"
-  cp -R "$work/released/bindings/rust/tests" "$work/source/bindings/rust"
-  ((${#chosen[@]})) || chosen=(test_shops test_linking.Packages) # The class Linking inspects the source.
-  PYTHONPATH=$work/released/tests/packages run_tests
 }
 
 # Installs both packages from the git URL with $MSG_PYTHON and the Node.js on the PATH, beside the

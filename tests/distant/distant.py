@@ -1,7 +1,6 @@
 """What the tests with a distant MongoDB share. Each class has one case, because classes run side by side."""
 
 import json
-import os
 import sqlite3
 import threading
 import time
@@ -10,7 +9,6 @@ from collections import Counter
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing, contextmanager
 from functools import partial
-from unittest import mock
 from urllib.parse import urlsplit
 
 import installed
@@ -18,7 +16,6 @@ import sqlite_msg
 import support
 from between import Between
 from mongod_cluster import Admin
-from released.build import extension
 
 HOST = urlsplit(installed.SERVER).netloc.rpartition("@")[2]
 DELAY_S, BYTES_PER_S = 0.04, 1_000_000
@@ -82,8 +79,8 @@ class Case(installed.Case):
 
     @contextmanager
     def measured(self):
-        """Runs the part under test beside a released process, and notes its time and traffic."""
-        with self.released_process():
+        """Runs the part under test beside another process, and notes its time and traffic."""
+        with self.other_process():
             start, commands, uploaded = time.monotonic(), len(self.link.commands), self.link.uploaded_bytes
             try:
                 yield
@@ -97,23 +94,22 @@ class Case(installed.Case):
                     )
 
     @contextmanager
-    def released_process(self):
-        """Version 0.6.0 sends and runs jobs in the same queue, as the same user.
+    def other_process(self):
+        """Another process sends and runs jobs in the same queue, as the same user.
 
-        During a slow call, that version kills the transactions that it takes for orphaned. Its link is
+        During a slow call, a process kills the transactions that it takes for orphaned. Its link is
         therefore so thin that each of its jobs takes half a second.
         """
         link, has_ended = Between(HOST, delay_s=DELAY_S, bytes_per_s=200_000), threading.Event()
-        with mock.patch.dict(os.environ, MSG_SO=str(extension("ac92d9b"))):
-            old = self.enterContext(closing(support.Worker(":memory:")))
-        old.result = partial(old.result, STALL_S)
+        other = self.enterContext(closing(support.Worker(":memory:")))
+        other.result = partial(other.result, STALL_S)
         settings = json.dumps({"layout": self.layout, **PATIENT})
-        old.one("SELECT msg_open(?, ?)", self.uri(self.enterContext(link)), settings)
+        other.one("SELECT msg_open(?, ?)", self.uri(self.enterContext(link)), settings)
 
         def run_job():
-            job = old.one("SELECT msg_enqueue('released', ?)", "x" * 100_000)
-            self.assertEqual(old.one("SELECT id FROM msg_claim('released')"), job)
-            self.assertEqual(old.one("SELECT msg_ack(?)", job), 1)
+            job = other.one("SELECT msg_enqueue('other', ?)", "x" * 100_000)
+            self.assertEqual(other.one("SELECT id FROM msg_claim('other')"), job)
+            self.assertEqual(other.one("SELECT msg_ack(?)", job), 1)
 
         def work():
             while not has_ended.wait(1):

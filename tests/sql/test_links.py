@@ -108,7 +108,6 @@ class Links(unittest.TestCase):
         files = [path for folder in ("ext", "src", "sql", "tests", "cmake", "bindings", "examples", "man") for path in
                  glob.glob(os.path.join(SOURCE, folder, "**", "*.*"), recursive=True)
                  if os.path.isfile(path) and not re.search(r"/(__pycache__|node_modules|target|venv)/", path[len(SOURCE):])]
-        files.remove(os.path.join(SOURCE, "tests/ci/released_tests.toml"))  # It names the pages of the last release.
         found = []
         for path in files + [os.path.join(SOURCE, name) for name in ("Makefile", "CMakeLists.txt", ".ci/run")]:
             with open(path, encoding="utf-8", errors="replace") as file:

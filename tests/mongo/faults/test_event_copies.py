@@ -6,7 +6,6 @@ import time
 
 from harness import HOUR_MS, LAYOUT, OwnServer, clock, golden, home, java_message, long, main, support, until
 from intercept import intercepted
-from released.build import released_worker
 from stepped import SteppedWorker
 
 TOPIC = "order.placed"
@@ -212,15 +211,18 @@ class Copying(EventCase):
         self.assertEqual(search["docsExamined"], 0)
         self.assertLess(search["keysExamined"], 20)
 
-    def test_an_older_release_publishes_and_works(self):
-        old = released_worker(self, release="79beee4")
-        old.rows("INSERT INTO msg_messages(topic, value, ttl_ms) VALUES (?, 1, '1h')", TOPIC)
-        old.rows("INSERT INTO msg_messages(topic, value, ttl_ms, delay_ms) VALUES (?, 2, '1h', 500)", TOPIC)
-        self.n.send(TOPIC, 3, ttl_ms=HOUR_MS, delay_ms=500)
+    def test_a_delayed_event_without_its_jobs_is_copied_when_it_is_due(self):
+        """Version 0.5.0 stored such events."""
+        subscriptions = self.n.rows("SELECT name, topic FROM msg_subscriptions")
+        self.n.rows("DELETE FROM msg_subscriptions")
+        self.n.send(TOPIC, 1, ttl_ms=HOUR_MS, delay_ms=500)
+        update = {"q": {"topic": TOPIC}, "u": {"$unset": {"sq.fanout": ""}}}
+        self.admin.run(self.database, {"update": home(TOPIC), "updates": [update]})
+        self.subscribe(*(name for name, _ in subscriptions))
+        self.n.send(TOPIC, 2, ttl_ms=HOUR_MS, delay_ms=500)
         time.sleep(0.6)
-        until(lambda: self.copy() or len(self.find({"sq.fanout": True, "recipients": None}, home(TOPIC))) == 3)
-        self.assert_each_has([1, 2, 3])
-        self.assertEqual(old.one("""SELECT msg_work('billing', 'SELECT 1', '{"max":3}')"""), 3)
+        until(lambda: self.copy() or len(self.find({"sq.fanout": True, "recipients": None}, home(TOPIC))) == 2)
+        self.assert_each_has([1, 2])
 
 
 class Publishing(EventCase):

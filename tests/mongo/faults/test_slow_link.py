@@ -2,7 +2,6 @@
 # test-labels: slow
 
 from harness import Background, OwnServer, main, support, until
-from released.build import released_worker
 
 LARGE_BYTES = 2_000_000
 BYTES_PER_S = 300_000  # At this rate, the large job takes longer than the default timeout.
@@ -102,17 +101,17 @@ class SlowLink(OwnServer):
         self.assertEqual(node.one("SELECT count(*) FROM msg_jobs WHERE value = 'far'"), SUBSCRIPTIONS)
 
     @support.fresh_database
-    def test_a_released_process_kills_a_transaction_only_once(self):
-        old_link = self.link()
-        old = released_worker(self, "old", MULTI, release="ac92d9b")
+    def test_another_process_does_not_kill_a_transaction_with_many_pauses(self):
+        other_link = self.link()
+        other = self.worker("other", MULTI)
         node, link = self.slow_publisher()
-        old_link.delay_s = 0.35  # Its slow calls make the released process search for orphans.
+        other_link.delay_s = 0.35  # Its slow calls make the other process search for orphans.
         sending = Background(node.send, "order", "far")
         while Background.running():
-            old.rows("SELECT msg_ping()")
+            other.rows("SELECT msg_ping()")
         sending.result()
         link.delay_s = 0
-        self.assertEqual(transactions(link), 2)
+        self.assertEqual(transactions(link), 1)
         self.assertEqual(node.one("SELECT count(*) FROM msg_jobs WHERE value = 'far'"), SUBSCRIPTIONS)
 
 
