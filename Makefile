@@ -73,7 +73,7 @@ shell: deps-run # sqlite3 on FILE with the extension loaded
 	  "  .mode box --wrap 36 --ww" \
 	  "  SELECT name, summary FROM msg_help WHERE core;" \
 	  "  INSERT INTO msg_jobs(topic, value) VALUES ('mail', 'hello');" \
-	  "  SELECT * FROM msg_job_list;" \
+	  "  SELECT id, topic, state, value, reason FROM msg_jobs;" \
 	  "  SELECT * FROM msg_backlogs;" >&2
 	@"$(SQLITE3)" -cmd '.load "$(MSG_SO)"' -cmd 'SELECT 1 WHERE msg_safe_updates(1) IS NULL' "$(FILE)"
 

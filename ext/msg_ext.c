@@ -362,8 +362,7 @@ static int register_all(msg_connection *c) {
   static int (*const REGISTER[])(msg_connection *) = {
       msg_table_marker_register,
       msg_table_messages_register,
-      msg_table_job_list_register,
-      msg_table_queue_register,
+      msg_table_typed_queue_stub_register,
       msg_table_receive_register,
       msg_table_status_register,
       msg_table_help_register,

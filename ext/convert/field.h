@@ -1,5 +1,5 @@
 /* field.h - the fields of a message as columns: name, declared type, value. One list for
- * msg_messages, the receiving tables and msg_queue. */
+ * msg_messages and the receiving tables. */
 #ifndef MSG_EXT_FIELD_H
 #define MSG_EXT_FIELD_H
 

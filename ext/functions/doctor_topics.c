@@ -62,21 +62,11 @@ static int report_policy_pause(examination *x, const char *topic, int64_t ready,
 }
 
 static int check_pauses(examination *x, const msg_count *topic, const struct msg_policy_row *row) {
-  char text[TEXT_MAX];
-  if (row && row->policy.paused) {
-    const char *policy = msg_pattern_text(row->pattern);
-    int rc = msg_texts_note(&x->pausing, policy);
-    if (rc == MSG_OK)
-      rc = report_policy_pause(x, topic->name, topic->ready, policy);
-    if (rc != MSG_OK)
-      return rc;
-  }
-  if (!msg_node_is_paused(x->node, topic->name))
+  if (!row || !row->policy.paused)
     return MSG_OK;
-  snprintf(text, sizeof text, "%s: %lld ready, paused on this node", msg_show(topic->name).s,
-           (long long)topic->ready);
-  return report(x, PAUSED, text,
-                "this node takes nothing from it: call msg_resume with the argument of msg_pause");
+  const char *policy = msg_pattern_text(row->pattern);
+  int rc = msg_texts_note(&x->pausing, policy);
+  return rc == MSG_OK ? report_policy_pause(x, topic->name, topic->ready, policy) : rc;
 }
 
 /* Only one policy applies to a topic. If two patterns overlap, the pause of one therefore misses a

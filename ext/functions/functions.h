@@ -113,8 +113,6 @@ int msg_run_listen(msg_invocation *in, msg_err *err);
 int msg_run_unlisten(msg_invocation *in, msg_err *err);
 int msg_run_topic_matches(msg_invocation *in, msg_err *err);
 int msg_run_skip_reason(msg_invocation *in, msg_err *err);
-int msg_run_pause(msg_invocation *in, msg_err *err);
-int msg_run_resume(msg_invocation *in, msg_err *err);
 int msg_run_purge(msg_invocation *in, msg_err *err);
 int msg_run_redrive(msg_invocation *in, msg_err *err);
 int msg_run_policy(msg_invocation *in, msg_err *err);
@@ -137,9 +135,10 @@ int msg_in_value(const msg_invocation *in, int i, msg_value *out, msg_err *err);
 int msg_in_call(const msg_invocation *in, const char *node, enum msg_call_kind kind, msg_opened **o,
                 msg_call *call, msg_err *err);
 
-/** These describe option i of msg_work and msg_listen. After the last option, the name is NULL. */
+/** These describe option i of a function. After the last option, the name is NULL. */
 msg_option_help msg_work_option_help(size_t i);
 msg_option_help msg_listen_option_help(size_t i);
+msg_option_help msg_extend_option_help(size_t i);
 
 /** Registers every scalar function on the connection. Returns an SQLite result code. */
 int msg_functions_register(msg_connection *c);

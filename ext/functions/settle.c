@@ -11,6 +11,7 @@
 #include "ext/host/values.h"
 #include "ext/transaction/renewing.h"
 #include "ext/worker/yield.h"
+#include "model/coerce.h"
 #include "model/unknown_task.h"
 
 typedef char token_text[MSG_OID_HEX + 1];
@@ -221,13 +222,28 @@ static int settle(msg_invocation *in, const msg_settle *how, struct batch *b, ms
   return MSG_OK;
 }
 
+msg_option_help msg_extend_option_help(size_t i) {
+  const msg_option_help renew = {"msg_extend", "renew", "true",
+                                 "Lets this connection go on renewing the lease."};
+  return i == 0 ? renew : (msg_option_help){0};
+}
+
+static int read_extend_option(void *renew, const char *key, const msg_value *v, bool is_bool,
+                              msg_err *err) {
+  (void)is_bool;
+  if (strcmp(key, "renew") != 0)
+    return msg_err_set(err, MSG_INVALID, "msg_extend: unknown option '%s': known are renew",
+                       msg_show(key).s);
+  return msg_coerce_is_unset(v) ? MSG_OK : msg_coerce_flag(key, v, renew, err);
+}
+
 /* `rc`: of the arguments read so far. */
 static int run(msg_invocation *in, int rc, int token_at, const msg_settle *how, msg_err *err) {
   struct batch b = {0};
   if (rc == MSG_OK)
     rc = read_ids(in, token_at, &b, err);
-  if (rc == MSG_OK && how->verb == MSG_SETTLE_EXTEND && in->argc > 4)
-    rc = msg_arg_bool(in->argv[4], "msg_extend: renew", &b.renew, err);
+  if (rc == MSG_OK && how->verb == MSG_SETTLE_EXTEND && in->argc > 3)
+    rc = msg_json_options(in->c, in->argv[3], read_extend_option, &b.renew, err);
   for (size_t i = 0; rc == MSG_OK && b.renew && i < b.n; i++)
     if (!b.tokens[i][0])
       rc = msg_err_set(err, MSG_INVALID, "%s: renew needs the token of each claim", in->name);
@@ -288,8 +304,6 @@ int msg_run_extend(msg_invocation *in, msg_err *err) {
   int rc = msg_in_int(in, 1, "lease_ms", 1, MSG_DURATION_MAX_MS, &how.lease_ms, err);
   if (rc == MSG_OK && how.lease_ms == 0)
     rc = msg_err_set(err, MSG_INVALID, "%s: lease_ms is null: give it an integer", in->name);
-  if (rc == MSG_OK && in->argc > 3)
-    rc = msg_arg_bool(in->argv[3], "msg_extend: allow_lapsed", &how.allow_lapsed, err);
   return run(in, rc, 2, &how, err);
 }
 

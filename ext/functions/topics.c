@@ -1,4 +1,4 @@
-/* Verbs on topics: listen, unlisten, pause, resume, purge, redrive, policy. */
+/* Verbs on topics: listen, unlisten, purge, redrive, policy. */
 #include <string.h>
 
 #include "base/mem.h"
@@ -39,14 +39,8 @@ static int read_listen_option(void *arg, const char *key, const msg_value *v, bo
   if (msg_coerce_is_unset(v) && (strcmp(key, "catch_up") == 0 || text))
     return MSG_OK;
   if (strcmp(key, "catch_up") == 0) {
-    msg_value flag = *v;
-    msg_coerce_bool(&flag);
-    if (flag.type != MSG_INT || (flag.i != 0 && flag.i != 1))
-      return msg_err_set(err, MSG_INVALID, "option 'catch_up' takes true or false, not %s",
-                         v->json ? "JSON" : msg_type_name(v->type));
-    o->catch_up = flag.i != 0;
     o->catch_up_given = true;
-    return MSG_OK;
+    return msg_coerce_flag(key, v, &o->catch_up, err);
   }
   if (text) {
     if (v->type != MSG_TEXT || v->json || *text)
@@ -108,32 +102,6 @@ int msg_run_unlisten(msg_invocation *in, msg_err *err) {
     return rc;
   sqlite3_result_int(in->ctx, rc == MSG_OK);
   return rc == MSG_OK ? msg_connection_changed(in->c, o, err) : MSG_OK;
-}
-
-/* --- msg_pause, msg_resume ----------------------------------------------------------------- */
-
-typedef int (*pause_fn)(msg_node *node, const char *pattern, bool *changed, msg_err *err);
-
-static int pause_or_resume(msg_invocation *in, pause_fn verb, msg_err *err) {
-  const char *pattern;
-  msg_opened *o;
-  bool changed;
-  int rc = msg_in_text(in, 0, "topic", &pattern, err);
-  if (rc == MSG_OK)
-    rc = msg_connection_node(in->c, NULL, &o, err);
-  if (rc == MSG_OK)
-    rc = verb(o->node, pattern, &changed, err);
-  if (rc == MSG_OK)
-    sqlite3_result_int(in->ctx, changed);
-  return rc;
-}
-
-int msg_run_pause(msg_invocation *in, msg_err *err) {
-  return pause_or_resume(in, msg_node_pause, err);
-}
-
-int msg_run_resume(msg_invocation *in, msg_err *err) {
-  return pause_or_resume(in, msg_node_resume, err);
 }
 
 /* --- msg_purge, msg_redrive ---------------------------------------------------------------- */

@@ -249,16 +249,9 @@ int msg_connection_waiting_call(msg_connection *c, msg_opened *o, enum msg_call_
   }
 }
 
-/* With the registry on, a released version may refuse to answer a node that is no participant. */
 bool msg_connection_is_new_sender(const msg_connection *c, const msg_opened *o) {
-  msg_settings settings;
-  if (o->used || !o->adapter->defer_rights || !c->preloaded || strcmp(o->schema, "main") != 0 ||
-      !msg_node_automatic(o->node) || o->read_only || o->concurrent ||
-      msg_node_settings(o->node, &settings, NULL) != MSG_OK)
-    return false;
-  bool registry = settings.registry_enabled;
-  msg_settings_clear(&settings);
-  return !registry;
+  return !o->used && o->adapter->defer_rights && c->preloaded && strcmp(o->schema, "main") == 0 &&
+         msg_node_automatic(o->node) && !o->read_only && !o->concurrent;
 }
 
 int msg_connection_send_call(msg_connection *c, msg_opened *o, msg_call *out, msg_err *err) {

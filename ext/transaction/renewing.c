@@ -86,9 +86,9 @@ int msg_renewing_settle(msg_connection *c, msg_opened *o, msg_call *call, const 
   if (!keys)
     return msg_err_nomem(err);
   size_t renewed = msg_renewal_find(o->node, items, n, keys), done = 0;
-  msg_settle late = *how;
-  late.allow_lapsed |= renewed == n;
-  int rc = msg_node_settle(o->node, call, &late, items, n, err);
+  msg_settle marked = *how;
+  marked.is_worker |= renewed > 0;
+  int rc = msg_node_settle(o->node, call, &marked, items, n, err);
   bool follows = rc == MSG_OK && renewed > 0 && msg_connection_in_transaction(c, o);
   for (size_t i = 0; rc == MSG_OK && renewed > 0 && i < n; i++) {
     if (items[i].done)

@@ -11,8 +11,8 @@ int msg_renewing_claimed(msg_connection *c, msg_opened *o, const msg_list *jobs,
 /** Renew the items that an extension by `lease_ms` has just done. */
 int msg_renewing_extended(msg_connection *c, msg_opened *o, const msg_settle_item *items, size_t n,
                           int64_t lease_ms, msg_err *err);
-/** Do what msg_node_settle does. Renewed claims may have lapsed, and their renewal ends when the
- *  settlement commits. */
+/** Do what msg_node_settle does. A renewed claim counts as a worker's, and its renewal ends when
+ *  the settlement commits. */
 int msg_renewing_settle(msg_connection *c, msg_opened *o, msg_call *call, const msg_settle *how,
                         msg_settle_item *items, size_t n, msg_err *err);
 /** Renew what is due on the host's connection, if the thread cannot and no wait is needed.

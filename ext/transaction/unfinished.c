@@ -13,7 +13,7 @@ struct msg_unfinished {
 
 static int release(msg_opened *o, msg_session *session, struct msg_unfinished *claims) {
   msg_call call = {.session = session};
-  msg_settle how = {.verb = MSG_SETTLE_RELEASE, .refund = true, .allow_lapsed = true};
+  msg_settle how = {.verb = MSG_SETTLE_RELEASE, .refund = true};
   msg_err err = MSG_ERR_INIT;
   size_t in_place = claims->n - claims->requeue_last;
   int rc = msg_node_settle(o->node, &call, &how, claims->items, in_place, &err);

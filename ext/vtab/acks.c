@@ -18,7 +18,6 @@ enum {
   ID,
   TOKEN,
   NODE,
-  ALLOW_LAPSED,
   RESULT,
   ACTION,
   DELAY_MS,
@@ -59,7 +58,7 @@ static int acks_connect(sqlite3 *db, void *aux, int argc, const char *const *arg
     return msg_table_refuse(text, &err);
   return msg_table_connect(
       db, aux,
-      "CREATE TABLE x(id TEXT, token TEXT, node TEXT HIDDEN, allow_lapsed INTEGER HIDDEN,"
+      "CREATE TABLE x(id TEXT, token TEXT, node TEXT HIDDEN,"
       " result HIDDEN, action TEXT HIDDEN, delay_ms INTEGER HIDDEN, error TEXT HIDDEN,"
       " detail TEXT HIDDEN, refund INTEGER HIDDEN, signal TEXT HIDDEN, sleep TEXT HIDDEN)",
       sizeof(msg_table), MSG_TABLE_CONSTRAINT, out);
@@ -103,9 +102,7 @@ static int read_action(sqlite3_value **columns, msg_settle *how, bool *completes
     rc = msg_arg_text(columns[SLEEP], "column sleep", &how->sleep, err);
   if (rc == MSG_OK && is_given(columns[REFUND]))
     rc = msg_arg_bool(columns[REFUND], "column refund", &how->refund, err);
-  return rc == MSG_OK
-             ? msg_arg_bool(columns[ALLOW_LAPSED], "column allow_lapsed", &how->allow_lapsed, err)
-             : rc;
+  return rc;
 }
 
 static int settle(msg_table *t, sqlite3_value **columns, msg_err *err) {
@@ -131,7 +128,7 @@ static int settle(msg_table *t, sqlite3_value **columns, msg_err *err) {
     goto done;
   how.reason = error.n > 0 ? error.p : how.reason;
   how.detail = detail.p;
-  how.allow_lapsed |= completes;
+  how.is_worker = completes;
   if (completes)
     rc = msg_completing_settle(t->c, o, &how, &item, err);
   else if ((rc = msg_connection_call(t->c, o, MSG_CALL_WRITE, &call, err)) == MSG_OK)

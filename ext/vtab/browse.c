@@ -11,9 +11,9 @@ int msg_browse_disconnect(sqlite3_vtab *table) {
 
 /* --- cursors ------------------------------------------------------------------------------- */
 
-int msg_browse_open(sqlite3_vtab *table, size_t size, sqlite3_vtab_cursor **out) {
+int msg_browse_open(sqlite3_vtab *table, sqlite3_vtab_cursor **out) {
   msg_browse_table *t = (msg_browse_table *)table;
-  msg_browse *b = msg_zalloc(size);
+  msg_browse *b = msg_zalloc(sizeof *b);
   if (!b)
     return SQLITE_NOMEM;
   b->eof = true;
@@ -129,12 +129,6 @@ msg_rowid *msg_browse_record(msg_browse *b) {
   return row;
 }
 
-int msg_browse_rowid(sqlite3_vtab_cursor *cursor, sqlite3_int64 *out) {
-  const msg_rowid *row = msg_browse_record((msg_browse *)cursor);
-  *out = row ? row->number : 0;
-  return row ? SQLITE_OK : SQLITE_NOMEM;
-}
-
 /* --- which node ---------------------------------------------------------------------------- */
 
 static void remember(msg_browse_table *t, msg_opened *o) {
@@ -172,17 +166,13 @@ int msg_browse_filter(sqlite3_vtab_cursor *cursor, int number, const char *plan,
   msg_browse *b = (msg_browse *)cursor;
   (void)argc;
   stop(b);
-  b->plan = (msg_plan_facts){.is_restricted = t->topic != NULL,
-                             .content = t->topic ? MSG_FIELD_BIT(TOPIC) : 0};
+  b->plan = (msg_plan_facts){0};
   msg_frame frame = msg_frame_enter(t->table.c);
   msg_filter_init(&f);
   f.jobs = t->jobs;
   int rc = msg_plan_filter(t->table.c, number, plan, argv, &f, &b->plan, &err);
-  if (rc == MSG_OK && t->topic && msg_filter_add_topic(&f, t->topic) != MSG_OK)
-    rc = msg_err_nomem(&err);
   if (rc == MSG_OK)
-    rc = msg_table_call(&t->table, b->plan.node ? b->plan.node : t->node, MSG_CALL_READ, &o, &call,
-                        &err);
+    rc = msg_table_call(&t->table, b->plan.node, MSG_CALL_READ, &o, &call, &err);
   if (rc == MSG_OK)
     rc = start(b, o, &call, &f, &err);
   msg_term_clear(&b->plan.rowids);

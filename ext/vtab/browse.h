@@ -1,4 +1,4 @@
-/* browse.h - a table that shows messages of the store, row by row: msg_messages and msg_queue.
+/* browse.h - a table that shows messages of the store, row by row: msg_messages and msg_jobs.
  *
  * A cursor reads through the node's session, so its node cannot be closed meanwhile. */
 #ifndef MSG_EXT_BROWSE_H
@@ -13,8 +13,7 @@
  * it was read from; so the table remembers through which node its open cursors read. */
 typedef struct msg_browse_table {
   msg_table table;
-  bool jobs;                /* The table shows only unfinished jobs and dead letters. */
-  const char *topic, *node; /* Unless these are NULL, it shows that topic through that node. */
+  bool jobs; /* The table shows only unfinished jobs and dead letters. */
   unsigned cursors;
   msg_opened *through; /* of the latest cursor; NULL before the first. It may have been closed */
   bool has_read;       /* An open cursor has set `through`. */
@@ -31,7 +30,7 @@ typedef struct msg_browse_table {
   msg_err failure; /* xSync reports this error of a batch, which xClose could not report. */
 } msg_browse_table;
 
-/* First member of its cursors. */
+/* Its cursor. */
 typedef struct msg_browse {
   sqlite3_vtab_cursor base;
   msg_opened *opened; /* pinned by its `readers`; NULL: nothing is being read */
@@ -45,12 +44,11 @@ typedef struct msg_browse {
 
 /** xDisconnect and xDestroy. */
 int msg_browse_disconnect(sqlite3_vtab *table);
-/** xOpen, xClose, xNext, xEof, xRowid. */
-int msg_browse_open(sqlite3_vtab *table, size_t size, sqlite3_vtab_cursor **out);
+/** xOpen, xClose, xNext, xEof. */
+int msg_browse_open(sqlite3_vtab *table, sqlite3_vtab_cursor **out);
 int msg_browse_close(sqlite3_vtab_cursor *cursor);
 int msg_browse_next(sqlite3_vtab_cursor *cursor);
 int msg_browse_eof(sqlite3_vtab_cursor *cursor);
-int msg_browse_rowid(sqlite3_vtab_cursor *cursor, sqlite3_int64 *out);
 
 /** xFilter for a plan of msg_plan_best. */
 int msg_browse_filter(sqlite3_vtab_cursor *cursor, int number, const char *plan, int argc,

@@ -5,12 +5,10 @@
 
 #include "ext/connection/state.h"
 #include "ext/functions/functions.h"
-#include "ext/vtab/queue_def.h"
 #include "ext/vtab/snapshot.h"
 
 enum { KIND, NAME, USAGE, SUMMARY, CORE, COLUMNS };
 enum { USAGE_SIZE = 160 };
-enum option_syntax { JSON_MEMBER, MODULE_ARGUMENT };
 
 /* Most programs need only these names, so they come first and in this order. */
 static const char *const CORE_NAMES[] = {
@@ -41,14 +39,12 @@ static void add_row(msg_rows *rows, msg_help help) {
   row[CORE] = msg_value_int(core_rank(help.name) < CORE_COUNT);
 }
 
-static void add_options(msg_rows *rows, msg_option_help (*describe)(size_t),
-                        enum option_syntax syntax) {
+static void add_options(msg_rows *rows, msg_option_help (*describe)(size_t)) {
   for (size_t i = 0; describe(i).name; i++) {
     msg_option_help option = describe(i);
     char usage[USAGE_SIZE];
-    snprintf(usage, sizeof usage,
-             syntax == JSON_MEMBER ? "%s(..., '{\"%s\": %s}')" : "%s(..., %s=%s)", option.function,
-             option.name, option.example);
+    snprintf(usage, sizeof usage, "%s(..., '{\"%s\": %s}')", option.function, option.name,
+             option.example);
     add_row(rows, (msg_help){"option", option.name, usage, option.summary});
   }
 }
@@ -82,10 +78,10 @@ static int compare_rows(const void *left, const void *right) {
 static int load(msg_table *table, msg_rows *rows, msg_err *err) {
   for (size_t i = 0; i < table->c->help_count; i++)
     add_row(rows, table->c->help[i]);
-  add_options(rows, msg_send_option_help, JSON_MEMBER);
-  add_options(rows, msg_work_option_help, JSON_MEMBER);
-  add_options(rows, msg_listen_option_help, JSON_MEMBER);
-  add_options(rows, msg_queue_option_help, MODULE_ARGUMENT);
+  add_options(rows, msg_send_option_help);
+  add_options(rows, msg_work_option_help);
+  add_options(rows, msg_listen_option_help);
+  add_options(rows, msg_extend_option_help);
   for (size_t i = 0; i < msg_settings_count(); i++)
     add_setting(rows, msg_settings_info(i));
   if (rows->nomem)

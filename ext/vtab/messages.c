@@ -96,10 +96,6 @@ static int messages_best_index(sqlite3_vtab *table, sqlite3_index_info *info) {
   return msg_plan_best(table, info, push, MSG_COLUMN_COUNT);
 }
 
-static int messages_open(sqlite3_vtab *table, sqlite3_vtab_cursor **out) {
-  return msg_browse_open(table, sizeof(msg_browse), out);
-}
-
 /* The cursor of an UPDATE stays open until its last row is written. */
 static int messages_close(sqlite3_vtab_cursor *cursor) {
   messages_table *t = (messages_table *)cursor->pVtab;
@@ -174,7 +170,7 @@ static const sqlite3_module MODULE = {
     .xBestIndex = messages_best_index,
     .xDisconnect = msg_browse_disconnect,
     .xDestroy = msg_browse_disconnect,
-    .xOpen = messages_open,
+    .xOpen = msg_browse_open,
     .xClose = messages_close,
     .xFilter = msg_browse_filter,
     .xNext = msg_browse_next,

@@ -191,8 +191,6 @@ static const char *order_word(const struct best *b) {
     bool fits = n <= KEYS[order].n;
     for (int i = 0; fits && i < n; i++) {
       int column = column_at(b, by[i].iColumn);
-      if (i == n - 1) /* A computed time has more ties, which a further key would have to order. */
-        column &= ~MSG_PLAN_DERIVED;
       fits = column == KEYS[order].fields[i] && by[i].desc == by[0].desc;
     }
     if (fits)
@@ -215,7 +213,7 @@ static void add_limit(struct best *b) {
 static void add_fields(struct best *b) {
   unsigned used = 0;
   for (int i = 0; i < b->count; i++) {
-    int column = b->columns[i] & ~MSG_PLAN_DERIVED;
+    int column = b->columns[i];
     if (!(b->info->colUsed >> (i < 63 ? i : 63) & 1))
       continue;
     if (column < MSG_FIELD_COUNT)

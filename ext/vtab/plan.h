@@ -11,10 +11,6 @@
 #include "ext/vtab/insert.h"
 #include "model/filter.h"
 
-/* A table describes each of its columns by an enum msg_field or an MSG_COLUMN_*. It adds this flag
- * if the column is computed from that field. A computed time must sort like the time itself. */
-enum { MSG_PLAN_DERIVED = 0x80 };
-
 /* ---- for plan.c, plan_filter.c ---- */
 /* This bit of a plan's number says that it has bounds on text, and that all are literals. */
 enum { MSG_PLAN_LITERAL_BOUNDS = 1 };
@@ -27,7 +23,7 @@ bool msg_plan_is_text(int column);
 
 /* ---- for the tables ---- */
 
-/** xBestIndex. `columns` describes the table's `count` columns. */
+/** xBestIndex. `columns` has an enum msg_field or MSG_COLUMN_* for each of `count` columns. */
 int msg_plan_best(sqlite3_vtab *table, sqlite3_index_info *info, const unsigned char *columns,
                   int count);
 

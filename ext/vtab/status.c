@@ -8,13 +8,15 @@
 #include "engine/node/serving.h"
 #include "ext/vtab/snapshot.h"
 #include "store/matches.h"
+#include "store/policy_set.h"
 
 /* The current node, its session, and where rows go. */
 struct reading {
   msg_rows *rows;
   msg_opened *o;
   msg_call call;
-  msg_texts serving; /* Only msg_participants reads these records. */
+  msg_texts serving;      /* Only msg_participants reads these records. */
+  msg_policies *policies; /* Only msg_topics reads these. */
 };
 
 static int begin(msg_table *t, msg_rows *rows, struct reading *r, msg_err *err) {
@@ -69,7 +71,7 @@ static int add_topic(void *arg, const msg_count *count) {
   msg_value *row = add_count(r, count);
   if (!row)
     return MSG_NOMEM;
-  row[COUNT_CELLS] = msg_value_int(msg_node_is_paused(r->o->node, count->name));
+  row[COUNT_CELLS] = msg_value_int(msg_policies_find(r->policies, count->name)->paused);
   if (count->broadcasts > 0 && count->ready == count->broadcasts &&
       msg_node_claimed_in_vain(r->o->node, count->name))
     msg_rows_text(r->rows, &row[COUNT_CELLS + 1],
@@ -86,9 +88,13 @@ static int load_queues(msg_table *t, msg_rows *rows, msg_err *err) {
 static int load_topics(msg_table *t, msg_rows *rows, msg_err *err) {
   struct reading r;
   int rc = begin(t, rows, &r, err);
-  return rc == MSG_OK
-             ? r.call.session->ops->admin.topics(r.call.session, rows->key, add_topic, &r, err)
-             : rc;
+  if (rc != MSG_OK)
+    return rc;
+  rc = msg_policies_load(r.call.session, &r.policies, err);
+  if (rc == MSG_OK || rc == MSG_AUTH) /* A user who may not read records still sees the counts. */
+    rc = r.call.session->ops->admin.topics(r.call.session, rows->key, add_topic, &r, err);
+  msg_policies_release(r.policies);
+  return rc;
 }
 
 /* --- msg_locks ----------------------------------------------------------------------------- */

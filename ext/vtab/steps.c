@@ -9,7 +9,7 @@
 #include "ext/host/values.h"
 #include "ext/vtab/snapshot.h"
 
-enum column { ID, TOKEN, NAME, RESULT, RECORDED_AT, RESULT_TYPE, ALLOW_LAPSED, COLUMNS };
+enum column { ID, TOKEN, NAME, RESULT, RECORDED_AT, RESULT_TYPE, COLUMNS };
 
 static int add_row(void *arg, const msg_step *step, msg_err *err) {
   msg_rows *rows = arg;
@@ -85,13 +85,11 @@ static int insert(msg_table *t, sqlite3_value **columns, msg_err *err) {
       (rc = msg_arg_token(columns[TOKEN], "column token", step.token, err)) != MSG_OK ||
       (rc = msg_arg_text(columns[NAME], "column name", &step.name, err)) != MSG_OK ||
       (rc = msg_value_read(columns[RESULT], &step.result, err)) != MSG_OK ||
-      (rc = msg_arg_bool(columns[ALLOW_LAPSED], "column allow_lapsed", &step.allow_lapsed, err)) !=
-          MSG_OK ||
       (rc = msg_table_call(t, NULL, MSG_CALL_WRITE, &o, &call, err)) != MSG_OK)
     return rc;
   t->needs_claim = true;
   const msg_settle_item claim = {.id = step.id, .token = step.token};
-  step.allow_lapsed |= msg_renewal_find(o->node, &claim, 1, &(msg_claim_key){0}) > 0;
+  step.is_worker = msg_renewal_find(o->node, &claim, 1, &(msg_claim_key){0}) > 0;
   return msg_node_add_step(o->node, &call, &step, err);
 }
 
@@ -100,7 +98,7 @@ int msg_table_steps_register(msg_connection *c) {
       .name = "msg_steps",
       .summary = "Lists the finished steps of each job. A worker records one with INSERT.",
       .sql = "CREATE TABLE x(id TEXT, token TEXT, name TEXT, result, recorded_at INTEGER,"
-             " result_type TEXT HIDDEN, allow_lapsed INTEGER HIDDEN)",
+             " result_type TEXT HIDDEN)",
       .columns = COLUMNS,
       .load = load_steps,
       .insert = insert,

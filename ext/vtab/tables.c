@@ -7,7 +7,7 @@
 
 int msg_table_register(msg_connection *c, const char *name, const sqlite3_module *module,
                        const char *usage, const char *summary) {
-  if (msg_connection_add_help(c, (msg_help){"table", name, usage, summary}) != SQLITE_OK)
+  if (summary && msg_connection_add_help(c, (msg_help){"table", name, usage, summary}) != SQLITE_OK)
     return SQLITE_NOMEM;
   msg_connection_ref(c); /* given back in any case, now or when the module goes */
   return sqlite3_create_module_v2(msg_connection_db(c), name, module, c, msg_connection_unref);
@@ -109,14 +109,11 @@ int msg_table_call(msg_table *t, const char *node, enum msg_call_kind kind, msg_
 }
 
 int msg_table_begin(sqlite3_vtab *table) {
-  return msg_table_begin_on((msg_table *)table, NULL);
-}
-
-int msg_table_begin_on(msg_table *t, const char *node) {
+  msg_table *t = (msg_table *)table;
   msg_err err = MSG_ERR_INIT;
   msg_opened *o;
   msg_frame frame = msg_frame_enter(t->c);
-  int rc = msg_connection_node(t->c, node, &o, &err);
+  int rc = msg_connection_node(t->c, NULL, &o, &err);
   msg_aside_yield(t->c);
   if (rc == MSG_OK && !msg_connection_is_new_sender(t->c, o))
     rc = msg_connection_rights(t->c, o, &err);

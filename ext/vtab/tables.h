@@ -1,8 +1,8 @@
 /* tables.h - the virtual tables and table-valued functions, and what they share.
  *
- * Each is eponymous (but for msg_queue), so a user's table or view of the same name takes
- * precedence. Only the closed list in connection/temp.c is also made in temp. A table object
- * belongs to its connection; everything runs on the thread inside that connection. */
+ * Each is eponymous, so a user's table or view of the same name takes precedence. Only the closed
+ * list in connection/temp.c is also made in temp. A table object belongs to its connection;
+ * everything runs on the thread inside that connection. */
 #ifndef MSG_EXT_TABLES_H
 #define MSG_EXT_TABLES_H
 
@@ -12,8 +12,6 @@
 /* ---- registering: one function a file; each returns an SQLite code ---- */
 /* acks.c: msg_acks */
 int msg_table_acks_register(msg_connection *c);
-/* job_list.c: msg_job_list */
-int msg_table_job_list_register(msg_connection *c);
 /* help.c: msg_help */
 int msg_table_help_register(msg_connection *c);
 /* messages.c: msg_messages, msg_jobs */
@@ -34,8 +32,8 @@ int msg_table_backlogs_register(msg_connection *c);
 int msg_table_steps_register(msg_connection *c);
 /* policies.c: msg_policies */
 int msg_table_policies_register(msg_connection *c);
-/* queue.c: CREATE VIRTUAL TABLE ... USING msg_queue(...) */
-int msg_table_queue_register(msg_connection *c);
+/* typed_queue_stub.c */
+int msg_table_typed_queue_stub_register(msg_connection *c);
 /* receive.c: msg_await, msg_claim, msg_request; DIRECTONLY */
 int msg_table_receive_register(msg_connection *c);
 /* status.c: msg_queues, msg_topics, msg_locks, msg_participants, msg_lanes, msg_listeners;
@@ -45,7 +43,8 @@ int msg_table_status_register(msg_connection *c);
 int msg_table_marker_register(msg_connection *c);
 /* functions.c: the scalar functions */
 
-/** Register a module whose xConnect gets c. The struct msg_help explains the two texts. */
+/** Register a module whose xConnect gets c. The struct msg_help explains the two texts. A module
+ *  without a summary is not listed in msg_help. */
 int msg_table_register(msg_connection *c, const char *name, const sqlite3_module *module,
                        const char *usage, const char *summary);
 
@@ -93,8 +92,6 @@ int msg_table_call(msg_table *t, const char *node, enum msg_call_kind kind, msg_
  *  Takes the store's write lock then, so that what the statement reads cannot grow stale before it
  *  writes. */
 int msg_table_begin(sqlite3_vtab *table);
-/** The same where the table belongs to a node; NULL: the current one. */
-int msg_table_begin_on(msg_table *t, const char *node);
 /** This xCommit lets the stores wake their waiters. A table without it pays for a marker. */
 int msg_table_commit(sqlite3_vtab *table);
 /** With these methods msg_acks reports its transaction as the marker does, which spares a worker

@@ -369,7 +369,7 @@ static int settle_open(const msg_worker *w, enum msg_settle_verb verb, job *jobs
     if (is_open(&jobs[i]))
       items[count++] = item_of(w, &jobs[i]);
   msg_call call;
-  msg_settle how = {.verb = verb, .lease_ms = w->lease_ms, .allow_lapsed = true};
+  msg_settle how = {.verb = verb, .lease_ms = w->lease_ms, .is_worker = true};
   int rc = msg_connection_call(w->c, w->o, MSG_CALL_WRITE, &call, err);
   if (n == 1 && may_bypass_commit(w)) /* One update needs no transaction on the server. */
     call.buffered = false;
@@ -400,7 +400,7 @@ static int retry_failed(const msg_worker *w, const job *jobs, size_t n, msg_err 
                       .reason = j->error};
     if (j->is_deferred)
       how = j->run.how;
-    how.allow_lapsed = true;
+    how.is_worker = true;
     msg_settle_item item = item_of(w, j);
     rc = msg_connection_call(w->c, w->o, MSG_CALL_WRITE, &call, err);
     if (rc == MSG_OK)
@@ -419,7 +419,7 @@ static bool fail_lost_jobs(const msg_worker *w, job *jobs, size_t n) {
   for (const job *j = jobs; j < jobs + n; j++)
     if (j->m->token[0] && !j->is_lost)
       items[count++] = item_of(w, j);
-  const msg_settle how = {.verb = MSG_SETTLE_EXTEND, .lease_ms = w->lease_ms, .allow_lapsed = true};
+  const msg_settle how = {.verb = MSG_SETTLE_EXTEND, .lease_ms = w->lease_ms};
   msg_err ignored = MSG_ERR_INIT;
   bool found = false;
   if (msg_node_settle(w->o->node, &(msg_call){.session = w->o->session}, &how, items, count,

@@ -226,6 +226,16 @@ void msg_coerce_bool(msg_value *v) {
   msg_coerce_int("", v);
 }
 
+int msg_coerce_flag(const char *option, const msg_value *v, bool *out, msg_err *err) {
+  msg_value flag = *v;
+  msg_coerce_bool(&flag);
+  if (flag.type != MSG_INT || (flag.i != 0 && flag.i != 1))
+    return msg_err_set(err, MSG_INVALID, "option '%s' takes true or false, not %s", option,
+                       v->json ? "JSON" : msg_type_name(v->type));
+  *out = flag.i == 1;
+  return MSG_OK;
+}
+
 void msg_coerce_text(msg_value *v, char digits[MSG_DIGITS_SIZE]) {
   /* A larger real has lost digits, so two different keys could become the same text. */
   if (v->type == MSG_REAL && v->r > -0x1p53 && v->r < 0x1p53)

@@ -26,6 +26,8 @@ int msg_coerce_check_unit(const char *name, const msg_value *given, msg_err *err
 
 /** As msg_coerce_int for a plain number; 'true' and 'false' in any case become 1 and 0. */
 void msg_coerce_bool(msg_value *v);
+/** Reads the value of an option that takes true or false. Errors: MSG_INVALID. */
+int msg_coerce_flag(const char *option, const msg_value *v, bool *out, msg_err *err);
 
 enum { MSG_DIGITS_SIZE = sizeof "-9223372036854775808" };
 /** Convert a whole number in place to its text, which is stored in `digits`. */

@@ -18,7 +18,7 @@ typedef struct msg_step {
   const char *name;
   bool is_signal;              /* A signal has no token, and its value is `result`. */
   char token[MSG_OID_HEX + 1]; /* This is the claim that has recorded the step. */
-  bool allow_lapsed; /* That claim counts even if its lease has ended. It is not stored. */
+  bool is_worker;              /* This means the same as in msg_settle, and is not stored. */
   int64_t recorded_ms;
   msg_value result;
 } msg_step;

@@ -49,10 +49,8 @@ typedef struct msg_unseen {
   const msg_oid *answers_to; /* only answers to this request; NULL: any */
   const msg_oid *reserved;   /* answers to these requests belong to other waiters: leave them */
   size_t reserved_count;
-  bool skips_answers;               /* leave every answer that is addressed to the node */
-  const msg_pattern *const *paused; /* topics to leave alone */
-  size_t paused_count;
-  size_t max; /* > 0 */
+  bool skips_answers; /* leave every answer that is addressed to the node */
+  size_t max;         /* > 0 */
   /* Once the rows exceed this, by msg_message_bytes, any later one may be left out. 0: no limit */
   size_t max_bytes;
 } msg_unseen;
@@ -67,11 +65,10 @@ typedef struct msg_selector {
 
 typedef struct msg_claim {
   const msg_pattern *pattern;
-  const msg_pattern *const *paused;
-  size_t paused_count;
-  size_t count;     /* > 0 */
-  int64_t lease_ms; /* > 0 */
-  bool waits;       /* for what comes: the watch shall tell it */
+  const msg_pattern *skipped; /* Unless this is NULL, its topics are left alone. */
+  size_t count;               /* > 0 */
+  int64_t lease_ms;           /* > 0 */
+  bool waits;                 /* for what comes: the watch shall tell it */
   /* The store may leave out sender_host, in_answer_to, map, additional and owner. The
    * caller does not read them, and an answer to the message does not need them. A job with
    * a lifetime keeps its map, which tells whether it is a call. */
@@ -125,20 +122,26 @@ typedef struct msg_settle {
   /* EXTEND on a store without MSG_CAP_HOST_TXN: unless 0, the exact end of the lease, which
    * lease_ms then only approximates. A rollback restores the earlier end with it. */
   int64_t until_ms;
-  /* EXTEND: a lease that has ended is extended too, under its old token and attempt, unless its job
-   * has since been released, removed, buried or claimed again. A lease that an operator has freed
-   * counts from the time when it would have ended.
-   * ACK, RELEASE, REJECT: the engine extends such a lease first, and a store must not end it. */
-  bool allow_lapsed;
+  /* A worker settles, so COMMIT checks the claim even on an offline node. Stores ignore this. */
+  bool is_worker;
   bool failed;        /* RELEASE: the attempt failed, which a snooze or plain release does not. */
   const char *detail; /* RELEASE, REJECT: a traceback for the run, or NULL. */
-  /* EXTEND of items with tokens, without allow_lapsed: unless NULL, this JSON text becomes the
-   * progress of their claims. */
+  /* EXTEND of items with tokens: unless NULL, this JSON text becomes their claims' progress. */
   const char *progress;
   /* RELEASE with a delay: at most one of these names what the job waits for. The signal ends the
    * delay, also if the job has it already. The name of a sleep is only shown. */
   const char *signal, *sleep;
 } msg_settle;
+
+/** Tells whether the settlement also applies to a claim whose lease has ended.
+ *  EXTEND: such a lease is extended under its old token and attempt, unless its job has since been
+ *  released, removed, buried or claimed again. A lease that an operator has freed counts from the
+ *  time when it would have ended.
+ *  ACK, RELEASE, REJECT: the store may leave the item undone, but must not end its lease. The
+ *  engine then extends that lease, and settles again. */
+static inline bool msg_settle_may_be_late(const msg_settle *how) {
+  return how->verb != MSG_SETTLE_FREE && !how->progress && !how->until_ms;
+}
 
 /* Consecutive outbox batches of one writer. The store records that it has handled them. */
 typedef struct msg_receipt {

@@ -292,17 +292,15 @@ static void patterns_merge_topics_in_order(void **state) {
   assert_string_equal(contract_claimed(k, "n", "*", 9), "3");
 }
 
-static void paused_topics_are_left_alone(void **state) {
+static void skipped_topics_are_left_alone(void **state) {
   contract *k = *state;
   msg_list list = MSG_LIST_INIT;
   bool can = true;
   PUT(.topic = "t1", .text = "1", .exclusive = true);
   PUT(.topic = "t2", .text = "2", .exclusive = true);
   msg_pattern *all = contract_pattern("t*"), *t1 = contract_pattern("t1");
-  const msg_pattern *paused[] = {t1};
   msg_actor actor = contract_actor(k, "a");
-  msg_claim claim = {
-      .pattern = all, .paused = paused, .paused_count = 1, .count = 9, .lease_ms = 100000};
+  msg_claim claim = {.pattern = all, .skipped = t1, .count = 9, .lease_ms = 100000};
   OK(k->s->ops->claim(k->s, &actor, &claim, &list, &k->err));
   assert_string_equal(contract_texts(&list), "2");
   OK(k->s->ops->claimable(k->s, &actor, &claim, &can, &k->err));
@@ -439,7 +437,7 @@ static const struct CMUnitTest tests[] = {
     cmocka_unit_test(a_dead_or_expired_head_lets_go),
     cmocka_unit_test(a_group_in_the_middle_expires),
     cmocka_unit_test(patterns_merge_topics_in_order),
-    cmocka_unit_test(paused_topics_are_left_alone),
+    cmocka_unit_test(skipped_topics_are_left_alone),
     cmocka_unit_test(peek_tells_the_first_priority),
     cmocka_unit_test(peek_applies_no_limit_on_attempts),
     cmocka_unit_test(a_claim_ends_at_its_max_priority),

@@ -62,14 +62,14 @@ static void behind_many_of_other_topics(void **state) {
   PUT(.topic = "u", .text = "5", .to = "a", .priority = 1);
   msg_pattern *o = contract_pattern("o*"), *t = contract_pattern("t*"),
               *t1 = contract_pattern("t.1");
-  const msg_pattern *paused[] = {o};
+  msg_pattern *not_o = contract_pattern("[^o]*");
   assert_string_equal(look(k, "a", &(msg_unseen){.pattern = t, .max = 9}), "1 2 3");
   assert_string_equal(look(k, "a", &(msg_unseen){.pattern = t, .max = 2}), "1 2");
   assert_string_equal(look(k, "a", &(msg_unseen){.pattern = t1, .max = 9}), "1 3");
-  assert_string_equal(look(k, "a", &(msg_unseen){.paused = paused, .paused_count = 1, .max = 9}),
-                      "5 1 2 3 4");
+  assert_string_equal(look(k, "a", &(msg_unseen){.pattern = not_o, .max = 9}), "5 1 2 3 4");
   assert_string_equal(look(k, "a", &(msg_unseen){.pattern = o, .max = 3}), "o o o");
   assert_string_equal(look(k, "a", &(msg_unseen){.max = 2}), "5 o");
+  msg_pattern_free(not_o);
   msg_pattern_free(o);
   msg_pattern_free(t);
   msg_pattern_free(t1);

@@ -407,25 +407,6 @@ static void a_later_pattern_catches_up(void **state) {
   assert_string_equal(contract_await(k, "a", NULL, 100), "");
 }
 
-static void paused_topics_wait(void **state) {
-  contract *k = *state;
-  msg_list list = MSG_LIST_INIT;
-  msg_pattern *p[2] = {contract_pattern("t"), contract_pattern("u*")};
-  msg_actor actor = contract_actor(k, "a");
-  OK(listen_rc(k, "a", "*", false));
-  PUT(.topic = "t", .text = "1");
-  PUT(.topic = "up", .text = "2");
-  PUT(.topic = "v", .text = "3");
-  PUT(.topic = "up", .text = "4", .to = "a");
-  msg_unseen u = {.max = 9, .paused = (const msg_pattern *const *)p, .paused_count = 2};
-  OK(k->s->ops->unseen(k->s, &actor, &u, &list, &k->err));
-  assert_string_equal(contract_texts(&list), "3");
-  msg_list_clear(&list);
-  msg_pattern_free(p[0]);
-  msg_pattern_free(p[1]);
-  assert_string_equal(contract_await(k, "a", "*", 9), "1 2 3 4");
-}
-
 static void many_are_each_seen_once(void **state) {
   contract *k = *state;
   char text[16];
@@ -487,7 +468,6 @@ static const struct CMUnitTest tests[] = {
     cmocka_unit_test(one_message_once_for_many_patterns),
     cmocka_unit_test(a_later_pattern_starts_later),
     cmocka_unit_test(a_later_pattern_catches_up),
-    cmocka_unit_test(paused_topics_wait),
     cmocka_unit_test(many_are_each_seen_once),
     cmocka_unit_test(deleted_after_processing),
 };

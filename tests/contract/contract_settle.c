@@ -51,15 +51,13 @@ static void with_token_by_anybody(void **state) {
   msg_message_clear(&m);
 }
 
-static void late_changes_nothing(void **state) {
+static void a_claim_that_another_has_followed_changes_nothing(void **state) {
   contract *k = *state;
   const enum msg_settle_verb verbs[] = {MSG_SETTLE_ACK, MSG_SETTLE_RELEASE, MSG_SETTLE_EXTEND,
                                         MSG_SETTLE_REJECT};
   for (size_t i = 0; i < 4; i++) {
     msg_message m = claimed_one(k, "a", 100000);
-    contract_pass(k, 100000); /* over, though nobody noticed yet */
-    assert_false(contract_settle(k, "a", verbs[i], &m.id, m.token, 50000));
-    assert_false(contract_settle(k, "a", verbs[i], &m.id, NULL, 50000));
+    contract_pass(k, 100000);
     msg_list list = MSG_LIST_INIT;
     contract_claim(k, k->s, "b", "t", 1, 100000, &list);
     assert_int_equal(list.n, 1);
@@ -75,13 +73,13 @@ static void late_changes_nothing(void **state) {
 
 static bool extend_lapsed(contract *k, const char *node, const msg_oid *id, const char *token) {
   msg_actor actor = contract_actor(k, node);
-  msg_settle how = {.verb = MSG_SETTLE_EXTEND, .lease_ms = 100000, .allow_lapsed = true};
+  msg_settle how = {.verb = MSG_SETTLE_EXTEND, .lease_ms = 100000};
   msg_settle_item item = {.id = *id, .token = token};
   OK(k->s->ops->settle(k->s, &actor, &how, &item, 1, &k->err));
   return item.done;
 }
 
-static void a_lapsed_lease_is_extended_on_request(void **state) {
+static void a_lapsed_lease_is_extended(void **state) {
   contract *k = *state;
   msg_message m = claimed_one(k, "a", 100000), now;
   contract_pass(k, 100000);
@@ -100,6 +98,23 @@ static void a_lapsed_lease_is_extended_on_request(void **state) {
   assert_false(extend_lapsed(k, "a", &m.id, m.token));
   msg_message_clear(&now);
   msg_message_clear(&m);
+}
+
+/* A store may settle it at once, or only after the extension that the engine then makes. */
+static void a_lapsed_claim_is_settled(void **state) {
+  contract *k = *state;
+  const enum msg_settle_verb verbs[] = {MSG_SETTLE_ACK, MSG_SETTLE_REJECT, MSG_SETTLE_RELEASE};
+  for (size_t i = 0; i < 3; i++) {
+    msg_message m = claimed_one(k, "a", 100000);
+    contract_pass(k, 100000);
+    if (!contract_settle(k, "a", verbs[i], &m.id, m.token, 50000)) {
+      assert_true(extend_lapsed(k, "a", &m.id, m.token));
+      assert_true(contract_settle(k, "a", verbs[i], &m.id, m.token, 50000));
+    }
+    assert_false(extend_lapsed(k, "a", &m.id, m.token));
+    assert_string_equal(contract_claimed(k, "b", "t", 1), "");
+    msg_message_clear(&m);
+  }
 }
 
 static void a_later_claim_outdates_a_lapsed_lease_even_if_refunded(void **state) {
@@ -284,8 +299,9 @@ static const struct CMUnitTest tests[] = {
     cmocka_unit_test(ack_removes),
     cmocka_unit_test(without_token_by_name),
     cmocka_unit_test(with_token_by_anybody),
-    cmocka_unit_test(late_changes_nothing),
-    cmocka_unit_test(a_lapsed_lease_is_extended_on_request),
+    cmocka_unit_test(a_claim_that_another_has_followed_changes_nothing),
+    cmocka_unit_test(a_lapsed_lease_is_extended),
+    cmocka_unit_test(a_lapsed_claim_is_settled),
     cmocka_unit_test(a_later_claim_outdates_a_lapsed_lease_even_if_refunded),
     cmocka_unit_test(a_token_fences_within_a_node),
     cmocka_unit_test(of_what_nobody_claimed),

@@ -99,7 +99,6 @@ static void a_shut_node_refuses_and_makes_room(void **state) {
   assert_string_equal(err.text, "node 'n' is closed: open it again with msg_open");
   assert_int_equal(msg_node_claim(a.node, &a.call, "t", 1, 0, 0, NULL, &list, &err), MSG_MISUSE);
   assert_int_equal(msg_node_announce(a.node, &a.call, &err), MSG_MISUSE);
-  assert_false(msg_node_is_paused(a.node, "t"));
   peer_open(&r, &b, "n");
   assert_ptr_not_equal(a.node, b.node);
   assert_int_equal(peer_await(&b, "t", 0, 1, &list), MSG_TIMEOUT);
@@ -137,10 +136,7 @@ static void configure_often(void *arg) {
   configurer *c = arg;
   for (int i = 0; i < 200; i++) {
     msg_value v = msg_value_int(1000 + i);
-    bool changed;
     c->failures += msg_node_configure(c->node, "lease_ms", &v, false, NULL) != MSG_OK;
-    c->failures += msg_node_pause(c->node, "t", &changed, NULL) != MSG_OK;
-    c->failures += msg_node_resume(c->node, "t", &changed, NULL) != MSG_OK;
   }
 }
 
@@ -196,7 +192,6 @@ static int use_parents_node(void *arg) {
   msg_list list = MSG_LIST_INIT;
   msg_oid id = {{0}};
   msg_settings s;
-  bool changed;
   int bad = 0;
   bad += msg_node_await(p->node, &p->call, "t", 0, 1, NULL, &list, &err) != MSG_FORKED;
   bad += strstr(err.text, "open the connection") == NULL;
@@ -204,7 +199,7 @@ static int use_parents_node(void *arg) {
   bad += msg_node_announce(p->node, &p->call, &err) != MSG_FORKED;
   bad += msg_node_withdraw(p->node, &p->call, &err) != MSG_FORKED;
   bad += msg_node_settings(p->node, &s, &err) != MSG_FORKED;
-  bad += msg_node_pause(p->node, "t", &changed, &err) != MSG_FORKED;
+  bad += msg_node_configure(p->node, "lease_ms", &(msg_value){0}, false, &err) != MSG_FORKED;
   bad += msg_node_listen(p->node, &p->call, "t", NULL, NULL, &err) != MSG_FORKED;
   bad += msg_node_unlisten(p->node, &p->call, "t", &err) != MSG_FORKED;
   bad += msg_node_send(p->node, &p->call, NULL, NULL, &err) != MSG_FORKED;

@@ -204,16 +204,6 @@ static int settle(scene *s, msg_err *err) {
   return msg_node_settle(s->b.node, &s->b.call, &how, &item, 1, err);
 }
 
-static int pause_and_resume(scene *s, msg_err *err) {
-  bool changed;
-  int rc = msg_node_pause(s->b.node, "a*", &changed, err);
-  if (rc == MSG_OK)
-    rc = msg_node_pause(s->b.node, "b", &changed, err);
-  if (rc == MSG_OK)
-    rc = msg_node_resume(s->b.node, "a*", &changed, err);
-  return rc;
-}
-
 static int take_row(void *arg, const msg_cursor_info *row) {
   (void)row;
   ++*(int *)arg;
@@ -224,7 +214,6 @@ static int inspect(scene *s, msg_err *err) {
   int rows = 0;
   msg_node_undone(s->b.node, &s->id, 1);
   msg_node_forget(s->b.node);
-  assert_false(msg_node_is_paused(s->b.node, "t"));
   int rc = msg_engine_cursors(take_row, &rows, err);
   assert_true(rows >= 1);
   return rc;
@@ -287,7 +276,7 @@ int main(void) {
       OOM_TESTS(await_new_pattern), OOM_TESTS(await_appends),
       OOM_TESTS(await_sleeps),      OOM_TESTS(claim),
       OOM_TESTS(claim_in_vain),     OOM_TESTS(settle),
-      OOM_TESTS(pause_and_resume),  OOM_TESTS(inspect),
+      OOM_TESTS(inspect),
   };
   return cmocka_run_group_tests(tests, NULL, NULL);
 }

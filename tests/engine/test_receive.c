@@ -318,35 +318,6 @@ static void a_claim_in_vain_is_remembered(void **state) {
   rig_close(&r);
 }
 
-/* --- pauses -------------------------------------------------------------------------------- */
-
-static void a_paused_topic_is_left_alone(void **state) {
-  rig r;
-  peer a, b;
-  bool changed;
-  msg_list list = MSG_LIST_INIT;
-  rig_open_pair(&r, RIG_KIND(state), &a, "a", &b, "b");
-  peer_send(&a, "t.1", "one");
-  peer_enqueue(&a, "t.2", "two");
-  assert_int_equal(msg_node_pause(b.node, "t.*", &changed, NULL), MSG_OK);
-  assert_true(changed);
-  assert_int_equal(msg_node_pause(b.node, "t.*", &changed, NULL), MSG_OK);
-  assert_false(changed);
-  assert_true(msg_node_is_paused(b.node, "t.9"));
-  assert_false(msg_node_is_paused(b.node, "u"));
-  take(&b, "t.1", NULL);
-  assert_int_equal(peer_claim(&b, "t.2", 0, 1, &list), MSG_TIMEOUT);
-  assert_int_equal(msg_node_resume(b.node, "t.1", &changed, NULL), MSG_OK);
-  assert_false(changed); /* only by the text it was paused with */
-  assert_int_equal(msg_node_resume(b.node, "t.*", &changed, NULL), MSG_OK);
-  assert_true(changed);
-  take(&b, "t.1", "one");
-  assert_int_equal(peer_claim(&b, "t.2", 0, 1, &list), MSG_OK);
-  assert_int_equal(msg_node_pause(b.node, "/(/", &changed, NULL), MSG_INVALID);
-  msg_list_clear(&list);
-  rig_close(&r);
-}
-
 #define ON_ALL(f) RIG_TEST(f, fake), RIG_TEST(f, push), RIG_TEST(f, file), RIG_TEST(f, memory)
 
 int main(void) {
@@ -365,7 +336,6 @@ int main(void) {
       ON_ALL(every_settling_is_counted),
       ON_ALL(store_calls_are_few_and_counted),
       ON_ALL(a_claim_in_vain_is_remembered),
-      ON_ALL(a_paused_topic_is_left_alone),
   };
   return cmocka_run_group_tests(tests, NULL, NULL);
 }

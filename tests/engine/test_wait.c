@@ -275,23 +275,6 @@ static void watching_does_not_poll(void **state) {
   rig_close(&r);
 }
 
-static void resuming_wakes(void **state) {
-  rig r;
-  peer a, b;
-  bool changed;
-  rig_open_pair(&r, RIG_KIND(state), &a, "a", &b, "b");
-  peer_send(&a, "t", "held");
-  assert_int_equal(msg_node_pause(b.node, "t", &changed, NULL), MSG_OK);
-  rig_wait w = {.p = &b, .topic = "t", .timeout_ms = 20000};
-  rig_wait_begin(&w);
-  rig_sleep(150);
-  assert_false(atomic_load(&w.done));
-  assert_int_equal(msg_node_resume(b.node, "t", &changed, NULL), MSG_OK);
-  rig_wait_expect(&w, "held");
-  assert_true(w.took_ms < WAKE_MS);
-  rig_close(&r);
-}
-
 /* --- many ---------------------------------------------------------------------------------- */
 
 /* Threads that share a node share its messages: each is handed out once. */
@@ -388,7 +371,6 @@ int main(void) {
       RIG_TEST(polling_pauses_as_set, memory),
       RIG_TEST(watching_does_not_poll, fake),
       RIG_TEST(watching_does_not_poll, file),
-      ON_THREADS(resuming_wakes),
       ON_THREADS(a_shared_node_hands_out_each_message_once),
       ON_THREADS(claimers_do_not_share_a_message),
   };

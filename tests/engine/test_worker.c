@@ -30,7 +30,7 @@ static void leases_are_renewed_until_the_claims_end(void **state) {
     assert_true(msg_renewal_state(&key, &found));
     assert_int_equal(found, MSG_CLAIM_HELD);
     msg_settle_item item = {.id = key.id, .token = key.token};
-    msg_settle ack = {.verb = MSG_SETTLE_ACK, .allow_lapsed = true};
+    msg_settle ack = {.verb = MSG_SETTLE_ACK};
     assert_int_equal(msg_node_settle(worker.node, &worker.call, &ack, &item, 1, NULL), MSG_OK);
     assert_true(item.done);
     msg_renewal_note(&key, 1, MSG_CLAIM_ENDED);

@@ -54,11 +54,9 @@ static const char *const STATEMENTS[] = {
     "SELECT msg_reject('aaaaaaaaaaaaaaaaaaaaaaaa', 'bad')",
     "SELECT msg_listen('/^n/', '{\"catch_up\": true}')",
     "SELECT msg_unlisten('news')",
-    "SELECT msg_pause('news')",
     "SELECT msg_topic_matches('/^n/', 'news')",
     "SELECT msg_skip_reason('news', '[\"a\"]', '[\"/^n/\"]')",
     "SELECT msg_duplicate_of('work', '{\"key\": 1}')",
-    "SELECT msg_resume('news')",
     "SELECT msg_purge('news')",
     "SELECT msg_redrive('*')",
     "SELECT msg_config('lease_ms', 7)",
@@ -73,12 +71,6 @@ static const char *const STATEMENTS[] = {
     "UPDATE msg_messages SET priority = n.p FROM (SELECT 5 AS p) AS n WHERE topic = 'work'",
     "SELECT count(*) FROM msg_topics, msg_queues, msg_locks, msg_participants, msg_lanes",
     "SELECT count(*) FROM msg_listeners, msg_cursors, msg_stats, msg_settings, msg_doctor",
-    "DROP TABLE IF EXISTS w; CREATE VIRTUAL TABLE temp.w USING msg_queue(topic='work', total "
-    "REAL); SELECT * FROM w",
-    "DROP TABLE IF EXISTS w; SELECT msg_purge('work'); "
-    "CREATE VIRTUAL TABLE temp.w USING msg_queue(topic='work', node='me', "
-    "\"a b\" REAL, c);"
-    "INSERT INTO w(\"a b\", c) VALUES (1, json('{}')); DELETE FROM w WHERE c IS NOT NULL",
     "INSERT INTO msg_messages(topic, value, msg, map, additional, recipients, exclusive, options)"
     " VALUES ('work', json_array(1), 'm', '{\"a\": 1}', '[1]', '[\"me\"]', 1, '{\"group\": "
     "\"g2\"}')",

@@ -21,8 +21,6 @@ static const char *const UNFLAGGED[] = {
     "msg_reject('aaaaaaaaaaaaaaaaaaaaaaaa', 'r')",
     "msg_listen('t')",
     "msg_unlisten('t')",
-    "msg_pause('t')",
-    "msg_resume('t')",
     "msg_version()",
     "msg_doctor()",
 };

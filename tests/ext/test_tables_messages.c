@@ -70,8 +70,8 @@ static void the_plan_says_what_the_store_does(void **state) {
       {"SELECT count(*) FROM msg_jobs", "fields()"},
       {"SELECT id FROM msg_jobs ORDER BY timestamp DESC LIMIT 5",
        "limit by_timestamp_desc fields(id,timestamp)"},
-      {"SELECT error FROM msg_job_list ORDER BY due", "by_deliver_at fields(deliver_at,reason)"},
-      {"SELECT id FROM msg_job_list ORDER BY due, seq", "fields(id,deliver_at,seq) +sort"},
+      {"SELECT reason FROM msg_jobs ORDER BY deliver_at",
+       "by_deliver_at fields(deliver_at,reason)"},
       {"SELECT * FROM msg_messages WHERE topic = 'a' AND value = 1 LIMIT 3", "topic="},
       {"SELECT * FROM msg_messages WHERE priority <= 3 LIMIT 3", "priority<= limit"},
       {"SELECT * FROM msg_messages WHERE priority <= ?1 LIMIT 3", "priority<="},
@@ -357,11 +357,23 @@ static void the_hosts_last_insert_rowid_stays(void **state) {
   (void)state;
   host_run(db, "CREATE TABLE app(x); INSERT INTO app(rowid) VALUES (77);"
                "INSERT INTO msg_messages(topic) VALUES ('t'); UPDATE msg_messages SET priority = 1;"
-               "DELETE FROM msg_messages; CREATE VIRTUAL TABLE q USING msg_queue(topic='t', a);"
-               "INSERT INTO q(a) VALUES (1)");
+               "DELETE FROM msg_messages; INSERT INTO msg_jobs VALUES ('t', 1)");
   assert_int_equal(sqlite3_last_insert_rowid(db), 77);
   host_fails(db, SQLITE_ERROR, "topic", "INSERT INTO msg_messages(value) VALUES (1)");
   assert_int_equal(sqlite3_last_insert_rowid(db), 77);
+}
+
+static void a_stored_typed_queue_is_refused_and_can_be_dropped(void **state) {
+  (void)state;
+  host_run(db,
+           "PRAGMA writable_schema = ON; INSERT INTO sqlite_schema VALUES ('table', 'q', 'q', 0,"
+           " 'CREATE VIRTUAL TABLE q USING msg_queue(topic=t, a TEXT, [b c], hide_id=1)');"
+           "PRAGMA writable_schema = RESET");
+  host_fails(db, SQLITE_ERROR, "use msg_jobs", "SELECT * FROM q");
+  host_fails(db, SQLITE_ERROR, "use msg_jobs", "INSERT INTO q VALUES (1, 2)");
+  host_run(db, "DROP TABLE q");
+  host_fails(db, SQLITE_ERROR, "use msg_jobs",
+             "CREATE VIRTUAL TABLE q USING msg_queue(topic=t, a)");
 }
 
 /* ---- UPDATE, DELETE ---- */
@@ -576,6 +588,7 @@ int main(void) {
       TEST(an_id_that_is_taken_is_a_constraint),
       TEST(insert_select_is_all_or_nothing),
       TEST(the_hosts_last_insert_rowid_stays),
+      TEST(a_stored_typed_queue_is_refused_and_can_be_dropped),
       TEST(update_changes_priority_delivery_and_life),
       TEST(an_update_that_changes_nothing_is_none),
       TEST(an_update_from_another_table_changes_what_it_names),

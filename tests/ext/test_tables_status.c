@@ -20,7 +20,7 @@ static void topics_and_queues_count(void **state) {
       "1);"
       "SELECT msg_enqueue('work', 5, '{\"group\": \"g\"}'); SELECT msg_enqueue('work', 6, "
       "'{\"group\": \"g\"}');"
-      "SELECT msg_listen('news'); SELECT msg_pause('work')");
+      "SELECT msg_listen('news'); SELECT msg_pause_topic('work')");
   assert_string_equal(host_text(db, "SELECT json_array(depth, ready, delayed, claimed, blocked, "
                                     "dead, broadcasts, listeners, paused, note)"
                                     " FROM msg_topics WHERE topic = 'work'"),

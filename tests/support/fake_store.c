@@ -177,13 +177,6 @@ static bool listens_locked(fake *f, const char *node, const msg_message *m) {
   return listens;
 }
 
-static bool pauses(const msg_pattern *const *paused, size_t n, const char *topic) {
-  bool found = false;
-  for (size_t i = 0; i < n && !found; i++)
-    found = msg_pattern_match(paused[i], topic);
-  return found;
-}
-
 static bool answers_one_of(const msg_message *m, const msg_oid *ids, size_t n) {
   for (size_t i = 0; i < n; i++)
     if (msg_oid_cmp(&m->in_answer_to, &ids[i]) == 0)
@@ -199,8 +192,7 @@ static bool visible_locked(fake *f, const msg_actor *a, const msg_unseen *q, con
     return false;
   if (q->answers_to)
     return msg_oid_cmp(&m->in_answer_to, q->answers_to) == 0;
-  if (pauses(q->paused, q->paused_count, m->topic) ||
-      answers_one_of(m, q->reserved, q->reserved_count) ||
+  if (answers_one_of(m, q->reserved, q->reserved_count) ||
       (q->pattern && !msg_pattern_match(q->pattern, m->topic)))
     return false;
   if (m->recipient_count > 0)
@@ -277,7 +269,7 @@ static bool free_locked(const row *r, const msg_claim *q) {
     meant = meant || msg_oid_cmp(&q->offered[i], &r->m.id) == 0;
   return meant && !r->gone && !r->dead && r->m.exclusive && r->m.deliver_at_ms <= now &&
          r->m.delete_at_ms > now && r->until_ms <= now &&
-         !pauses(q->paused, q->paused_count, r->m.topic) &&
+         !(q->skipped && msg_pattern_match(q->skipped, r->m.topic)) &&
          msg_pattern_match(q->pattern, r->m.topic);
 }
 

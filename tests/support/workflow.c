@@ -129,8 +129,8 @@ static void acknowledge_a_lapsed_lease(sqlite3 *db) {
   expect(db, "SELECT msg_extend(id, 1, token) FROM late", "1");
   /* This claim waits until the lease has ended, and lets the store notice that. */
   expect(db, "SELECT id FROM msg_claim('nothing', 1, '1h', 50)", "none");
-  host_run(db, "INSERT INTO msg_acks(id, token, result, allow_lapsed)"
-               " SELECT id, token, 7, 1 FROM late");
+  host_run(db, "INSERT INTO msg_acks(id, token, result)"
+               " SELECT id, token, 7 FROM late");
   expect(db, "SELECT group_concat(outcome || result) FROM msg_runs WHERE topic = 'late'", "done7");
   host_run(db, "DELETE FROM msg_runs WHERE topic = 'late'");
   expect(db, "SELECT msg_status(id) FROM late", "null");

@@ -45,8 +45,7 @@ static bool is_for(const consumer *c, const msg_message *m) {
   msg_node *node = c->use->node;
   if (m->exclusive != (c->claim != NULL) || m->state != MSG_STATE_READY ||
       m->deliver_at_ms > c->now_ms || m->delete_at_ms <= c->now_ms || has_seen(c, m) ||
-      (c->pattern && !msg_pattern_match(c->pattern, m->topic)) ||
-      msg_policy_pauses(c->use->policy, m->topic))
+      (c->pattern && !msg_pattern_match(c->pattern, m->topic)))
     return false;
   if (m->recipient_count > 0)
     return msg_message_has_recipient(m, node->id);

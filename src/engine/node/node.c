@@ -46,6 +46,23 @@ static char *automatic_id(void) {
   return msg_str_take(&s);
 }
 
+/* Returns a policy with one reference, or NULL if memory is out. */
+static msg_policy *new_policy(const msg_settings *settings) {
+  msg_policy *p = msg_zalloc(sizeof *p);
+  if (!p || msg_settings_copy(&p->settings, settings) != MSG_OK) {
+    msg_free(p);
+    return NULL;
+  }
+  p->refs = 1;
+  return p;
+}
+
+static void free_policy(msg_policy *p) {
+  if (p)
+    msg_settings_clear(&p->settings);
+  msg_free(p);
+}
+
 /* What is left when nobody uses it any more. Half-built ones too. */
 static void free_node(msg_node *node) {
   for (size_t i = 0; i < node->listen_count; i++)
@@ -67,7 +84,7 @@ static void free_node(msg_node *node) {
   msg_inbox_clear(&node->inbox);
   msg_free(node->listens);
   msg_free(node->reserved);
-  msg_policy_free(node->policy);
+  free_policy(node->policy);
   msg_gate_free(node->changes);
   msg_cond_free(node->idle);
   msg_cond_free(node->looked_on);
@@ -101,9 +118,8 @@ static int build(msg_node *node, msg_store *store, const msg_settings *settings,
   node->changes = msg_gate_new();
   if (!node->id || !node->queue || !node->mtx || !node->idle || !node->looked_on || !node->changes)
     return msg_err_nomem(err);
-  int rc = msg_policy_new(settings, &node->policy, err);
-  if (rc != MSG_OK)
-    return rc;
+  if (!(node->policy = new_policy(settings)))
+    return msg_err_nomem(err);
   if (msg_store_has(store, MSG_CAP_SERVER))
     msg_nodes_each(store, share_policies, node);
   if (!node->policies && !(node->policies = msg_policy_cache_new()))
@@ -260,7 +276,7 @@ int msg_node_check(const msg_node *node, msg_err *err) {
 
 static void drop_policy_locked(msg_policy *p) {
   if (--p->refs == 0)
-    msg_policy_free(p);
+    free_policy(p);
 }
 
 static void take_policy_locked(msg_use *u) {
@@ -305,7 +321,7 @@ void msg_use_end(msg_use *u) {
   msg_mutex_unlock(node->mtx);
 }
 
-/* --- names, settings, pauses --------------------------------------------------------------- */
+/* --- names, settings ----------------------------------------------------------------------- */
 
 bool msg_node_is_last(const msg_node *node) {
   msg_global_lock();
@@ -351,64 +367,34 @@ int msg_node_open_session(msg_node *node, int64_t busy_timeout_ms, msg_session *
   return rc;
 }
 
-/* Puts `made` in the place of the policy it was made from. False: another thread changed it
- * meanwhile. */
-static bool replace_policy(msg_use *u, msg_policy *made) {
-  msg_node *node = u->node;
-  msg_mutex_lock(node->mtx);
-  bool fresh = node->policy == u->policy;
-  if (fresh) {
-    node->policy = made;
-    node->empty_wait.is_current = false;
-    drop_policy_locked(u->policy); /* the node's reference; the call has its own */
-    msg_inbox_lose(&node->inbox);  /* what was paused was not looked at */
-  }
-  msg_mutex_unlock(node->mtx);
-  return fresh;
-}
-
-static int change_policy(msg_node *node, const msg_policy_change *ch, bool *changed, msg_err *err) {
-  msg_use u;
-  int rc = msg_use_begin(&u, node, err);
-  if (rc != MSG_OK)
+static int configure_locked(msg_node *node, const char *name, const msg_value *v, bool is_bool,
+                            msg_err *err) {
+  msg_policy *changed = new_policy(&node->policy->settings);
+  if (!changed)
+    return msg_err_nomem(err);
+  int rc = msg_settings_set(&changed->settings, name, v, is_bool, true, err);
+  if (rc != MSG_OK || (rc = msg_settings_check(&changed->settings, err)) != MSG_OK) {
+    free_policy(changed);
     return rc;
-  msg_policy *made = NULL;
-  for (;;) {
-    rc = msg_policy_changed(u.policy, ch, &made, err);
-    if (rc != MSG_OK || !made || replace_policy(&u, made))
-      break;
-    msg_policy_free(made);
-    msg_use_refresh(&u);
   }
-  msg_use_end(&u);
-  if (rc == MSG_OK && changed)
-    *changed = made != NULL;
-  if (rc == MSG_OK && made)
-    msg_gate_move(node->changes);
-  return rc;
+  drop_policy_locked(node->policy);
+  node->policy = changed;
+  return MSG_OK;
 }
 
 int msg_node_configure(msg_node *node, const char *name, const msg_value *v, bool is_bool,
                        msg_err *err) {
-  msg_policy_change ch = {.setting = name, .value = v, .is_bool = is_bool};
-  return change_policy(node, &ch, NULL, err);
-}
-
-int msg_node_pause(msg_node *node, const char *pattern, bool *changed, msg_err *err) {
-  return change_policy(node, &(msg_policy_change){.pause = pattern}, changed, err);
-}
-
-int msg_node_resume(msg_node *node, const char *pattern, bool *changed, msg_err *err) {
-  return change_policy(node, &(msg_policy_change){.resume = pattern}, changed, err);
-}
-
-bool msg_node_is_paused(msg_node *node, const char *topic) {
   msg_use u;
-  if (msg_use_begin(&u, node, NULL) != MSG_OK)
-    return false;
-  bool paused = msg_policy_pauses(u.policy, topic);
+  int rc = msg_use_begin(&u, node, err);
+  if (rc != MSG_OK)
+    return rc;
+  msg_mutex_lock(node->mtx);
+  rc = configure_locked(node, name, v, is_bool, err);
+  msg_mutex_unlock(node->mtx);
   msg_use_end(&u);
-  return paused;
+  if (rc == MSG_OK)
+    msg_gate_move(node->changes);
+  return rc;
 }
 
 /* --- counters ------------------------------------------------------------------------------ */

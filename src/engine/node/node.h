@@ -229,11 +229,6 @@ void msg_node_give_back(msg_node *node, msg_session *session, const msg_oid *ids
 /** These claims were rolled back by the host. No I/O, never fails. */
 void msg_node_undone(msg_node *node, const msg_oid *ids, size_t n);
 
-/* ---- pausing: this node alone, in memory ---- */
-
-int msg_node_pause(msg_node *node, const char *pattern, bool *changed, msg_err *err);
-int msg_node_resume(msg_node *node, const char *pattern, bool *changed, msg_err *err);
-bool msg_node_is_paused(msg_node *node, const char *topic);
 /** True when this node's last claim on the topic found nothing. If messages are ready there all the
  *  same (msg_count: ready > 0 and broadcasts == ready), they are broadcasts, which only an await
  *  takes: msg_topics and the doctor say so. The last 64 patterns are remembered. */

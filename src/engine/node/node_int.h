@@ -16,9 +16,14 @@
 #include "engine/node/match.h"
 #include "engine/node/node.h"
 #include "engine/node/policies.h"
-#include "engine/node/policy.h"
 #include "engine/node/recent.h"
 #include "engine/node/serving.h"
+
+/* A node's settings at one moment. The calls under way share them, so a change makes a copy. */
+typedef struct msg_policy {
+  int refs; /* The node's mutex guards this. */
+  msg_settings settings;
+} msg_policy;
 
 #define MSG_VAIN_MAX 64
 

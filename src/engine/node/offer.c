@@ -41,13 +41,12 @@ void msg_bid_close(msg_bid *b, const msg_list *got, size_t from) {
   msg_free(b->at);
 }
 
-void msg_bid_note_empty(msg_bid *b, const msg_wait *w, uint32_t epoch, const msg_policy *policy) {
+void msg_bid_note_empty(msg_bid *b, const msg_wait *w, uint32_t epoch) {
   msg_node *node = b->node;
   msg_mutex_lock(node->mtx);
   msg_pattern *old = node->empty_wait.pattern;
   node->empty_wait = (struct msg_empty_wait){.pattern = msg_pattern_ref(b->pattern),
-                                             .is_current = w->is_watched && b->most > 0 &&
-                                                           !b->look && policy == node->policy,
+                                             .is_current = w->is_watched && b->most > 0 && !b->look,
                                              .epoch = epoch,
                                              .mark = w->mark,
                                              .since_ms = w->since_ms,
@@ -150,7 +149,7 @@ typedef struct offering {
 } offering;
 
 static bool wants_locked(const msg_node *node, const msg_bid *b, const msg_message *m) {
-  return msg_pattern_match(b->pattern, m->topic) && !msg_policy_pauses(node->policy, m->topic) &&
+  return msg_pattern_match(b->pattern, m->topic) &&
          (m->recipient_count == 0 || msg_message_has_recipient(m, node->id));
 }
 

@@ -38,9 +38,9 @@ typedef struct msg_bid {
 void msg_bid_open(msg_bid *b, msg_node *node, const msg_pattern *pattern, size_t count);
 /** What was not taken is offered to others. `got`: what was claimed meanwhile. */
 void msg_bid_close(msg_bid *b, const msg_list *got, size_t from);
-/** Notes, before msg_bid_close, that the claim has ended without a job. `epoch` and `policy` are
- *  those of its last look at the store. */
-void msg_bid_note_empty(msg_bid *b, const msg_wait *w, uint32_t epoch, const msg_policy *policy);
+/** Notes, before msg_bid_close, that the claim has ended without a job. `epoch` is that of its
+ *  last look at the store. */
+void msg_bid_note_empty(msg_bid *b, const msg_wait *w, uint32_t epoch);
 /** Call this after msg_bid_open. If the wait continues the last one, this returns true, and sets
  *  *epoch, *mark and what `w` knows of the watch to the values of that one. */
 bool msg_bid_continue(msg_bid *b, msg_wait *w, uint32_t *epoch, uint32_t *mark);

@@ -348,11 +348,11 @@ void msg_batch_topics_add(msg_batch_topics *topics, const msg_settings *settings
 
 static bool settles_alike(const struct msg_unit_settle *s, const msg_record *r) {
   return s->how.verb == r->how.verb && s->how.delay_ms == r->how.delay_ms &&
-         s->how.refund == r->how.refund && s->how.allow_lapsed == r->how.allow_lapsed &&
-         s->how.max_attempts == r->how.max_attempts && same_text(s->how.reason, r->how.reason) &&
-         s->how.failed == r->how.failed && same_text(s->how.detail, r->how.detail) &&
-         same_text(s->how.signal, r->how.signal) && same_text(s->how.sleep, r->how.sleep) &&
-         s->max_attempts == r->max_attempts && strcmp(s->node, r->message.owner) == 0;
+         s->how.refund == r->how.refund && s->how.max_attempts == r->how.max_attempts &&
+         same_text(s->how.reason, r->how.reason) && s->how.failed == r->how.failed &&
+         same_text(s->how.detail, r->how.detail) && same_text(s->how.signal, r->how.signal) &&
+         same_text(s->how.sleep, r->how.sleep) && s->max_attempts == r->max_attempts &&
+         strcmp(s->node, r->message.owner) == 0;
 }
 
 int msg_unit_builder_add(msg_unit_builder *builder, const msg_record *record, msg_err *err) {

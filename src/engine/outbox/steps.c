@@ -85,10 +85,8 @@ int msg_channel_check_steps(msg_channel *channel, const msg_unit *unit, msg_err 
     const msg_step *step = &unit->steps[i];
     const msg_step_filter same = {&step->id, step->name, step->sent_ms, .omits_results = true};
     msg_settle_item item = {.id = step->id, .token = step->token};
-    const struct msg_unit_settle claim = {.how.allow_lapsed = step->allow_lapsed,
-                                          .items = &item,
-                                          .n = 1,
-                                          .node = msg_node_id(channel->node)};
+    const struct msg_unit_settle claim = {
+        .items = &item, .n = 1, .node = msg_node_id(channel->node)};
     const msg_barrier barrier = {MSG_BARRIER_CLAIMS, .items = &item, .n = 1};
     if ((rc = msg_barrier_wait(channel, NULL, barrier, err)) != MSG_OK)
       return rc;

@@ -176,7 +176,7 @@ static int extend_now(msg_channel *channel, const msg_actor *actor, const msg_se
 }
 
 /* The record gets everything that its run needs, so that the relay reads no policy. Without history
- * it gets nothing, so that earlier releases can deliver it. Returns false when memory is out. */
+ * it gets nothing. Returns false when memory is out. */
 static bool add_run(msg_session *session, const msg_actor *actor, const msg_settle *how,
                     const msg_settle_item *item, const msg_message *claim, msg_record *record) {
   record->keep_ms = claim->token[0] ? msg_policies_keep_ms(actor->policies, claim->topic) : 0;
@@ -192,9 +192,9 @@ static bool add_run(msg_session *session, const msg_actor *actor, const msg_sett
 }
 
 /* Only the file's write lock keeps another process from finishing the job between this statement
- * and the COMMIT. Workers, which are known by allow_lapsed, take that lock only to write rows. */
-static bool needs_check(const msg_channel *channel, bool allow_lapsed) {
-  return allow_lapsed && channel->settings.offline && !msg_channel_holds_write_lock(channel);
+ * and the COMMIT. Workers take that lock only to write rows. */
+static bool needs_check(const msg_channel *channel, bool is_worker) {
+  return is_worker && channel->settings.offline && !msg_channel_holds_write_lock(channel);
 }
 
 static int buffer_settle(msg_channel *channel, const msg_actor *actor, const msg_settle *how,
@@ -204,7 +204,7 @@ static int buffer_settle(msg_channel *channel, const msg_actor *actor, const msg
       .channel = channel,
       .store = channel->store,
       .settles_member = claim->part_of != NULL,
-      .needs_check = needs_check(channel, how->allow_lapsed)};
+      .needs_check = needs_check(channel, how->is_worker)};
   msg_message *m = &w.record.message;
   m->id = claim->id;
   m->timestamp_ms = claim->timestamp_ms;
@@ -266,7 +266,7 @@ int msg_channel_write(msg_channel *channel, const msg_actor *actor, msg_unit *un
   for (size_t i = 0; rc == MSG_OK && i < unit->step_count; i++) {
     msg_write w = {.channel = channel,
                    .store = channel->store,
-                   .needs_check = needs_check(channel, unit->steps[i].allow_lapsed)};
+                   .needs_check = needs_check(channel, unit->steps[i].is_worker)};
     rc = msg_step_copy(&w.record.step, &unit->steps[i], err);
     if (rc == MSG_OK)
       rc = msg_buffer_add(&channel->txn->buffer, &w, err);
@@ -308,19 +308,15 @@ static int check_settle(msg_channel *channel, const struct msg_unit_settle *sett
   size_t n = 0;
   int rc = MSG_OK;
   int64_t soon_ms = msg_clock_now_ms() + MSG_LEASE_MARGIN_MS;
-  for (size_t i = 0; rc == MSG_OK && i < settle->n; i++) {
+  for (size_t i = 0; i < settle->n; i++) {
     const msg_message *claim =
         find_claim(claims, &settle->items[i], settle->how.verb, settle->node);
-    if (!claim && !settle->how.allow_lapsed)
-      rc = lease_ended(&settle->items[i].id, err);
-    else if (!claim || claim->until_ms < soon_ms)
+    if (!claim || claim->until_ms < soon_ms)
       ending[n++] = settle->items[i];
   }
   msg_actor actor = {settle->node, msg_process_self(), &channel->settings, NULL};
-  msg_settle extend = {.verb = MSG_SETTLE_EXTEND,
-                       .lease_ms = LEASE_EXTENSION_MS,
-                       .allow_lapsed = settle->how.allow_lapsed};
-  if (rc == MSG_OK && n > 0)
+  msg_settle extend = {.verb = MSG_SETTLE_EXTEND, .lease_ms = LEASE_EXTENSION_MS};
+  if (n > 0)
     rc = channel->session->ops->settle(channel->session, &actor, &extend, ending, n, err);
   for (size_t i = 0; rc == MSG_OK && i < n; i++)
     if (!ending[i].done)

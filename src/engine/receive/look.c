@@ -274,9 +274,6 @@ static bool is_meant(const void *arg, const msg_message *m) {
     return false;
   if (q->pattern && !msg_pattern_match(q->pattern, m->topic))
     return false;
-  for (size_t i = 0; i < q->paused_count; i++)
-    if (msg_pattern_match(q->paused[i], m->topic))
-      return false;
   return !msg_reserve_leaves_locked(meaning->node, m);
 }
 

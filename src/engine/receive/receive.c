@@ -144,12 +144,7 @@ int msg_node_unlisten(msg_node *node, msg_call *call, const char *pattern, msg_e
 
 static int look_for_await(msg_look *l, msg_wait *w, const msg_pattern *pattern, size_t max,
                           msg_list *out, msg_err *err) {
-  const msg_policy *policy = l->use->policy;
-  msg_unseen query = {.pattern = pattern,
-                      .paused = (const msg_pattern *const *)policy->paused,
-                      .paused_count = policy->paused_count,
-                      .skips_answers = l->skips_answers,
-                      .max = max};
+  msg_unseen query = {.pattern = pattern, .skips_answers = l->skips_answers, .max = max};
   const size_t before = out->n;
   int rc = msg_matches_acquire(l->use, msg_call_looks(l->call), &l->matches, err);
   while (rc == MSG_OK && query.max > 0) {
@@ -296,7 +291,7 @@ typedef struct claiming {
   msg_bid bid; /* while it waits */
   /* the last look at the store: what came since is offered */
   uint32_t epoch;
-  const msg_policy *policy;
+  bool has_looked; /* The last look was not throttled, so that a later claim may continue it. */
   const msg_policies *policies; /* borrowed for one look */
   bool continues;               /* The claim continues an empty one, and has not looked yet. */
   uint32_t continued_mark;
@@ -309,7 +304,7 @@ static int claim_by_look(claiming *c, msg_list *out, msg_err *err) {
   bool there = true;
   int rc = MSG_OK;
   c->epoch = msg_cursor_epoch(u->node->cursor);
-  c->policy = u->policy;
+  c->has_looked = true;
   if (c->wait->waits && c->epoch == 0)
     rc = MSG_STORE(u, msg_call_looks(c->call), claimable, &u->actor, c->query, &there, err);
   if (rc == MSG_OK && there)
@@ -337,23 +332,13 @@ static int claim_offered(claiming *c, msg_list *out, msg_err *err) {
   return rc;
 }
 
-/* Offers lack the payload, so a claim with a selector takes none and queries the store. */
-static void open_bid(claiming *c) {
-  const msg_claim *query = c->query;
-  msg_bid_open(&c->bid, c->use->node, query->pattern, query->selector.test ? 0 : query->count);
-}
-
 static int claim_unthrottled(claiming *c, msg_list *out, msg_err *err) {
   msg_use *u = c->use;
-  if (c->wait->waits && c->policy && c->policy != u->policy) { /* A topic may be paused now. */
-    msg_bid_close(&c->bid, out, out->n);
-    open_bid(c);
-  }
   /* A watch that polls offers nothing. It moves the mark whenever something may have changed. */
   if (c->continues && c->epoch == 0 && c->wait->mark == c->continued_mark)
     return MSG_OK;
-  bool offered = c->wait->waits && c->epoch != 0 && c->policy == u->policy &&
-                 c->epoch == msg_cursor_epoch(u->node->cursor) && !msg_bid_look(&c->bid);
+  bool offered = c->wait->waits && c->epoch != 0 && c->epoch == msg_cursor_epoch(u->node->cursor) &&
+                 !msg_bid_look(&c->bid);
   if (!offered)
     return claim_by_look(c, out, err);
   const size_t before = out->n;
@@ -369,13 +354,11 @@ static int look_for_claim(claiming *c, msg_list *out, msg_err *err) {
   msg_use *u = c->use;
   msg_policies *policies = NULL;
   int64_t retry_ms = MSG_NEVER;
-  c->query->paused = (const msg_pattern *const *)u->policy->paused;
-  c->query->paused_count = u->policy->paused_count;
   int rc = msg_policies_acquire(u->node, c->call, &policies, err);
   c->policies = policies;
   if (rc == MSG_OK && msg_throttle_applies(policies, c->query->pattern)) {
-    c->epoch = 0;     /* Offers only wake this claim. They pass to other claims when it ends. */
-    c->policy = NULL; /* No claim continues this wait. */
+    c->epoch = 0; /* Offers only wake this claim. They pass to other claims when it ends. */
+    c->has_looked = false;
     rc = msg_throttle_claim(u, c->call, policies, c->query, out, &retry_ms, err);
   } else if (rc == MSG_OK) {
     rc = claim_unthrottled(c, out, err);
@@ -471,14 +454,15 @@ static int claim(claiming *c, msg_list *out, msg_err *err) {
   const size_t before = out->n;
   msg_claim *query = c->query;
   query->waits = c->wait->waits;
+  /* Offers lack the payload, so a claim with a selector takes none and queries the store. */
   if (query->waits)
-    open_bid(c);
+    msg_bid_open(&c->bid, c->use->node, query->pattern, query->selector.test ? 0 : query->count);
   c->continues = query->waits && msg_bid_continue(&c->bid, c->wait, &c->epoch, &c->continued_mark);
-  if (c->continues)
-    c->policy = c->use->policy;
+  c->has_looked = c->continues;
   int rc = claim_until(c, out, err);
-  if (query->waits && rc == MSG_TIMEOUT && msg_store_has(c->use->node->store, MSG_CAP_SERVER))
-    msg_bid_note_empty(&c->bid, c->wait, c->epoch, c->policy);
+  if (query->waits && rc == MSG_TIMEOUT && c->has_looked &&
+      msg_store_has(c->use->node->store, MSG_CAP_SERVER))
+    msg_bid_note_empty(&c->bid, c->wait, c->epoch);
   if (query->waits)
     msg_bid_close(&c->bid, out, before);
   if (rc == MSG_OK)

@@ -331,7 +331,7 @@ static void add_source(source_heap *heap, source s) {
 
 typedef struct pattern_claim {
   throttle *t;
-  msg_claim query;      /* Its last paused pattern asks skips_topic. */
+  msg_claim query;      /* Its pattern `skipped` asks skips_topic. */
   bool selects_limited; /* `query` selects the limited topics, not the others. */
   /* These are the limited topics that the store has met. The first `known` are sorted. */
   msg_texts limited;
@@ -376,7 +376,7 @@ static int query_source(const pattern_claim *c, const source *s, msg_claim *quer
   if (msg_pattern_new_exact(s->topic, exact) != MSG_OK)
     return msg_err_nomem(err);
   query->pattern = *exact;
-  query->paused_count--; /* skips_topic would skip this topic. */
+  query->skipped = NULL; /* skips_topic would skip this topic. */
   return MSG_OK;
 }
 
@@ -571,19 +571,11 @@ static int claim_unpaused(pattern_claim *c, msg_err *err) {
 static int claim_pattern(throttle *t, const msg_claim *query, msg_err *err) {
   pattern_claim c = {.t = t, .query = *query, .stop_ms = MSG_NEVER};
   msg_pattern *predicate = msg_pattern_new_predicate(skips_topic, &c);
-  const msg_pattern **skipped =
-      (const msg_pattern **)msg_alloc((query->paused_count + 1) * sizeof(msg_pattern *));
-  int rc = MSG_OK;
-  c.nomem = !predicate || !skipped;
-  if (predicate && skipped) {
-    for (size_t i = 0; i < query->paused_count; i++)
-      skipped[i] = query->paused[i];
-    skipped[c.query.paused_count++] = predicate;
-    c.query.paused = skipped;
-    rc = claim_unpaused(&c, err);
-  }
+  if (!predicate)
+    return msg_err_nomem(err);
+  c.query.skipped = predicate;
+  int rc = claim_unpaused(&c, err);
   msg_texts_clear(&c.limited);
-  msg_free((void *)skipped);
   msg_pattern_free(predicate);
   return rc == MSG_OK && c.nomem ? msg_err_nomem(err) : rc;
 }

@@ -160,7 +160,6 @@ static void write_tasks(round_state *r) {
           .verb = MSG_SETTLE_RELEASE, .backoff = true, .failed = true, .reason = reason};
       n = 1;
     }
-    how.allow_lapsed = true;
     for (size_t k = 0; k < n; k++)
       items[k] = (msg_settle_item){.id = first[k].key.id, .token = first[k].key.token};
     msg_call call = {.session = r->session};

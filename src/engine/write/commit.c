@@ -105,21 +105,16 @@ done:
   return rc;
 }
 
-/* After the store has found a lease ended, takes back those with allow_lapsed and sends again. */
+/* After the store has found a lease ended, takes back the lapsed claims and sends again. */
 static int retry_lapsed(msg_channel *channel, msg_err *err) {
   msg_unit_builder builder = {0};
-  bool any = false;
   int rc = build_unit(channel, 0, false, &builder, err);
-  for (size_t i = 0; rc == MSG_OK && i < builder.unit.settle_count; i++) {
-    if (builder.unit.settles[i].how.allow_lapsed) {
-      any = true;
-      rc = msg_channel_check_leases(channel, &builder.unit.settles[i], 1, err);
-    }
-  }
+  if (rc == MSG_OK && builder.unit.settle_count == 0)
+    rc = MSG_LOCKED;
+  if (rc == MSG_OK)
+    rc = msg_channel_check_leases(channel, builder.unit.settles, builder.unit.settle_count, err);
   msg_unit_builder_clear(&builder);
-  if (rc != MSG_OK)
-    return rc;
-  return any ? apply(channel, err) : MSG_LOCKED;
+  return rc == MSG_OK ? apply(channel, err) : rc;
 }
 
 static int send_directly(const plan *p, msg_err *err) {

@@ -64,7 +64,7 @@ int msg_failed_call_end(msg_use *u, msg_call *call, const msg_settle *how, msg_s
   if (call->running && msg_oid_cmp(&call->running->id, &item->id) == 0)
     return fail_handler(call->running, how->reason, err);
   const msg_value error = msg_value_text(how->reason);
-  const msg_settle ack = {.verb = MSG_SETTLE_ACK, .allow_lapsed = how->allow_lapsed};
+  const msg_settle ack = {.verb = MSG_SETTLE_ACK, .is_worker = how->is_worker};
   msg_settle_item claim = {
       .id = item->id, .token = item->token, .result = &error, .claim = item->claim};
   int rc = msg_route_settle(u, call, &ack, &claim, 1, err);

@@ -257,11 +257,11 @@ int msg_route_settle(msg_use *u, const msg_call *call, const msg_settle *how,
                          err);
 }
 
-int msg_route_renew_lapsed(msg_use *u, const msg_call *call, msg_settle_item *item, msg_err *err) {
+int msg_route_renew_lapsed(msg_use *u, const msg_call *call, msg_settle_item *items, size_t n,
+                           msg_err *err) {
   enum { LAPSED_LEASE_MS = 10000 };
-  const msg_settle extend = {
-      .verb = MSG_SETTLE_EXTEND, .lease_ms = LAPSED_LEASE_MS, .allow_lapsed = true};
-  return msg_route_settle(u, call, &extend, item, 1, err);
+  const msg_settle extend = {.verb = MSG_SETTLE_EXTEND, .lease_ms = LAPSED_LEASE_MS};
+  return msg_route_settle(u, call, &extend, items, n, err);
 }
 
 int msg_node_write(msg_node *node, const msg_call *call, msg_unit *unit, msg_err *err) {

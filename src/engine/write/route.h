@@ -15,8 +15,9 @@ int msg_route_write(msg_use *u, const msg_call *call, msg_session *session, msg_
 /** The same for a unit that only settles claims. */
 int msg_route_settle(msg_use *u, const msg_call *call, const msg_settle *how,
                      msg_settle_item *items, size_t n, msg_err *err);
-/** Take back a job whose lease has lapsed, for long enough to settle it or to record a step. */
-int msg_route_renew_lapsed(msg_use *u, const msg_call *call, msg_settle_item *item, msg_err *err);
+/** Take back jobs whose leases have lapsed, for long enough to settle them or to record a step. */
+int msg_route_renew_lapsed(msg_use *u, const msg_call *call, msg_settle_item *items, size_t n,
+                           msg_err *err);
 /** Write what the engine itself has decided to the session now, without flow control. */
 int msg_route_store(msg_use *u, msg_session *session, msg_unit *unit, msg_err *err);
 

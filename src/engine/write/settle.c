@@ -67,17 +67,31 @@ static int settle_once(msg_use *u, msg_call *call, const msg_settle *how, msg_se
   return rc == MSG_OK && first < n ? settle_jobs(u, call, how, items + first, n - first, err) : rc;
 }
 
-/* Takes back the jobs whose settlement came too late, and settles them again. */
+/* Takes back the jobs whose settlement came too late, and settles them again, all together. */
 static int settle_lapsed(msg_use *u, msg_call *call, const msg_settle *how, msg_settle_item *items,
                          size_t n, msg_err *err) {
-  for (msg_settle_item *item = items; item < items + n; item++) {
-    if (item->done)
-      continue;
-    int rc = msg_route_renew_lapsed(u, call, item, err);
-    if (rc != MSG_OK || (rc = settle_once(u, call, how, item, 1, err)) != MSG_OK)
-      return rc;
-  }
-  return MSG_OK;
+  size_t count = 0, renewed = 0;
+  for (size_t i = 0; i < n; i++)
+    count += !items[i].done;
+  if (count == 0)
+    return MSG_OK;
+  msg_settle_item *late = msg_alloc(count * sizeof *late);
+  if (!late)
+    return msg_err_nomem(err);
+  for (size_t i = 0, k = 0; k < count; i++)
+    if (!items[i].done)
+      late[k++] = items[i];
+  int rc = msg_route_renew_lapsed(u, call, late, count, err);
+  for (size_t k = 0; rc == MSG_OK && k < count; k++)
+    if (late[k].done)
+      late[renewed++] = late[k];
+  if (renewed > 0)
+    rc = settle_once(u, call, how, late, renewed, err);
+  for (size_t i = 0, k = 0; rc == MSG_OK && k < renewed; i++)
+    if (msg_oid_cmp(&items[i].id, &late[k].id) == 0)
+      items[i].done = late[k++].done;
+  msg_free(late);
+  return rc;
 }
 
 static void free_texts(const msg_settle *how) {
@@ -118,7 +132,7 @@ int msg_running_job_note(msg_running_job *job, const msg_settle *how, const msg_
 static int settle(msg_use *u, msg_call *call, const msg_settle *how, msg_settle_item *items,
                   size_t n, msg_err *err) {
   int rc = settle_once(u, call, how, items, n, err);
-  if (rc == MSG_OK && how->verb != MSG_SETTLE_EXTEND && how->allow_lapsed)
+  if (rc == MSG_OK && how->verb != MSG_SETTLE_EXTEND && msg_settle_may_be_late(how))
     rc = settle_lapsed(u, call, how, items, n, err);
   for (size_t i = 0; how->verb != MSG_SETTLE_EXTEND && i < n; i++) {
     rc = msg_running_job_note(call->running, how, &items[i], rc, err);

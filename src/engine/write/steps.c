@@ -175,8 +175,7 @@ static int check_in_store(msg_use *u, const msg_call *call, msg_step *step, msg_
   if (channel && (rc = confirm_on_server(channel, step, err)) != MSG_NOTFOUND)
     return rc;
   rc = read_claim(u, call->session, step, err);
-  if (rc == MSG_NOTFOUND && step->allow_lapsed &&
-      (rc = msg_route_renew_lapsed(u, call, &claim, err)) == MSG_OK)
+  if (rc == MSG_NOTFOUND && (rc = msg_route_renew_lapsed(u, call, &claim, 1, err)) == MSG_OK)
     rc = read_claim(u, call->session, step, err);
   const msg_step_filter same = {&step->id, step->name, step->sent_ms, .omits_results = true};
   bool unstored;

@@ -23,7 +23,6 @@ class ClaimLimits(support.Case):
         db.enqueue("t.held", recipients=["w"])
         self.assertEqual(worker.rows(CLAIM, "t.held", 9, 20), [])
         self.assertEqual(worker.rows(CLAIM, "t.*", 9, 0), [[free]])
-        self.assertEqual(db.one("SELECT msg_resume('t.*')"), 0)
         db.send("t.held", "news", recipients=["a"])
         self.assertEqual(db.values("t.held", 15000), ["news"])
 

@@ -1,4 +1,4 @@
-"""allow_lapsed: acknowledging and extending a lease that has ended."""
+"""Settling a job and extending its lease after that lease has ended."""
 
 import json
 import sqlite3
@@ -6,7 +6,7 @@ import sqlite3
 import support
 from support import HOUR_MS, clock, until
 
-ACK = "INSERT INTO msg_acks(id, token, allow_lapsed) VALUES (:id, :token, 1)"
+ACK = "INSERT INTO msg_acks(id, token) VALUES (:id, :token)"
 
 
 class Lapsed(support.Case):
@@ -38,26 +38,67 @@ class Lapsed(support.Case):
             with self.assertRaisesRegex(sqlite3.IntegrityError, "not yours"):
                 self.ack(job)
             self.me.con.commit()
-        self.assertEqual(self.me.one("SELECT msg_extend(?, '1h', ?, 1)", job["id"], job["token"]), 0)
+        self.assertEqual(self.me.one("SELECT msg_extend(?, '1h', ?)", job["id"], job["token"]), 0)
         self.assertEqual(self.me.rows("SELECT id, state, attempts FROM msg_jobs"), before)
 
     def assert_empty(self):
         self.assertEqual(self.other.rows("SELECT state FROM msg_jobs"), [])
         self.assertIsNone(self.other.claim("t"))
 
-    def test_it_is_opt_in(self):
+    def test_the_token_decides(self):
         job = self.claim()
         self.lapse(job)
-        for value in (0, None, "false"):
-            with self.assertRaises(sqlite3.IntegrityError):
-                self.me.con.execute(ACK.replace("1)", ":value)"), {**job, "value": value})
-        with self.assertRaisesRegex(sqlite3.OperationalError, "allow_lapsed is not a boolean"):
-            self.me.rows("INSERT INTO msg_acks(id, token, allow_lapsed) VALUES (?, ?, 2)", job["id"], job["token"])
         self.assertEqual(self.me.column("SELECT name FROM pragma_table_info('msg_acks')"), ["id", "token"])
         self.assert_refused({**job, "token": "1" * 24})
         self.ack(job)
         self.assert_empty()
         self.assert_refused(job)
+
+    def test_every_function_settles(self):
+        self.me.rows("INSERT INTO msg_policies(topic, backoff_ms, backoff_max_ms) VALUES ('t', '9h', '9h')")
+        for call, left in {
+            "msg_ack(:id, :token)": [],
+            "msg_ack(:id)": [],
+            "msg_ack_results(:id, :token, 7)": [],
+            "msg_reject(:id, 'no', :token)": [("dead", 1)],
+            "msg_retry(:id, 'no', :token)": [("delayed", 1)],
+            "msg_release(:id, :token, '9h')": [("delayed", 1)],
+            "msg_snooze(:id, '9h', :token)": [("delayed", 0)],
+        }.items():
+            for is_swept in False, True:
+                with self.subTest(call, is_swept=is_swept):
+                    self.me.rows("DELETE FROM msg_jobs")
+                    job = self.claim()
+                    clock.advance(HOUR_MS + 1000)
+                    if is_swept:
+                        self.sweep(job, "ready")
+                    self.assertEqual(self.me.con.execute(f"SELECT {call}", job).fetchall(), [(1,)])
+                    self.assertEqual(self.me.rows("SELECT state, attempts FROM msg_jobs"), left)
+
+    def test_a_list_settles_those_of_its_jobs_that_are_still_ours(self):
+        for begin in "SELECT 1", "BEGIN":
+            jobs = [self.claim() for _ in range(5)]
+            self.lapse(jobs[-1])
+            self.assertEqual(self.me.one("SELECT msg_extend(?, '1h')", jobs[3]["id"]), 1)
+            taken = self.other.claim("t", 9 * HOUR_MS)["id"]
+            self.me.rows(begin)
+            self.assertEqual(self.me.one("SELECT msg_ack(?)", json.dumps([job["id"] for job in jobs])), 4)
+            self.me.con.commit()
+            self.assertEqual(self.me.rows("SELECT id, owner FROM msg_jobs"), [(taken, "other")])
+            self.other.one("SELECT msg_ack(?)", taken)
+
+    def test_the_fourth_argument_of_an_extension_is_its_options(self):
+        job = self.claim()
+        for arguments, error in {
+            "1": "options",
+            "0": "options",
+            "'true'": "options",
+            "1, 1": "wrong number of arguments",
+            "json_object('renew', 2)": "option 'renew' takes true or false",
+        }.items():
+            sql = f"SELECT msg_extend(?, '9h', ?, {arguments})"
+            self.assertFails(error, self.me.rows, sql, job["id"], job["token"])
+        self.assertEqual(self.me.one("SELECT until FROM msg_locks"), job["until"])
 
     def test_a_batch_takes_back_only_the_jobs_that_nobody_has_touched(self):
         jobs = [self.claim() for _ in range(3)]
@@ -68,7 +109,7 @@ class Lapsed(support.Case):
         self.other.one("SELECT msg_cancel(?)", jobs[1]["id"])
         claims = json.dumps([{"id": job["id"], "token": job["token"]} for job in jobs])
         for _ in range(2):
-            self.assertEqual(self.me.one("SELECT msg_extend(?, '1h', NULL, 1)", claims), 41)
+            self.assertEqual(self.me.one("SELECT msg_extend(?, '1h')", claims), 41)
             owners = dict(self.other.rows("SELECT id, owner FROM msg_locks"))
             self.assertEqual((owners.pop(taken), list(owners.values())), ("other", ["me"] * 41))
             clock.advance(HOUR_MS + 1000)
@@ -118,8 +159,7 @@ class Lapsed(support.Case):
     def test_an_extension_keeps_the_token_and_the_attempt(self):
         job = self.claim()
         self.lapse(job)
-        self.assertEqual(self.other.one("SELECT msg_extend(?, '1h', ?)", job["id"], job["token"]), 0)
-        self.assertEqual(self.other.one("SELECT msg_extend(?, '1h', ?, 1)", job["id"], job["token"]), 1)
+        self.assertEqual(self.other.one("SELECT msg_extend(?, '1h', ?)", job["id"], job["token"]), 1)
         self.assertEqual(self.me.rows("SELECT owner, token FROM msg_locks"), [("me", job["token"])])
         self.assertIsNone(self.other.claim("t"))
         self.assertEqual(self.me.one("SELECT msg_retry(?, 'late', ?)", job["id"], job["token"]), 1)

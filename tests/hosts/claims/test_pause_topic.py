@@ -34,6 +34,17 @@ class PauseTopic(support.Case):
             self.assertEqual([self.call("resume", name), self.call("resume", name)], [changed, []])
             self.assertEqual(self.policies(), self.before)
 
+    def test_every_connection_sees_a_pause_in_msg_topics(self) -> None:
+        other = self.db("other")
+        for topic in "a.plain", "b":
+            self.n.enqueue(topic)
+        for verb, paused in ("pause", 1), ("resume", 0):
+            self.call(verb, "a.*")
+            for table in "msg_topics", "msg_flow":
+                shown = dict(other.rows(f"SELECT topic, paused FROM {table} WHERE depth > 0"))
+                self.assertEqual(shown, {"a.plain": paused, "b": 0}, table)
+            self.assertEqual(other.one("SELECT paused FROM msg_topics WHERE topic = 'a.plain'"), paused)
+
     def test_a_pattern_that_only_matches_the_text_of_another_spares_no_topic(self) -> None:
         self.n.enqueue("long")
         self.call("pause", "?")

@@ -66,11 +66,6 @@ class Import(Case):
         found = self.db().rows('SELECT *, ttl_ms, "group" FROM msg_jobs ORDER BY value')
         self.assertEqual(found, [("t", "a,b", 600000, "7"), ("t", "c", None, None)])
 
-    def test_a_typed_queue(self):
-        self.shell("", "CREATE VIRTUAL TABLE q USING msg_queue(topic='q', hide_id=1, item, n INT)")
-        self.assertEqual(self.shell("tea,2\n", ".import --csv in.csv q"), "")
-        self.assertEqual(self.db().rows("SELECT *, length(msg_id) FROM q"), [("tea", 2, 24)])
-
     def test_an_import_enqueues_or_names_a_remedy_that_works(self):
         csv, load = "t,a\nt,b\n", ".import --csv in.csv msg_jobs"
         errors = self.shell(csv, load, "SELECT * FROM msg_topics")

@@ -15,7 +15,7 @@ CALLS = {
     "msg_request": "SELECT * FROM msg_request('t', 1, 1, {})",
     "msg_listen": "SELECT msg_listen('t', {})",
     "msg_work": "SELECT msg_work('t', 'SELECT 1', json_set({}, '$.idle_ms', 0))",
-    "msg_queue": "CREATE VIRTUAL TABLE q USING msg_queue(a TEXT, {})",
+    "msg_extend": "SELECT msg_extend('[]', 1, NULL, {})",
 }
 
 
@@ -75,7 +75,8 @@ class Help(Case):
 
     def test_every_table_has_a_usage_that_runs(self) -> None:
         modules = self.db().column("SELECT name FROM pragma_module_list WHERE name GLOB 'msg_*'")
-        self.assertCountEqual([name for name, _, _ in self.entries("table")], modules)
+        # The stub of the typed queues is left out.
+        self.assertCountEqual([name for name, _, _ in self.entries("table")], set(modules) - {"msg_queue"})
         for name, usage, _ in self.entries("table"):
             with self.subTest(name):
                 db = self.fresh()
@@ -88,8 +89,7 @@ class Help(Case):
 
         known = set()
         for function, sql in CALLS.items():
-            unknown = "zzzzzzzz=1" if function == "msg_queue" else "json_object('zzzzzzzz', 1)"
-            error = self.assertFails("known are ", self.fresh().rows, sql.format(unknown))
+            error = self.assertFails("known are ", self.fresh().rows, sql.format("json_object('zzzzzzzz', 1)"))
             known |= {(family(function), name) for name in error.split("known are ")[1].split(", ")}
         self.assertCountEqual([(family(usage.split("(")[0]), name) for name, usage, _ in self.entries("option")], known)
 
@@ -100,8 +100,6 @@ class Help(Case):
                 function, example = usage[:-1].split("(..., ")
                 if needed := re.search(r"needs the option (\w+)", summary):
                     example = f"json_patch({example}, {examples[needed[1]]})"
-                if function == "msg_queue" and name != "topic":
-                    example += ", " + examples["topic"]
                 self.assertIn(name, example)
                 self.fresh().rows(CALLS[function].format(example))
 

@@ -95,7 +95,6 @@ class InputForms(Case):
 
     def test_a_date_as_a_number_is_refused_with_the_cause(self):
         db = self.db()
-        db.rows("CREATE VIRTUAL TABLE q USING msg_queue(topic='q', n INTEGER)")
         db.enqueue("later", deliver_at=4 * 10**12)
         db.rows("INSERT INTO msg_schedules(name, schedule, topic) VALUES ('s', '@yearly', 't')")
         for cause, numbers in {
@@ -109,7 +108,6 @@ class InputForms(Case):
                     for sql in (
                         "SELECT msg_send('t', 1, json_object('deliver_at', ?))",
                         "INSERT INTO msg_messages(topic, deliver_at) VALUES ('t', ?)",
-                        "INSERT INTO q(n, msg_deliver_at) VALUES (1, ?)",
                         "UPDATE msg_jobs SET deliver_at = ?",
                         "INSERT INTO msg_schedules(name, schedule, topic, next_at) VALUES ('n', '@yearly', 't', ?)",
                         "UPDATE msg_schedules SET next_at = ?",
@@ -158,15 +156,6 @@ class InputForms(Case):
             self.assertEqual(db.one("SELECT msg_listen(?, ?)", f"t{i}", options), 1)
         for blob in (b"{", b"\xcc\xff", b"\xff\xfe{", b"{}\0x"):
             self.assertFails("INVALID", db.one, "SELECT msg_send('t', 1, ?)", blob)
-
-    def test_typed_queues_read_what_the_host_reads(self):
-        db = self.db()
-        db.rows("CREATE VIRTUAL TABLE q USING msg_queue(topic='q', n INTEGER)")
-        for payload in (b'{"n":1}', "{n: 2, /* JSON5 */}", b"\x4c\x17n\x133", b"\xff\0", b"", "x"):
-            db.enqueue("q", payload)
-        json5 = sqlite3.sqlite_version_info >= (3, 42)
-        wanted = [1, 2 if json5 else None, 3 if JSONB else None, None, None, None]
-        self.assertEqual(db.column("SELECT n FROM q ORDER BY msg_seq"), wanted)
 
 
 if __name__ == "__main__":

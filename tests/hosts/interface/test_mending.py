@@ -188,12 +188,6 @@ class Refusals(Mending):
         self.me.rows("UPDATE msg_jobs SET value = 1, map = map")
         self.assertEqual(self.me.rows("SELECT value, call_timeout_ms > 0 FROM msg_claim('t')"), [(1, 1)])
 
-    def test_a_typed_queue_keeps_its_columns(self):
-        self.me.rows("CREATE VIRTUAL TABLE temp.typed USING msg_queue(topic='t', n)")
-        self.me.rows("INSERT INTO typed(n) VALUES (1)")
-        self.assertFails("cannot be changed", self.me.rows, "UPDATE typed SET n = 2")
-        self.assertEqual(self.me.column("SELECT n FROM typed"), [1])
-
     @unittest.skipUnless(MONGODB, "These are limits of MongoDB.")
     def test_what_mongodb_cannot_store_is_refused(self):
         self.enqueue(1, msg="m" * (8 << 20))

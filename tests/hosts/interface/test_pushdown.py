@@ -216,7 +216,7 @@ class Pushdown(support.Case):
             ("msg_runs", "msg_jobs", "s.id = l.id AND outcome = 'dead' AND finished_at > 5"),
             ("msg_runs", "msg_jobs", "s.id = l.id AND outcome IN ('dead', 'failed')"),
             ("msg_runs", "msg_jobs", "s.id = l.id AND outcome <> 'done'"),
-            ("msg_runs", "msg_job_list", "s.id = l.id AND outcome = 'failed' AND l.topic = 't'"),
+            ("msg_runs", "msg_jobs", "s.id = l.id AND outcome = 'failed' AND l.topic = 't'"),
             ("msg_jobs", "msg_runs", "s.id = l.id AND state = 'dead'"),
             ("msg_jobs", "msg_runs", "s.id = l.id AND state IN ('dead', 'claimed')"),
             ("msg_jobs", "msg_runs", "s.id = l.id AND key = 'k'"),
@@ -250,7 +250,7 @@ class Pushdown(support.Case):
         db = self.db()
         db.enqueue("rare")
         order = "ORDER BY priority, deliver_at, seq LIMIT 5"
-        queries = [f"msg_jobs {order}", f"msg_job_list WHERE topic IN ('t0', 't1') AND state = 'ready' {order}"]
+        queries = [f"msg_jobs {order}", f"msg_jobs WHERE topic IN ('t0', 't1') AND state = 'ready' {order}"]
         queries += ["msg_topics WHERE topic = 'rare'", "msg_jobs WHERE owner = 'x'", "msg_jobs WHERE state <> 'ready'"]
         queries += ["msg_jobs WHERE state <> 'dead' ORDER BY seq DESC LIMIT 5"]
 

@@ -60,7 +60,6 @@ class SafeUpdates(Repairs):
         self.assertEqual(self.values(), [])
 
     def test_each_named_condition_is_enough(self):
-        self.me.rows("CREATE VIRTUAL TABLE temp.typed USING msg_queue(topic='t', n)")
         for i, sql in enumerate((
             "msg_jobs WHERE id IN (SELECT id FROM msg_jobs)",
             "msg_jobs WHERE rowid IN (SELECT rowid FROM msg_jobs LIMIT 5)",
@@ -70,7 +69,6 @@ class SafeUpdates(Repairs):
             "msg_jobs WHERE topic NOT NULL",
             "msg_jobs WHERE state <> 'dead'",
             "msg_jobs WHERE part_of = 's'",
-            "typed",
         )):  # fmt: skip
             with self.subTest(sql):
                 self.me.enqueue("t", group="g", **({"part_of": "s"} if "part_of" in sql else {"key": f"k{i}"}))

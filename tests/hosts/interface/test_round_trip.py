@@ -87,29 +87,9 @@ class RoundTrip(support.Case):
             self.assert_same(got, sent.pop(row["id"]))
         self.assertEqual(sent, {})
 
-    def check_typed_columns(self, db, generate, count):
-        db.rows(
-            "CREATE VIRTUAL TABLE temp.q"
-            " USING msg_queue(topic='q', n INTEGER, r REAL, i INTEGER, t TEXT, a)"
-        )
-        reals = REALS + [generate.real() for _ in range(count)]
-        sent = [
-            (n, real, generate.integer(), generate.text(), generate.choice([real, None, n, "1.5"]))
-            for n, real in enumerate(reals)
-        ]
-        db.rows("BEGIN")
-        db.con.executemany("INSERT INTO q(n, r, i, t, a) VALUES (?, ?, ?, ?, ?)", sent)
-        db.rows("COMMIT")
-        rows = db.rows("SELECT n, r, i, t, a FROM q ORDER BY n")
-        payloads = db.column("SELECT value FROM msg_messages WHERE topic = 'q' ORDER BY value->>'n'")
-        for row, payload, expected in zip(rows, payloads, sent, strict=True):
-            self.assert_same(row, expected)
-            self.assert_same(tuple(self.loads(payload).values()), expected)
-
     def test_generated_messages(self):
         db = self.db("a")
         self.check_messages(db, Generator(1), 200)
-        self.check_typed_columns(db, Generator(2), 500)
 
     @skipUnless(shutil.which("localedef"), "needs glibc's localedef")
     def test_a_locale_with_a_decimal_comma(self):
@@ -128,7 +108,6 @@ class RoundTrip(support.Case):
 
         db = self.db("a")
         self.check_messages(db, Generator(3), 20)
-        self.check_typed_columns(db, Generator(4), 20)
         db.enqueue("price", 19.99, additional=[2.5])
         self.assertEqual(locale.localeconv()["decimal_point"], ",")
         locale.setlocale(locale.LC_NUMERIC, "C")

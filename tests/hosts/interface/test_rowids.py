@@ -12,7 +12,6 @@ def message_id(middle, counter=0):
 class Rowids(support.Case):
     def test_ids_that_differ_only_in_their_middle_bytes(self):
         db = self.db()
-        db.rows("CREATE VIRTUAL TABLE temp.typed USING msg_queue(topic='t', n)")
         db.rows("BEGIN")
         ids = [db.enqueue("t", id=message_id(1 << bit)) for bit in range(40)]
         db.rows("COMMIT")
@@ -27,11 +26,11 @@ class Rowids(support.Case):
         ids.append(db.enqueue("t", id=f"{int(lower, 16) + gap:024x}"))
         either = f"WHERE id = '{ids[-1]}' OR topic = 't'"
         self.assertCountEqual(db.column(f"SELECT id FROM msg_messages {either}"), ids)
-        self.assertEqual(db.one("SELECT count(DISTINCT rowid) FROM typed"), 41)
+        self.assertEqual(db.one("SELECT count(DISTINCT rowid) FROM msg_jobs"), 41)
 
         db.rows(f"UPDATE msg_messages SET priority = priority + 1 {either}")
         self.assertEqual(db.column("SELECT priority FROM msg_messages"), [1001] * 41)
-        db.rows("DELETE FROM typed WHERE msg_id <> ?", ids[0])
+        db.rows("DELETE FROM msg_jobs WHERE id <> ?", ids[0])
         self.assertEqual(db.column("SELECT id FROM msg_messages"), ids[:1])
 
     def test_rowids_follow_the_order_of_one_sender(self):

@@ -306,63 +306,6 @@ class Writes(support.Case):
         self.assertEqual(a.column("SELECT depth FROM msg_lanes WHERE owner = 'nobody'"), [1])
 
 
-class Typed(support.Case):
-    def setUp(self):
-        super().setUp()
-        self.a = self.db("a")
-        self.a.rows("CREATE VIRTUAL TABLE orders USING msg_queue(topic='orders', customer TEXT, total REAL)")
-
-    def test_payload_keys_are_columns_with_affinity(self):
-        self.a.rows("INSERT INTO orders(customer, total) VALUES (12, '20.5')")
-        self.assertEqual(self.a.rows("SELECT customer, typeof(customer), total, typeof(total) FROM orders"),
-                         [("12", "text", 20.5, "real")])
-        self.assertEqual(self.a.one("SELECT value FROM msg_messages"), '{"customer":"12","total":20.5}')
-
-    def test_messages_sent_elsewhere_show(self):
-        self.a.one("SELECT msg_enqueue('orders', json_object('total', '7', 'other', 1))")
-        self.a.one("SELECT msg_enqueue('orders', 'not an object')")
-        self.a.one("SELECT msg_enqueue('other', json_object('total', 8))")
-        self.assertEqual(self.a.rows("SELECT customer, total FROM orders"), [(None, 7.0), (None, None)])
-
-    def test_what_is_inserted_can_be_claimed(self):
-        self.a.rows("INSERT INTO orders(customer, total) VALUES ('Ada', 1)")
-        got = self.a.claim("orders") or self.a.one("SELECT value FROM msg_messages")
-        self.assertIn("Ada", str(got))
-
-    def test_msg_id_is_the_messages(self):
-        self.a.rows("INSERT INTO orders(customer) VALUES ('Ada')")
-        id = self.a.one("SELECT id FROM msg_messages")
-        self.assertEqual(self.a.rows("SELECT msg_id, customer FROM orders WHERE msg_id = ?", id), [(id, "Ada")])
-
-    def test_it_lives_in_the_file_and_works_in_the_next_connection(self):
-        self.a.rows("INSERT INTO orders(customer) VALUES ('Ada')")
-        self.assertEqual(self.db("b").rows("SELECT customer FROM orders"), [("Ada",)])
-
-    def test_constraints_give_the_same_rows_as_a_copy(self):
-        a = self.a
-        for i in range(20):
-            a.rows("INSERT INTO orders(customer, total) VALUES (?, ?)", "c%d" % (i % 4), i / 2)
-        a.rows("CREATE TEMP TABLE copy AS SELECT msg_id, customer, total FROM orders")
-        for where in ("total > 3", "total = '4'", "customer = 'c1' AND total < 5", "total IS NULL",
-                      "msg_id = (SELECT min(msg_id) FROM copy)", "customer IN ('c1', 'c3')",
-                      "msg_id IN (SELECT msg_id FROM copy LIMIT 3)", "total BETWEEN 2 AND 3",
-                      "customer = 'C1' COLLATE NOCASE", "customer LIKE 'C_' ORDER BY total DESC LIMIT 3 OFFSET 1"):
-            self.assertEqual(sorted(a.rows("SELECT msg_id, customer, total FROM orders WHERE " + where)),
-                             sorted(a.rows("SELECT msg_id, customer, total FROM copy WHERE " + where)), where)
-
-    def test_insert_returning_gives_null_and_sends(self):
-        """SQLite asks a virtual table for nothing after the insert: ids come from the functions."""
-        self.assertEqual(self.a.rows("INSERT INTO orders(customer) VALUES ('Ada') RETURNING msg_id, customer"), [(None, "Ada")])
-        self.assertEqual(self.a.rows("INSERT INTO msg_messages(topic, value) VALUES ('t', 1), ('t', 2) RETURNING id"), [(None,), (None,)])
-        self.assertEqual(self.a.column("SELECT customer FROM orders"), ["Ada"])
-        self.assertEqual(self.a.column("SELECT value FROM msg_messages WHERE topic = 't' AND id IS NOT NULL"), [1, 2])
-
-    def test_drop_leaves_the_messages(self):
-        self.a.rows("INSERT INTO orders(customer) VALUES ('Ada')")
-        self.a.rows("DROP TABLE orders")
-        self.assertEqual(self.a.one("SELECT count(*) FROM msg_messages"), 1)
-
-
 @support.local_only("the tables are the local store's; mongo/test_golden.py has strange documents")
 class Strange(support.Case):
     """Rows that another program wrote: msg shows rows or an error, without crash or endless loop."""
@@ -372,7 +315,7 @@ class Strange(support.Case):
     READS = ("SELECT * FROM msg_messages", "SELECT * FROM msg_topics", "SELECT * FROM msg_queues",
              "SELECT * FROM msg_locks", "SELECT * FROM msg_lanes", "SELECT * FROM msg_participants",
              "SELECT * FROM msg_listeners", "SELECT * FROM msg_doctor", "SELECT * FROM msg_messages WHERE topic = 'work' ORDER BY priority LIMIT 5",
-             "SELECT * FROM orders")
+             "SELECT * FROM msg_jobs")
     VERBS = ("SELECT * FROM msg_await('news', 0, 10)", "SELECT msg_await(NULL, 0)", "SELECT * FROM msg_claim('*', 10)",
              "SELECT msg_claim('work')", "SELECT msg_release(id) FROM msg_locks", "SELECT msg_send('news', 2)",
              "SELECT msg_enqueue('work', 3, '{\"group\": \"g\", \"key\": \"k\"}')", "SELECT msg_redrive('*')",
@@ -382,7 +325,6 @@ class Strange(support.Case):
 
     def fill(self, db):
         db.one("SELECT msg_listen('news')")
-        db.rows("CREATE VIRTUAL TABLE orders USING msg_queue(topic='work', a REAL, b TEXT)")
         sender = self.db("other")
         sender.send("news", 1)
         sender.send("news", "direct", recipients=["me", "you"])

@@ -9,8 +9,6 @@ JOB_TIMES = ["timestamp", "deliver_at", "delete_at", "since", "until"]
 TIMES = {
     "msg_jobs": JOB_TIMES,
     "msg_messages": JOB_TIMES,
-    "msg_job_list": ["timestamp", "deliver_at"],
-    "typed": ["msg_timestamp", "msg_deliver_at"],
     "msg_runs": ["sent_at", "started_at", "finished_at"],
     "msg_locks": ["since", "until"],
     "msg_named_locks": ["since", "until"],
@@ -31,7 +29,6 @@ class TimeBounds(support.Case):
         super().setUp()
         self.n = self.db()
         self.n.con.executescript("""
-            CREATE VIRTUAL TABLE temp.typed USING msg_queue(topic='mail', address TEXT);
             INSERT INTO msg_policies(topic, keep_ms) VALUES ('mail', '1d');
             INSERT INTO msg_schedules(name, schedule, topic) VALUES ('yearly', '@yearly', 'other');
             INSERT INTO msg_jobs(topic) VALUES ('mail'), ('mail'), ('mail');
@@ -84,7 +81,6 @@ class TimeBounds(support.Case):
             for small in 5, "5", "20300131", "1.5", " 2e3 ", "-1":
                 self.assertEqual(self.n.one(sql, small), count, (table, small))
             self.assertEqual(self.n.one(sql, "9000000000000"), 0)
-        self.assertEqual(self.n.one("SELECT count(*) FROM msg_job_list WHERE due > '2020-01-01'"), 2)
         self.assertEqual(self.n.one("SELECT count(*) FROM msg_rates('1h', 'mail') WHERE time > 5 AND acked"), 1)
         self.assertEqual(self.n.one("SELECT count(*) FROM msg_claim('mail') WHERE until > '5'"), 1)
 

@@ -65,13 +65,6 @@ class Types(support.Case):
         for options in (r"{/* \u0000 */ group:'g'}", r"{map:{k:'\x00'}, group:'it\\x00'}"):
             self.assertEqual(len(a.one("SELECT msg_enqueue('t', 1, ?)", options)), 24)
 
-    def test_nul_in_a_typed_column_is_refused(self):
-        a = self.db("a")
-        a.rows("CREATE VIRTUAL TABLE temp.w USING msg_queue(topic='work', a TEXT, b)")
-        self.assertFails("msg: INVALID: column b holds a NUL character", a.rows,
-                         "INSERT INTO w(a, b) VALUES ('x', 'y' || char(0) || 'z')")
-        self.assertEqual(a.one("SELECT count(*) FROM msg_messages"), 0)
-
     def test_infinities(self):
         a = self.db("a")
         for value in (math.inf, -math.inf):

@@ -339,30 +339,6 @@ class Rows(support.Case):
         self.run_again(path)
 
 
-class Pausing(support.Case):
-    def test_a_paused_topic_waits_for_this_node_only(self):
-        a, b, c = self.db("a"), self.db("b"), self.db("c")
-        for db in (a, c):
-            db.one("SELECT msg_listen('news')")
-        self.assertEqual(a.one("SELECT msg_pause('news')"), 1)
-        b.send("news", 1)
-        self.assertEqual(a.values(), [])
-        self.assertEqual(c.values(), [1])
-        self.assertEqual(a.one("SELECT paused FROM msg_topics WHERE topic = 'news'"), 1)
-        self.assertEqual(a.one("SELECT msg_resume('news')"), 1)
-        self.assertEqual(a.one("SELECT msg_resume('news')"), 0)
-        self.assertEqual(a.values(), [1])
-
-    def test_claims_leave_paused_topics_alone(self):
-        a = self.db("a")
-        a.enqueue("jobs.a", 1)
-        a.enqueue("jobs.b", 2)
-        a.one("SELECT msg_pause('jobs.a')")
-        self.assertEqual([m["value"] for m in a.claims("jobs.*")], [2])
-        a.one("SELECT msg_resume('jobs.a')")
-        self.assertEqual([m["value"] for m in a.claims("jobs.*")], [1])
-
-
 class Regressions(support.WalCase):
     def test_a_topic_that_a_pattern_covers_has_been_listened_to_since_then(self):
         db, other = self.connect(), self.connect()

@@ -34,13 +34,11 @@ class ManySubscriptions(support.Case):
         self.listen("room.b")
         self.assertEqual(self.listener.values(), ["room.a"])
 
-    def test_a_paused_topic_is_read_after_its_pause(self):
+    def test_a_topic_that_was_not_awaited_is_read_later(self):
         for topic in "abc":
             self.listen(topic)
-        self.listener.rows("SELECT msg_pause('a')")
         self.send(*"abc")
-        self.assertEqual(self.listener.values(), ["b", "c"])
-        self.listener.rows("SELECT msg_resume('a')")
+        self.assertEqual(self.listener.values("b") + self.listener.values("c"), ["b", "c"])
         self.assertEqual(self.listener.values(), ["a"])
 
     @support.local_only("On MongoDB, each process has its own subscriptions.")

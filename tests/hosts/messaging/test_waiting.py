@@ -127,16 +127,6 @@ class Wake(support.Case):
         self.b.send("news", "all")
         self.assertEqual([w.result()["value"] for w in waiters], ["all"] * 6)
 
-    def test_a_resumed_topic_ends_the_wait(self):
-        self.a.one("SELECT msg_pause('news')")
-        self.b.send("news", 1)
-        other = self.db("a")
-        waiting = support.Background(self.a.wait, "news", 15000)
-        await_waiters(self.b)
-        self.assertTrue(waiting.thread.is_alive())
-        other.one("SELECT msg_resume('news')")
-        self.assertEqual(waiting.result(support.WAKE_S)["value"], 1)
-
     def test_a_wait_holds_no_read_transaction(self):
         """Neither a checkpoint nor another writer has to wait for it."""
         w = self.worker(timeout=0)

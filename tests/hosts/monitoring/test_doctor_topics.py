@@ -86,14 +86,6 @@ class DoctorTopics(support.Case):
         self.n.rows("UPDATE msg_policies SET paused = 0")
         self.assertEqual(self.found("paused topic"), [])
 
-    def test_a_node_pauses_a_topic(self):
-        self.n.enqueue("mail.out")
-        self.n.one("SELECT msg_pause('mail.*')")
-        self.assertEqual(self.found("paused topic"), ["mail.out: 1 ready, paused on this node"])
-        self.assertIn("msg_resume", self.advice("paused topic"))
-        self.n.one("SELECT msg_resume('mail.*')")
-        self.assertEqual(self.found("paused topic"), [])
-
     def test_a_claim_is_long_after_an_hour_even_if_it_was_extended(self):
         self.n.enqueue("t", priority=2)
         job = self.n.enqueue("t", priority=1)

@@ -562,20 +562,19 @@ class WaitingForAWriter(support.Case):
         for verb in self.VERBS:
             self.check(verb, "delete")
 
-    def test_a_typed_table_of_a_node_elsewhere(self):
+    def test_a_delete_through_a_node_elsewhere(self):
         a = self.db("a", {"busy_timeout_ms": 60000})
         a.rows("ATTACH ? AS aux", self.path + ".aux")
         a.one("SELECT msg_open('local:aux', '{\"sender_id\":\"b\",\"busy_timeout_ms\":60000}')")
         a.enqueue("work", 1)
         a.one("SELECT msg_open('local', '{\"sender_id\":\"a\"}')")
-        a.rows("CREATE VIRTUAL TABLE temp.w USING msg_queue(topic='work', node='b', x)")
         writer = support.connect(self.path + ".aux", load=False, timeout=60)
         self.addCleanup(writer.close)
         writer.execute("CREATE TABLE app(x)")
         writer.execute("BEGIN IMMEDIATE")
         writer.execute("INSERT INTO app VALUES (1)")
         a.rows("BEGIN")
-        waiting = support.Background(a.rows, "DELETE FROM w")
+        waiting = support.Background(a.rows, "DELETE FROM msg_jobs WHERE node = 'b'")
         support.time.sleep(0.05)
         writer.execute("COMMIT")
         waiting.result()

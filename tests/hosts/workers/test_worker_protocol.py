@@ -138,14 +138,13 @@ class Actions(Case):
                     if lapsed:
                         clock.advance(HOUR_MS + 1000)
                         self.sweep(job)
-                        self.assertFails("not yours", lambda j=job, c=columns: self.settle(j, **c))
                     for end in ("ROLLBACK", "COMMIT"):
                         self.me.rows("BEGIN")
-                        self.settle(job, allow_lapsed=lapsed, **columns)
+                        self.settle(job, **columns)
                         self.me.rows(end)
                     self.assertEqual(self.left(job), expected)
                     with self.assertRaises(sqlite3.IntegrityError):
-                        self.settle(job, allow_lapsed=1, **columns)
+                        self.settle(job, **columns)
 
     def test_any_error_and_detail_are_stored(self):
         job = self.claim()
@@ -217,8 +216,9 @@ class Renewal(Case):
         db.close()
         self.assertEqual(self.timeout(job, None), 0)
         self.sweep(job)
-        self.assertFails("needs the token", self.me.rows, "SELECT msg_extend(?, 300, NULL, 1, 1)", job["id"])
-        self.assertEqual(self.me.one("SELECT msg_extend(?, 300, ?, 1, 1)", job["id"], job["token"]), 1)
+        renew = """SELECT msg_extend(?, 300, ?, '{"renew": true}')"""
+        self.assertFails("needs the token", self.me.rows, renew, job["id"], None)
+        self.assertEqual(self.me.one(renew, job["id"], job["token"]), 1)
         self.await_renewal(job)
 
     def test_a_lapsed_lease_is_renewed_and_settled(self):

@@ -62,7 +62,7 @@ class Cancel(Case):
     def test_the_worker_of_a_cancelled_job_cannot_acknowledge_it(self):
         claim = self.claimed("t")
         self.assertEqual(self.cancel(claim["id"]), 1)
-        late = "INSERT INTO msg_acks(id, token, allow_lapsed) VALUES (?, ?, 1)"
+        late = "INSERT INTO msg_acks(id, token) VALUES (?, ?)"
         self.assertFails("has ended", self.app.rows, late, claim["id"], claim["token"])
 
     def test_a_job_that_the_transaction_has_ended_stays_so(self):

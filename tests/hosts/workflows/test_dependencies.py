@@ -214,9 +214,8 @@ class OtherOptions(Sets):
             self.add("m", i, **({"part_of": "s"} if i < 2 else {}))
         self.assertEqual(self.q.column("SELECT value FROM msg_jobs ORDER BY value"), [0, 1, 5])
 
-    def test_typed_queues_and_schedules_take_the_options(self):
-        self.q.rows("CREATE VIRTUAL TABLE temp.photos USING msg_queue(topic='m', n INTEGER)")
-        self.q.rows("""INSERT INTO photos(n, msg_options) VALUES (1, '{"part_of": 7}')""")
+    def test_schedules_take_the_options(self):
+        self.q.rows("""INSERT INTO msg_jobs(topic, options) VALUES ('m', '{"part_of": 7}')""")
         self.q.rows(
             "INSERT INTO msg_schedules(name, schedule, topic, options)"
             """ VALUES ('hourly', '@every 1h', 'w', '{"wait_for": "7", "on_failure": "run"}')"""

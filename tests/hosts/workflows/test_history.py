@@ -155,7 +155,7 @@ class Endings(History):
     def test_a_late_acknowledgement_replaces_the_lost_run(self):
         job = self.claimed()
         self.end_lease(job["id"], "ready")
-        late = "INSERT INTO msg_acks(id, token, allow_lapsed) VALUES (?, ?, 1)"
+        late = "INSERT INTO msg_acks(id, token) VALUES (?, ?)"
         self.me.rows(late, job["id"], job["token"])
         self.assertEqual(self.runs(job["id"]), [(1, "done", None)])
 

@@ -75,9 +75,9 @@ class Recording(Case):
         self.assertRefused("LOCKED", (job[0], "1" * 24))
         self.assertRefused("LOCKED", ("1" * 24, job[1]))
         clock.advance(2 * HOUR_MS)
-        self.assertRefused("LOCKED", job)
         later = self.claim()
-        lapsed = "INSERT OR IGNORE INTO msg_steps(id, token, name, allow_lapsed) VALUES (?, ?, 'a', 1)"
+        self.assertRefused("LOCKED", job)
+        lapsed = "INSERT OR IGNORE INTO msg_steps(id, token, name) VALUES (?, ?, 'a')"
         self.assertFails("msg: LOCKED:", self.me.rows, lapsed, *job)
         self.me.rows("BEGIN")
         self.me.rows("INSERT INTO msg_acks(id, token, action) VALUES (?, ?, 'release')", *later)
@@ -87,14 +87,13 @@ class Recording(Case):
         self.other.rows("SELECT msg_cancel(?)", job[0])
         self.assertRefused("LOCKED", last)
 
-    def test_a_lapsed_claim_counts_if_it_is_renewed_or_allowed(self):
-        for renew, allow_lapsed in (1, 0), (0, 1):
+    def test_a_lapsed_claim_counts(self):
+        for renew in 0, 1:
             self.me.enqueue("t")
             job = self.claim(renew=renew)
             clock.advance(2 * HOUR_MS)
             self.other.rows("SELECT msg_claim('another')")  # This returns the job to its queue.
-            sql = "INSERT INTO msg_steps(id, token, name, allow_lapsed) VALUES (?, ?, 'a', ?)"
-            self.me.rows(sql, *job, allow_lapsed)
+            self.record(job, "a", None)
             self.assertEqual(self.steps(job), [("a", None)])
             self.me.rows("INSERT INTO msg_acks(id, token) VALUES (?, ?)", *job)
 

@@ -53,7 +53,6 @@ class Jobs(Race):
         return self.other.claims("t", lease_ms=HOUR_MS)
 
     def test_a_delete_spares_a_job_that_it_saw_unclaimed(self):
-        self.me.rows("CREATE VIRTUAL TABLE temp.typed USING msg_queue(topic='t', n)")
         for sql in (
             "msg_jobs WHERE state = 'ready' AND meanwhile(value)",
             "msg_jobs WHERE state <> 'claimed' AND meanwhile(value)",
@@ -62,7 +61,6 @@ class Jobs(Race):
             "msg_jobs WHERE owner IS NULL AND meanwhile(value)",
             "msg_jobs WHERE attempts = 0 AND meanwhile(value)",
             "msg_jobs WHERE rowid IN (SELECT rowid FROM msg_jobs WHERE state = 'ready' AND meanwhile(value) LIMIT 99)",
-            "typed WHERE msg_state = 'ready' AND meanwhile(n)",
         ):
             with self.subTest(sql):
                 job = self.racing(f"DELETE FROM {sql}", self.claim)

@@ -20,7 +20,7 @@ class LapsedBatches(Case):
         sweep = "SELECT id FROM msg_claim('t') WHERE value = 'none'"
         until(lambda: not node.rows(sweep) and not self.find({"sq.state": "claimed"}))
         with self.profiling():
-            self.assertEqual(node.one("SELECT msg_extend(?, '1h', NULL, 1)", claims), MANY)
+            self.assertEqual(node.one("SELECT msg_extend(?, '1h')", claims), MANY)
         writes = self.profile({"op": "update", "ns": f"{self.database}.msg"})
         self.assertIn(len(writes), range(1, MANY // 4))
 
@@ -61,14 +61,14 @@ class ConcurrentRenewals(Case):
         sweep = "SELECT id FROM msg_claim('t') WHERE value = 'none'"
         until(lambda: not self.renewer.rows(sweep) and self.renewer.state(id) == "ready")
         self.proxy.commands.clear()
-        self.proxy.action = lambda: self.renewer.rows("SELECT msg_extend(?, '1m', ?, 1)", id, token)
+        self.proxy.action = lambda: self.renewer.rows("SELECT msg_extend(?, '1m', ?)", id, token)
         self.proxy.position = self.position
 
     def test_an_extension_succeeds(self):
         for _ in self.each_position():
             claim = self.me.rows("SELECT id, token FROM msg_claim('t', 1, '1h')")[0]
             self.lapse(*claim)
-            self.assertEqual(self.me.one("SELECT msg_extend(?, '1h', ?, 1)", *claim), 1)
+            self.assertEqual(self.me.one("SELECT msg_extend(?, '1h', ?)", *claim), 1)
             self.renewer.rows("DELETE FROM msg_jobs WHERE id = ?", claim[0])
 
     def test_a_worker_commits_its_job(self):

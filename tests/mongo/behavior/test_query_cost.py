@@ -132,10 +132,10 @@ class QueryCost(Case):
     def check_limits(self, layout):
         self.fill(layout)
         for terms in "", "WHERE state = 'ready'", "WHERE topic = 'mail'", "WHERE topic = 'mail' AND state = 'ready'":
-            for table in "msg_job_list", "msg_messages":
+            for table in "msg_jobs", "msg_messages":
                 self.check(f"SELECT * FROM {table} {terms} {NEXT}", 5, docsExamined=100, keysExamined=MANY / 4)
-        for order in "seq", "seq DESC", "id DESC", "timestamp DESC", "due":
-            self.check(f"SELECT * FROM msg_job_list ORDER BY {order} LIMIT 5", 5, nreturned=150)
+        for order in "seq", "seq DESC", "id DESC", "timestamp DESC", "deliver_at":
+            self.check(f"SELECT * FROM msg_jobs ORDER BY {order} LIMIT 5", 5, nreturned=150)
 
     def test_a_limit_reads_few_jobs(self):
         self.check_limits("standard")

@@ -9,7 +9,7 @@ OFFLINE = {"offline": True}
 WRITES = "INSERT INTO app VALUES (msg_enqueue('next', :value))"
 SENDS = "SELECT msg_enqueue('next', :value)"
 ACKS_FIRST = "SELECT msg_ack(:id, :token); SELECT msg_enqueue('next', :value)"
-ACK = "INSERT INTO msg_acks(id, token, allow_lapsed) VALUES (?, ?, ?)"
+ACK = "INSERT INTO msg_acks(id, token, action) VALUES (?, ?, ?)"
 LEASE_MS = 600_000
 
 
@@ -71,12 +71,12 @@ class OfflineWorker(Case):
     def test_a_commit_with_the_write_lock_or_by_hand_needs_no_server(self):
         link = self.link()
         db = self.db(None, OFFLINE)
-        for begin, allow_lapsed in ("BEGIN IMMEDIATE", 1), ("BEGIN", 0):
+        for begin, action in ("BEGIN IMMEDIATE", "complete"), ("BEGIN", "ack"):
             self.reader.enqueue("t", 7)
             job = db.claim("t", LEASE_MS)
             db.rows("CREATE VIRTUAL TABLE IF NOT EXISTS temp.msg_acks USING msg_acks")
             db.rows(begin)
-            db.rows(ACK, job["id"], job["token"], allow_lapsed)
+            db.rows(ACK, job["id"], job["token"], action)
             outage = link.refuse(lambda command: True, AWAY)
             db.rows("COMMIT")
             outage.end()

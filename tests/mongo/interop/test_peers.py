@@ -136,15 +136,13 @@ class Messages(Case):
         self.assertEqual(n.rows("SELECT DISTINCT state FROM msg_messages"), [("processed",)])
         self.assertIsNone(n.claim("t"))
 
-    def test_a_paused_topic_stays_unmarked(self):
+    def test_a_topic_that_is_not_awaited_stays_unmarked(self):
         n = self.db("c-node")
         n.one("SELECT msg_listen('t')")
-        n.one("SELECT msg_pause('t')")
         java = self.java("Java_1")
         id = java.send("t", value="later")
-        self.assertIsNone(n.wait("t", 300))
+        self.assertIsNone(n.wait("other", 300))
         self.assertEqual(self.document(id)["processed_by"], [])
-        n.one("SELECT msg_resume('t')")
         self.assertEqual(n.wait("t", 5000)["value"], "later")
 
     def test_unexpired_broadcasts_from_before_reach_a_node_with_a_given_id(self):

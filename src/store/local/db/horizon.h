@@ -12,7 +12,7 @@
 #include "store/local/db/session.h"
 
 /* `only`: pattern looked for, "" for all of the node's. starts: mix of the starts of those that
- * catch up, of the paused patterns, and of the store id, which changes at a reset. */
+ * catch up, and of the store id, which changes at a reset. */
 typedef struct msg_local_horizon {
   char *node, *only;
   int64_t starts;

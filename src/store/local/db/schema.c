@@ -92,7 +92,7 @@ static const char *const VERSION_1[] = {
     "CREATE TABLE @.msg_store_listener("
     " queue TEXT NOT NULL, node TEXT NOT NULL, pattern TEXT NOT NULL, start INTEGER NOT NULL,"
     " PRIMARY KEY(queue, node, pattern)) WITHOUT ROWID",
-    /* The topic is part of the key: one paused or unread topic must not hold up the floor of the
+    /* The topic is part of the key: one unread topic must not hold up the floor of the
        others under a pattern. */
     "CREATE TABLE @.msg_store_floor("
     " queue TEXT NOT NULL, node TEXT NOT NULL, topic TEXT NOT NULL, priority INTEGER NOT NULL,"

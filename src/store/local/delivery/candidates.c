@@ -42,12 +42,8 @@ struct search {
 };
 
 bool msg_local_claim_wants(const msg_claim *claim, const char *topic) {
-  if (!msg_pattern_match(claim->pattern, topic))
-    return false;
-  for (size_t i = 0; i < claim->paused_count; i++)
-    if (msg_pattern_match(claim->paused[i], topic))
-      return false;
-  return true;
+  return msg_pattern_match(claim->pattern, topic) &&
+         !(claim->skipped && msg_pattern_match(claim->skipped, topic));
 }
 
 static int add(msg_local_candidates *out, sqlite3_stmt *stmt, msg_err *err) {
@@ -212,8 +208,7 @@ static int find_addressed(msg_local_session *s, struct search *f, msg_err *err) 
   msg_local_lane lane = {.node = f->node,
                          .exclusive = true,
                          .pattern = f->claim->pattern,
-                         .paused = f->claim->paused,
-                         .paused_count = f->claim->paused_count,
+                         .skipped = f->claim->skipped,
                          .now_ms = f->now_ms};
   return msg_local_lane_walk(s, &lane, add_waiting, f, err);
 }

@@ -39,12 +39,8 @@ struct walk {
 };
 
 static bool wants(const msg_local_lane *lane, const char *topic) {
-  if (lane->pattern && !msg_pattern_match(lane->pattern, topic))
-    return false;
-  for (size_t i = 0; i < lane->paused_count; i++)
-    if (msg_pattern_match(lane->paused[i], topic))
-      return false;
-  return true;
+  return (!lane->pattern || msg_pattern_match(lane->pattern, topic)) &&
+         !(lane->skipped && msg_pattern_match(lane->skipped, topic));
 }
 
 static int hand(msg_local_session *s, struct walk *w, sqlite3_stmt *stmt, bool *more,

@@ -13,9 +13,8 @@ typedef struct msg_local_lane {
   const char *node;
   bool exclusive;             /* what it may claim, else what it may be handed */
   const msg_pattern *pattern; /* NULL: of any topic */
-  const msg_pattern *const *paused;
-  size_t paused_count;
-  int64_t now_ms; /* what expires until then is left out */
+  const msg_pattern *skipped; /* NULL: none */
+  int64_t now_ms;             /* what expires until then is left out */
 } msg_local_lane;
 
 typedef struct msg_local_waiting {

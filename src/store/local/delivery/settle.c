@@ -44,7 +44,7 @@ struct settling {
 /* A statement on one message of theirs, by THEIRS. */
 static int theirs(msg_local_session *s, const char *sql, const struct settling *w,
                   const msg_settle_item *item, sqlite3_stmt **out, msg_err *err) {
-  const bool any_age = s->leases_held || w->how->allow_lapsed || w->how->verb == MSG_SETTLE_FREE;
+  const bool any_age = s->leases_held || !w->how->progress;
   return msg_local_bound(s, sql, out, err, "dtitt", &item->id, s->queue, any_age ? 0 : w->now_ms,
                          item->token, w->actor->node);
 }
@@ -157,7 +157,8 @@ static int settle_item(msg_local_session *s, struct settling *w, msg_settle_item
   int rc = owned(s, w, item, &found, err);
   if (rc == MSG_OK)
     rc = settle_owned(s, w, item, &found, err);
-  else if (rc == MSG_NOTFOUND && w->how->verb == MSG_SETTLE_EXTEND && w->how->allow_lapsed)
+  else if (rc == MSG_NOTFOUND && w->how->verb == MSG_SETTLE_EXTEND &&
+           msg_settle_may_be_late(w->how))
     rc = msg_local_lapsed_restore(s, w->actor, item, w->now_ms,
                                   msg_clock_add(w->now_ms, w->how->lease_ms), err);
   else if (rc == MSG_NOTFOUND && w->how->verb == MSG_SETTLE_RELEASE && w->how->reason &&
@@ -454,7 +455,8 @@ int msg_local_settle(msg_session *base, const msg_actor *actor, const msg_settle
   struct settling w = {
       .actor = actor, .how = how, .items = items, .n = n, .now_ms = msg_clock_now_ms()};
   bool backlog;
-  int rc = how->allow_lapsed ? MSG_OK : msg_local_sweep(s, w.now_ms, false, &backlog, err);
+  int rc =
+      msg_settle_may_be_late(how) ? MSG_OK : msg_local_sweep(s, w.now_ms, false, &backlog, err);
   if (rc != MSG_OK)
     return rc;
   bool frees_place = actor->policies && actor->policies->limits_claims;

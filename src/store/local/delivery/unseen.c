@@ -103,13 +103,6 @@ static int push_row(struct look *k, sqlite3_stmt *stmt, bool *wanted, msg_err *e
   return msg_local_firsts_add(&k->first, &c, wanted, err);
 }
 
-static bool paused(const msg_unseen *u, const char *topic) {
-  for (size_t i = 0; i < u->paused_count; i++)
-    if (msg_pattern_match(u->paused[i], topic))
-      return true;
-  return false;
-}
-
 /* ---- broadcasts, topic by topic ---- */
 
 /* A statement on one topic for one pattern. */
@@ -167,8 +160,6 @@ static int look_in_order(msg_local_session *s, struct look *k, const msg_local_l
 
 static int look_topic(msg_local_session *s, struct look *k, const msg_local_listener *l,
                       const char *topic, msg_err *err) {
-  if (paused(k->u, topic))
-    return MSG_OK;
   int rc = look_moved(s, k, l, topic, err);
   return rc == MSG_OK ? look_in_order(s, k, l, topic, err) : rc;
 }
@@ -216,7 +207,7 @@ static int push_heard(struct look *k, const msg_local_audience *mine, sqlite3_st
   bool wanted;
   if (!topic)
     return msg_err_nomem(err);
-  if (!sqlite3_column_int(stmt, 4) || !heard(mine, topic, seq) || paused(k->u, topic))
+  if (!sqlite3_column_int(stmt, 4) || !heard(mine, topic, seq))
     return --*tests_left < 0 ? MSG_TOOBIG : MSG_OK;
   k->unread = seq < k->unread ? seq : k->unread;
   return push_row(k, stmt, &wanted, err);
@@ -286,8 +277,6 @@ static int look_beyond(msg_local_session *s, struct look *k, const msg_local_aud
   for (size_t i = 0; i < mine->n; i++)
     if (mine->at[i].start < 0)
       starts = (int64_t)((uint64_t)starts + (uint64_t)mine->at[i].start);
-  for (size_t i = 0; i < k->u->paused_count; i++)
-    starts = (int64_t)(msg_hash_text((uint64_t)starts, msg_pattern_text(k->u->paused[i])) + 1);
   int64_t horizon = msg_local_horizon_get(s, k->actor->node, only, starts, &k->topics);
   k->horizon = last > 0 && last >= horizon ? horizon : -1;
   k->unread = last + 1;
@@ -346,10 +335,8 @@ static int look_answers(msg_local_session *s, struct look *k, msg_err *err) {
   int rc = msg_local_bound(s, sql_answers, &stmt, err, "ttid", s->queue, k->actor->node, k->now_ms,
                            k->u->answers_to);
   while (rc == MSG_OK && (rc = msg_local_row(s, stmt, err)) == MSG_OK) {
-    const char *topic = (const char *)sqlite3_column_text(stmt, 3);
     bool ignored; /* they come unsorted */
-    if (topic && !paused(k->u, topic))
-      rc = push_row(k, stmt, &ignored, err);
+    rc = push_row(k, stmt, &ignored, err);
   }
   msg_local_done(s, stmt);
   return rc == MSG_NOTFOUND ? MSG_OK : rc;
@@ -363,11 +350,7 @@ static int push_waiting(void *arg, const msg_local_waiting *row, bool *more, msg
 }
 
 static int look_directs(msg_local_session *s, struct look *k, msg_err *err) {
-  msg_local_lane lane = {.node = k->actor->node,
-                         .pattern = k->u->pattern,
-                         .paused = k->u->paused,
-                         .paused_count = k->u->paused_count,
-                         .now_ms = k->now_ms};
+  msg_local_lane lane = {.node = k->actor->node, .pattern = k->u->pattern, .now_ms = k->now_ms};
   return k->u->answers_to ? look_answers(s, k, err)
                           : msg_local_lane_walk(s, &lane, push_waiting, k, err);
 }

@@ -181,7 +181,7 @@ struct acting {
 static int act_at(msg_mongo_session *at, msg_mongo_use *u, void *arg, msg_err *err) {
   struct acting *w = arg;
   msg_texts topics = {0};
-  int rc = msg_mongo_topics_of(at, u, w->pattern, NULL, 0, &topics, err);
+  int rc = msg_mongo_topics_of(at, u, w->pattern, NULL, &topics, err);
   if (rc == MSG_OK && topics.n) {
     msg_auto_bson *filter = MSG_BSON({"topic": {"$in": Texts(topics.at, topics.n)}});
     msg_mongo_sets_find(at, u, filter, &w->affected.sets);

@@ -136,7 +136,7 @@ static int list_topics(msg_mongo_scan *scan, const msg_filter *f, msg_texts *out
        rc == MSG_OK && !f->topics && i < scan->places.n && out->n <= MSG_MONGO_TOPICS_MAX; i++) {
     msg_mongo_session at = msg_mongo_session_at(scan->s, scan->places.at[i]);
     if (at.place->kind != MSG_MONGO_LANES)
-      rc = msg_mongo_topics_of(&at, &scan->u, NULL, NULL, 0, out, err);
+      rc = msg_mongo_topics_of(&at, &scan->u, NULL, NULL, out, err);
   }
   return rc;
 }

@@ -32,11 +32,9 @@ int msg_mongo_look_unnamed(msg_mongo_session *s, msg_mongo_use *u, msg_err *err)
 
 /* ---- in a collection ---- */
 
-static bool is_wanted(const char *topic, const msg_pattern *pattern,
-                      const msg_pattern *const *paused, size_t paused_count) {
-  for (size_t i = 0; i < paused_count; i++)
-    if (msg_pattern_match(paused[i], topic))
-      return false;
+static bool is_wanted(const char *topic, const msg_pattern *pattern, const msg_pattern *skipped) {
+  if (skipped && msg_pattern_match(skipped, topic))
+    return false;
   return !pattern || msg_pattern_match(pattern, topic);
 }
 
@@ -215,13 +213,12 @@ int msg_mongo_topics_within(msg_mongo_session *s, msg_mongo_use *u, const msg_te
 }
 
 int msg_mongo_topics_of(msg_mongo_session *s, msg_mongo_use *u, const msg_pattern *pattern,
-                        const msg_pattern *const *paused, size_t paused_count, msg_texts *out,
-                        msg_err *err) {
+                        const msg_pattern *skipped, msg_texts *out, msg_err *err) {
   if (pattern && msg_pattern_kind_of(pattern) == MSG_PATTERN_EXACT) {
     const char *topic = msg_pattern_text(pattern);
     if (s->place->kind == MSG_MONGO_TOPIC && !msg_mongo_place_is_of(s->place, topic))
       return MSG_OK;
-    return !is_wanted(topic, pattern, paused, paused_count) || msg_texts_add(out, topic) == MSG_OK
+    return !is_wanted(topic, pattern, skipped) || msg_texts_add(out, topic) == MSG_OK
                ? MSG_OK
                : msg_err_nomem(err);
   }
@@ -230,8 +227,7 @@ int msg_mongo_topics_of(msg_mongo_session *s, msg_mongo_use *u, const msg_patter
   rc = rc == MSG_OK ? msg_mongo_topics_within(s, u, &cover, &stored, err) : msg_err_nomem(err);
   msg_texts_sort_unique(&stored);
   for (size_t i = 0; rc == MSG_OK && i < stored.n; i++)
-    if (is_wanted(stored.at[i], pattern, paused, paused_count) &&
-        msg_texts_add(out, stored.at[i]) != MSG_OK)
+    if (is_wanted(stored.at[i], pattern, skipped) && msg_texts_add(out, stored.at[i]) != MSG_OK)
       rc = msg_err_nomem(err);
   msg_texts_clear(&stored);
   msg_texts_clear(&cover);

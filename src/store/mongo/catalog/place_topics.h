@@ -8,11 +8,10 @@
 #include "store/mongo/client/pool.h"
 #include "store/mongo/format/query.h"
 
-/** The topics that a pattern means, less the paused ones: the name itself, else out of those that
+/** The topics that a pattern means, less the skipped ones: the name itself, else out of those that
  *  the queue has. A NULL pattern: all. */
 int msg_mongo_topics_of(msg_mongo_session *s, msg_mongo_use *u, const msg_pattern *pattern,
-                        const msg_pattern *const *paused, size_t paused_count, msg_texts *out,
-                        msg_err *err);
+                        const msg_pattern *skipped, msg_texts *out, msg_err *err);
 /** Add the stored topics within a cover (msg_pattern_cover), which is not empty. The result may
  *  have others too. */
 int msg_mongo_topics_within(msg_mongo_session *s, msg_mongo_use *u, const msg_texts *cover,

@@ -71,7 +71,7 @@ static int add_spot(msg_mongo_session *at, msg_mongo_use *u, void *arg, msg_err 
   const msg_claim *q = c->claim;
   msg_mongo_claim_spot *spot = &c->spots[c->spot_count];
   *spot = (msg_mongo_claim_spot){.s = *at};
-  int rc = msg_mongo_topics_of(at, u, q->pattern, q->paused, q->paused_count, &spot->topics, err);
+  int rc = msg_mongo_topics_of(at, u, q->pattern, q->skipped, &spot->topics, err);
   if (rc == MSG_OK && spot->topics.n)
     c->spot_count++;
   else

@@ -1,4 +1,4 @@
-/* lapsed.h - extending a lease that has already ended (msg_settle.allow_lapsed). */
+/* lapsed.h - extending a lease that has already ended (msg_settle_may_be_late). */
 #ifndef MSG_MONGO_LAPSED_H
 #define MSG_MONGO_LAPSED_H
 

@@ -218,7 +218,7 @@ static int report_items(msg_mongo_session *s, msg_mongo_use *u, batch *b, msg_er
   const int rc = msg_mongo_each(u, s->names.messages, w->what, marked, opts, note_done, b, err);
   if (rc == MSG_OK && how->verb == MSG_SETTLE_FREE)
     return free_other_locks(s, u, b, err);
-  if (rc == MSG_OK && how->verb == MSG_SETTLE_EXTEND && how->allow_lapsed)
+  if (rc == MSG_OK && how->verb == MSG_SETTLE_EXTEND && msg_settle_may_be_late(how))
     return msg_mongo_lapsed_extend(s, u, w->caller, how, w->mark, b->claims->items, b->jobs.n, err);
   return rc;
 }

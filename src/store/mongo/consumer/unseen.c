@@ -84,10 +84,8 @@ static void append_topics(const struct looking *l, bson_t *branch, const msg_tex
 static int append_directs(struct looking *l, bson_t *branches, msg_err *err) {
   const msg_unseen *q = l->q;
   msg_texts topics = {0};
-  bool all = !q->pattern && q->paused_count == 0;
-  int rc =
-      all ? MSG_OK
-          : msg_mongo_topics_of(l->s, l->u, q->pattern, q->paused, q->paused_count, &topics, err);
+  bool all = !q->pattern;
+  int rc = all ? MSG_OK : msg_mongo_topics_of(l->s, l->u, q->pattern, NULL, &topics, err);
   if (rc == MSG_OK && (all || topics.n)) {
     bson_t *branch = MSG_BSON_APPEND(new_branch(l, NULL), {"recipients": Text(l->actor->node)});
     msg_mongo_append_no_registry(branch);
@@ -110,8 +108,7 @@ static void append_broadcasts(const struct looking *l, const msg_mongo_listen *l
 static int append_listen(struct looking *l, const msg_mongo_listen *listen, bson_t *branches,
                          msg_err *err) {
   msg_texts topics = {0};
-  int rc = msg_mongo_topics_of(l->s, l->u, listen->pattern, l->q->paused, l->q->paused_count,
-                               &topics, err);
+  int rc = msg_mongo_topics_of(l->s, l->u, listen->pattern, NULL, &topics, err);
   if (rc == MSG_OK && topics.n)
     append_broadcasts(l, listen, &topics, branches);
   for (size_t i = 0; rc == MSG_OK && i < topics.n; i++)
@@ -137,8 +134,7 @@ static bool shares_branch(const struct looking *l, const msg_mongo_listen *liste
 static int add_exact(struct looking *l, const msg_mongo_listen *listen, struct exact_listens *e,
                      msg_err *err) {
   const size_t index = e->topics.n;
-  int rc = msg_mongo_topics_of(l->s, l->u, listen->pattern, l->q->paused, l->q->paused_count,
-                               &e->topics, err);
+  int rc = msg_mongo_topics_of(l->s, l->u, listen->pattern, NULL, &e->topics, err);
   if (rc != MSG_OK || e->topics.n == index)
     return rc;
   char buffer[16];
@@ -280,8 +276,7 @@ static int look_in_order(struct looking *l, msg_err *err) {
   const size_t known = l->listed.n;
   for (size_t i = 0; rc == MSG_OK && i < l->listen_count; i++)
     if (msg_pattern_kind_of(l->listens[i].pattern) != MSG_PATTERN_EXACT)
-      rc = msg_mongo_topics_of(l->s, l->u, l->listens[i].pattern, l->q->paused, l->q->paused_count,
-                               &l->listed, err);
+      rc = msg_mongo_topics_of(l->s, l->u, l->listens[i].pattern, NULL, &l->listed, err);
   msg_texts_sort_unique(&l->listed);
   if (rc != MSG_OK || l->listed.n == known)
     return rc;

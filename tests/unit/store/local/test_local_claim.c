@@ -182,17 +182,15 @@ static void patterns_merge_topics(void **state) {
   assert_true(local_claimable(&rig, "*"));
 }
 
-static void paused_topics_are_left_alone(void **state) {
+static void skipped_topics_are_left_alone(void **state) {
   (void)state;
   put_with("a", "1", 1, 0, 0, NULL, NULL);
   put_with("b", "2", 2, 0, 0, NULL, NULL);
   msg_pattern *all = NULL, *a = NULL;
   assert_int_equal(msg_pattern_new("*", &all, NULL), MSG_OK);
   assert_int_equal(msg_pattern_new("a", &a, NULL), MSG_OK);
-  const msg_pattern *paused[] = {a};
   msg_list list = MSG_LIST_INIT;
-  msg_claim claim = {
-      .pattern = all, .paused = paused, .paused_count = 1, .count = 9, .lease_ms = 1000};
+  msg_claim claim = {.pattern = all, .skipped = a, .count = 9, .lease_ms = 1000};
   assert_int_equal(rig.session->ops->claim(rig.session, &rig.actor, &claim, &list, &rig.err),
                    MSG_OK);
   assert_int_equal(list.n, 1);
@@ -416,7 +414,7 @@ int main(void) {
       TEST(expired_is_never_handed_out),
       TEST(many_expired_in_front),
       TEST(patterns_merge_topics),
-      TEST(paused_topics_are_left_alone),
+      TEST(skipped_topics_are_left_alone),
       TEST(groups_go_one_at_a_time),
       TEST(due_delay_is_claimed_without_waiting_for_a_look),
       TEST(dry_claims_find_what_comes),

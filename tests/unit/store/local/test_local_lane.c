@@ -66,15 +66,12 @@ static const char *texts(const msg_list *list) {
   return text;
 }
 
-static const char *unseen(const char *pattern, const char *paused, size_t max, int *steps) {
-  msg_pattern *p = NULL, *not = NULL;
+static const char *unseen(const char *pattern, size_t max, int *steps) {
+  msg_pattern *p = NULL;
   msg_list list = MSG_LIST_INIT;
   if (pattern)
     assert_int_equal(msg_pattern_new(pattern, &p, NULL), MSG_OK);
-  if (paused)
-    assert_int_equal(msg_pattern_new(paused, &not, NULL), MSG_OK);
-  const msg_pattern *const all[] = {not };
-  msg_unseen u = {.pattern = p, .paused = all, .paused_count = paused != NULL, .max = max};
+  msg_unseen u = {.pattern = p, .max = max};
   *steps = 0;
   sqlite3_progress_handler(rig.db, 1, count_step, steps);
   int rc = rig.session->ops->unseen(rig.session, &rig.actor, &u, &list, &rig.err);
@@ -83,40 +80,38 @@ static const char *unseen(const char *pattern, const char *paused, size_t max, i
   const char *found = texts(&list);
   msg_list_clear(&list);
   msg_pattern_free(p);
-  msg_pattern_free(not );
   return found;
 }
 
 /* In at most `most` steps of SQLite's program. */
-static void looks(const char *pattern, const char *paused, size_t max, const char *want, int most) {
+static void looks(const char *pattern, size_t max, const char *want, int most) {
   int steps;
-  assert_string_equal(unseen(pattern, paused, max, &steps), want);
+  assert_string_equal(unseen(pattern, max, &steps), want);
   if (steps > most)
-    fail_msg("%s without %s: %d steps", pattern, paused, steps);
+    fail_msg("%s: %d steps", pattern, steps);
 }
 
 static void a_topic_reads_its_own(void **state) {
   (void)state;
   fill(false);
-  looks("u", NULL, 9, "4", 500);
-  looks("t.1", NULL, 9, "1 3", 500);
-  looks("t.1", NULL, 1, "1", 500);
-  looks("nothing", NULL, 9, "", 500);
-  looks("u", "u", 9, "", 500);
-  looks(NULL, NULL, 2, "x x", 500);
-  looks("other*", NULL, 3, "x x x", 500);
+  looks("u", 9, "4", 500);
+  looks("t.1", 9, "1 3", 500);
+  looks("t.1", 1, "1", 500);
+  looks("nothing", 9, "", 500);
+  looks(NULL, 2, "x x", 500);
+  looks("other*", 3, "x x x", 500);
 }
 
 /* 256 of other topics and then topic by topic. */
-static void patterns_and_pauses_read_few_others(void **state) {
+static void patterns_read_few_others(void **state) {
   (void)state;
   fill(false);
-  looks("t*", NULL, 9, "1 2 3", OTHERS * 2);
-  looks("t*", NULL, 2, "1 2", OTHERS * 2);
-  looks("/^[tu]/", NULL, 9, "1 2 3 4", OTHERS * 2);
-  looks("none*", NULL, 9, "", OTHERS * 2);
-  looks(NULL, "other*", 9, "1 2 3 4", OTHERS * 2);
-  looks("*", "/other|2/", 9, "1 3 4", OTHERS * 2);
+  looks("t*", 9, "1 2 3", OTHERS * 2);
+  looks("t*", 2, "1 2", OTHERS * 2);
+  looks("/^[tu]/", 9, "1 2 3 4", OTHERS * 2);
+  looks("none*", 9, "", OTHERS * 2);
+  looks("[^o]*", 9, "1 2 3 4", OTHERS * 2);
+  looks("/^(t.1|u)$/", 9, "1 3 4", OTHERS * 2);
 }
 
 static void claims_read_few_others(void **state) {
@@ -152,9 +147,9 @@ static void priorities_change_in_both_orders(void **state) {
       MSG_OK);
   msg_list_clear(&list);
   msg_pattern_free(p);
-  assert_string_equal(unseen("t.1", NULL, 9, &steps), "3 1");
-  assert_string_equal(unseen("t*", NULL, 9, &steps), "2 3 1");
-  assert_string_equal(unseen(NULL, "other*", 9, &steps), "2 3 4 1");
+  assert_string_equal(unseen("t.1", 9, &steps), "3 1");
+  assert_string_equal(unseen("t*", 9, &steps), "2 3 1");
+  assert_string_equal(unseen("[^o]*", 9, &steps), "2 3 4 1");
 }
 
 /* Rows whose message was deleted by hand hold no lane. */
@@ -176,7 +171,7 @@ static void a_lane_of_gone_messages_is_empty(void **state) {
 int main(void) {
   static const struct CMUnitTest tests[] = {
       TEST(a_topic_reads_its_own),
-      TEST(patterns_and_pauses_read_few_others),
+      TEST(patterns_read_few_others),
       TEST(claims_read_few_others),
       TEST(priorities_change_in_both_orders),
       TEST(a_lane_of_gone_messages_is_empty),

@@ -291,9 +291,8 @@ static void an_unread_topic_holds_up_no_other(void **state) {
   msg_pattern *p = NULL;
   listen(&a, "*", false);
   send(&b, "unread", "x", NULL);
-  assert_int_equal(msg_pattern_new("unread", &p, NULL), MSG_OK);
-  const msg_pattern *paused[] = {p};
-  msg_unseen u = {.paused = paused, .paused_count = 1, .max = 9};
+  assert_int_equal(msg_pattern_new("t", &p, NULL), MSG_OK);
+  msg_unseen u = {.pattern = p, .max = 9};
   for (int i = 0; i < 200; i++) {
     msg_list list = MSG_LIST_INIT;
     bool won[9];
