@@ -9,12 +9,10 @@ import threading
 import time
 from collections.abc import Callable
 from concurrent.futures import Future
-from contextlib import suppress
 from typing import Any, TypeVar
 from weakref import WeakSet
 
 from .connection import wake_connection
-from .hosts import PlainHost, call_in_own_thread
 from .second_connection import SecondConnection
 
 T = TypeVar("T")
@@ -55,25 +53,6 @@ def call_in_thread(function: Callable[[], T], name: str) -> "Future[T]":
     return outcome
 
 
-class AsyncClosing:
-    """An async context manager that calls aclose(), or close() where it cannot wait."""
-
-    def close(self) -> None:
-        raise NotImplementedError
-
-    async def aclose(self) -> None:
-        raise NotImplementedError
-
-    async def __aenter__(self: T) -> T:
-        return self
-
-    async def __aexit__(self, kind: object = None, *_: object) -> None:
-        if kind is GeneratorExit:  # A coroutine that is being closed cannot wait.
-            self.close()
-        else:
-            await self.aclose()
-
-
 class ConnectionThread:
     """A thread with a connection of its own, which `connect` opens there for the first call.
 
@@ -95,12 +74,6 @@ class ConnectionThread:
         if self._thread.ident is None:
             self._thread.start()
         return future
-
-    def interrupt(self) -> None:
-        """End the wait that is running, if there is one."""
-        if self._db:
-            with suppress(sqlite3.ProgrammingError):
-                self._db.interrupt()
 
     def wake(self) -> None:
         wake_connection(self._db)
@@ -152,22 +125,3 @@ class Background(ConnectionThread):
         second = SecondConnection(db)
         super().__init__(second.open)
         self.is_local, self.refusal = second.is_local, second.refusal
-
-
-async def in_background(db: PlainHost, call: Call[T]) -> T:
-    """Run `call` on a new second connection. Cancelling the task interrupts it."""
-    background = await call_in_own_thread(db, Background)
-    answer = background.submit(call)
-    try:
-        return await asyncio.wrap_future(answer)
-    finally:
-        was_answered = answer.done()
-        try:
-            # After a cancellation, an interrupt has no effect until the statement has started.
-            while not answer.done():
-                background.interrupt()
-                await asyncio.sleep(POLL_S)
-        finally:
-            background.close()
-        if was_answered:
-            await background.wait_closed()

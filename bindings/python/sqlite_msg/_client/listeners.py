@@ -12,10 +12,10 @@ import weakref
 from collections import defaultdict, deque
 from collections.abc import Callable
 
-from .background import CLOSE_S, AsyncClosing
+from .background import CLOSE_S
 from .connection import query, query_messages
+from .messages import Message, message_of
 from .shared_node import BusHost, Queue, SharedNode, wake_waiters
-from .subscription import Message, message_of
 
 _log = logging.getLogger("sqlite_msg")
 
@@ -48,7 +48,7 @@ async def listen(db: BusHost, pattern: str, *, buffer: int = 10_000) -> "Listene
     return listener
 
 
-class Listener(AsyncClosing):
+class Listener:
     """An async iterator of messages, and an async context manager that closes it. A cancelled read loses nothing."""
 
     def __init__(self, inbox: "_Inbox") -> None:
@@ -71,6 +71,15 @@ class Listener(AsyncClosing):
         self.close()
         while not receiver.inboxes and receiver.thread.is_alive() and time.monotonic() < until:
             await asyncio.sleep(0.001)
+
+    async def __aenter__(self) -> "Listener":
+        return self
+
+    async def __aexit__(self, kind: object = None, *_: object) -> None:
+        if kind is GeneratorExit:  # A coroutine that is being closed cannot wait.
+            self.close()
+        else:
+            await self.aclose()
 
     def __aiter__(self) -> "Listener":
         return self

@@ -1,23 +1,46 @@
-"""Sending. Keyword arguments are the options of a send, which the extension checks."""
+"""Sending messages, and the class of a received one. Keyword arguments are options, which the extension checks."""
 
 import json
 import math
 import sqlite3
 from collections.abc import Iterable, Iterator, Mapping
 from contextlib import contextmanager
+from dataclasses import dataclass
 from itertools import groupby
 from typing import Any, cast
 
-from .background import in_background
 from .connection import begin_implicitly, query
+from .content import CONTENT_COLUMNS, Content
 from .hooks import EnteredHooks, Hooks, enqueue_hooks, send_hooks
-from .hosts import AwaitableHost, Host, PlainHost, lent, write_on, write_on_async
-from .options import Duration, encode_options, milliseconds
+from .hosts import AwaitableHost, Host, write_on, write_on_async
+from .options import encode_options
 
 Value = str | int | float | bytes | None
 Payload = Value | dict[str, Any] | list[Any] | tuple[Any, ...]
+MESSAGE_COLUMNS = f"id, topic, value, sender, {CONTENT_COLUMNS}"
 _JSON_TYPES = (dict, list, tuple)
 _encode = json.JSONEncoder(ensure_ascii=False, allow_nan=False).encode
+
+
+@dataclass(frozen=True)
+class Message(Content):
+    """A received message. The fields are columns of msg_await."""
+
+    id: str
+    topic: str
+    value: Value
+    sender: str
+
+    def json(self) -> Any:
+        """Parse a value that was sent as a dict, a list or JSON text."""
+        return json.loads(self.value) if isinstance(self.value, str | bytes) else self.value
+
+
+def message_of(row: tuple[Any, ...]) -> Message:
+    """Return the message in a row that begins with MESSAGE_COLUMNS."""
+    message = Message(*row[:4])
+    message._set_content(row[4:])
+    return message
 
 
 def enqueue(db: Host, topic: str, value: Payload, **options: object) -> str:
@@ -66,38 +89,6 @@ async def send_async(db: AwaitableHost, topic: str, value: Payload, **options: o
 def reply(db: Host, message_id: str, value: Payload, **options: object) -> str:
     """Answer a message and return the answer's id. Like an INSERT, it needs a commit."""
     return _write(db, "msg_reply", message_id, value, options)
-
-
-def request(
-    db: PlainHost, topic: str, value: Payload, timeout_ms: Duration, **options: object
-) -> Value:
-    """Send a request at once and return the first answer. Raise TimeoutError if none comes."""
-    placeholder, parameter = _bind(value)
-    sql = f"SELECT value FROM msg_request(?, {placeholder}, ?, ?)"
-    timeout = milliseconds("timeout_ms", timeout_ms)
-    with lent(db) as db:
-        answers = query(db, sql, topic, parameter, timeout, encode_options(options))
-    if not answers:
-        raise TimeoutError(f"The request on {topic!r} got no answer (timeout_ms={timeout!r}).")
-    return cast(Value, answers[0][0])
-
-
-async def request_async(
-    db: PlainHost, topic: str, value: Payload, timeout_ms: Duration, **options: object
-) -> Value:
-    """Do what request() does on a second connection, so that the event loop and `db` stay free."""
-    return await in_background(db, lambda other: request(other, topic, value, timeout_ms, **options))
-
-
-def answers(
-    db: PlainHost, message_id: str, timeout_ms: Duration = 0, count: int | None = None
-) -> list[Value]:
-    """Collect the answers to an earlier send. Wait for `count` of them, or else for the first."""
-    with lent(db) as db:
-        # A table in temp does not lock the main database while it waits.
-        query(db, "CREATE VIRTUAL TABLE IF NOT EXISTS temp._msg_answers USING msg_answers")
-        sql = "SELECT value FROM _msg_answers(?, ?, ?)"
-        return [row[0] for row in query(db, sql, message_id, milliseconds("timeout_ms", timeout_ms), count)]
 
 
 @contextmanager

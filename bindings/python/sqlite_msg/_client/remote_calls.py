@@ -16,10 +16,9 @@ from .connection import ask_engine, layout_warning, query, serial_of
 from .errors import engine_code
 from .hooks import enqueue_hooks
 from .hosts import PlainHost, lent
-from .messages import Payload, _bind, in_hooks
+from .messages import Message, Payload, _bind, in_hooks, message_of
 from .options import Duration, duration_ms, encode_options
 from .shared_node import BATCH, BusHost, Queue, SharedNode, Waiter, resolve, wake_waiters
-from .subscription import Message, message_of
 
 _SEND = "SELECT msg_enqueue(?, {}, json_set(?, '$.call_timeout_ms', ?))"
 

@@ -17,8 +17,8 @@ from .background import CLOSE_S
 from .connection import query_messages, queue_key, wake_connection, without_waiting
 from .errors import BUSY, engine_code, result_code
 from .hosts import PlainHost, call_in_own_thread, write_on
+from .messages import MESSAGE_COLUMNS
 from .second_connection import SharedConnection, will_open_mongodb
-from .subscription import MESSAGE_COLUMNS
 
 if TYPE_CHECKING:
     import aiosqlite

@@ -9,7 +9,7 @@ from contextlib import suppress
 from typing import Any
 
 from .._client.connection import ask_engine, query
-from .._client.subscription import Message, message_of
+from .._client.messages import Message, message_of
 from .._work.attempt import Attempt, Job, is_write_cursor
 from .calls import PREFIX, keep_history
 from .database import Database

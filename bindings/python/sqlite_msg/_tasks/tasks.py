@@ -5,8 +5,8 @@ from collections.abc import Callable, Sequence
 from contextlib import closing
 from typing import TYPE_CHECKING, Any, ParamSpec, TypeVar, overload
 
+from .._client.messages import Message
 from .._client.options import Duration
-from .._client.subscription import Message
 from .._work.attempt import Job
 from .._work.base import Isolation
 from .embedded import EmbeddedWorker
