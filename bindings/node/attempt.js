@@ -6,7 +6,7 @@ const { atomically, evaluate, inTransaction, query } = require("./connection.js"
 const { bind, convertOption } = require("./convert.js");
 const { fileCodeOf } = require("./drivers/index.js");
 const { checkCallback, checkCallbackResult, isPromise, NamedSnooze, Reject, Snooze } = require("./handler.js");
-const { events, parseLike, withHidden } = require("./received.js");
+const { events, messageOf } = require("./received.js");
 const { completeStatement } = require("./statement.js");
 const { completing } = require("./status.js");
 const { Steps } = require("./steps.js");
@@ -147,32 +147,26 @@ class Attempt {
    * @param {number} ageMs How long ago it was claimed.
    */
   constructor(context, work, row, ageMs) {
-    const { id, token, topic, value, sender, attempts, key, group, msg, timestamp } = row;
     this.#context = context;
     this.#work = work;
     this.runsAlone = Boolean(row.runs_alone);
     this.#claimedAt = nowMs() - ageMs;
     this.#expiresAt = this.#claimedAt + (row.call_timeout_ms ?? Infinity);
-    this.job = /** @type {Job} */ ({
-      id,
+    const { token, attempts, key, group } = row;
+    const members = /** @type {Job} */ ({
       token,
-      topic,
-      value,
-      sender,
       attempts,
       key,
       group,
-      map: parseLike(row.map, {}),
-      json: () => JSON.parse(value),
       step: (name, action, ...parameters) => this.#useSteps().run(name, action, parameters),
       sleep: (name, until) => this.#useSteps().sleep(name, until),
       wait: (name, timeoutMs) => this.#useSteps().wait(name, timeoutMs),
       progress: (value) => this.#reportProgress(value),
       completeStatement: (result) => this.#completeStatement(result),
     });
+    this.job = Object.assign(messageOf(row), members); // Spreading is much slower.
     Object.defineProperty(this.job, "stopping", { get: context.isStopping, enumerable: true });
     Object.defineProperty(this.job, "signal", { get: () => this.#signal(), enumerable: true });
-    withHidden(this.job, { msg, additional: parseLike(row.additional, []), timestamp });
     if (row.event_id !== null) events.set(this.job, { id: row.event_id, topic: row.event_topic });
   }
 
@@ -256,9 +250,7 @@ class Attempt {
     }
     /** @param {[string, unknown]} result */
     const insert = ([placeholder, result]) => {
-      const sql = `INSERT INTO msg_acks(id, token, allow_lapsed, result)
-        VALUES (?, ?, 1, ${placeholder})`;
-      query(db, sql, id, token, result);
+      query(db, `INSERT INTO msg_acks(id, token, result) VALUES (?, ?, ${placeholder})`, id, token, result);
     };
     if (this.answers) {
       const answer = bind(this.result ?? null, "the responder's answer");

@@ -6,7 +6,7 @@ const { evaluate, filesOf, query, storeOf, targets } = require("./connection.js"
 const { sourceOf } = require("./drivers/index.js");
 /** @typedef {import("./index.js").Connection} Connection */
 /** @typedef {(rows: any[], ageMs: number) => void} OnRows The rows have waited this long for the event loop. */
-/** @typedef {{resolve: OnRows, reject: (error: unknown) => void, yields?: boolean}} Call */
+/** @typedef {{resolve: OnRows, reject: (error: unknown) => void, yields: boolean}} Call */
 /** @typedef {{message: string, fields: object}} Failure An error on its way from a thread. */
 /** @typedef {{sql: string, parameters: unknown[]}} Statement */
 /**
@@ -33,11 +33,12 @@ const { sourceOf } = require("./drivers/index.js");
  * @property {{id?: number, isLocal: boolean, refusal?: string}} store
  */
 
+const POOL_THREADS = 4;
 const POOL_LINGER_MS = 250;
 const EXIT_POLL_MS = 20;
 const EXIT_LIMIT_MS = 60_000;
 // These are the indexes of the numbers that a thread shares, and the values of its phase.
-const [REPLIES, SERIAL, PHASE] = [0, 1, 2];
+const [SERIAL, PHASE] = [0, 1];
 const [IDLE, BUSY, EXITING] = [0, 1, 2];
 const [UNSENT, TAKEN, LEFT] = [0, 1, 2];
 
@@ -88,8 +89,8 @@ class Background {
   #db;
   #thread;
   #port;
-  /** The thread counts its replies here, and shows the serial number of its connection and whether it is in a call. */
-  #shared = new Int32Array(new SharedArrayBuffer(12));
+  /** The thread shows here the serial number of its connection, and whether it is in a call. */
+  #shared = new Int32Array(new SharedArrayBuffer(8));
   /** @type {Call[]} */
   #calls = [];
   /** @type {Promise<unknown>} */
@@ -139,31 +140,14 @@ class Background {
    */
   call(message, onRows) {
     return new Promise((resolve, reject) => {
+      if (this.#failure) throw this.#failure;
+      this.#port.postMessage(message);
+      const last = this.#calls.at(-1);
       const yields = "yields" in message;
-      this.#start(message, { resolve: (rows, ageMs) => void (onRows?.(rows, ageMs), resolve(rows)), reject, yields });
+      this.#calls.push({ resolve: (rows, ageMs) => void (onRows?.(rows, ageMs), resolve(rows)), reject, yields });
+      this.#updateRef();
+      if (last?.yields) this.wake();
     });
-  }
-
-  /**
-   * Does what query() does, but blocks the event loop.
-   * @param {string} sql
-   * @param {unknown[]} parameters
-   * @returns {any[]}
-   */
-  querySync(sql, ...parameters) {
-    /** @type {{rows?: any[], error?: unknown}} */
-    const reply = {};
-    this.#start({ sql, parameters }, {
-      resolve: (rows) => (reply.rows = rows),
-      reject: (error) => (reply.error = error),
-    });
-    for (;;) {
-      const count = Atomics.load(this.#shared, REPLIES);
-      this.#receivePending();
-      if (reply.error) throw reply.error;
-      if (reply.rows) return reply.rows;
-      Atomics.wait(this.#shared, REPLIES, count);
-    }
   }
 
   /** Takes the thread's messages without waiting for the event loop. */
@@ -179,20 +163,6 @@ class Background {
       Atomics.wait(this.#shared, PHASE, BUSY, EXIT_POLL_MS);
     }
     this.#receivePending();
-  }
-
-  /**
-   * Ends the waits of all calls, and blocks until they have replied.
-   * @param {number} limitMs
-   */
-  endWaits(limitMs) {
-    for (const endsAt = performance.now() + limitMs; performance.now() < endsAt; ) {
-      const count = Atomics.load(this.#shared, REPLIES);
-      this.#receivePending();
-      if (this.#calls.length === 0) return;
-      this.wake();
-      Atomics.wait(this.#shared, REPLIES, count, EXIT_POLL_MS);
-    }
   }
 
   /** @param {boolean} keepsAlive From now on this, and not an open call, decides whether the process lives. */
@@ -221,19 +191,6 @@ class Background {
     this.#receivePending();
   }
 
-  /**
-   * @param {Message} message
-   * @param {Call} call
-   */
-  #start(message, call) {
-    if (this.#failure) throw this.#failure;
-    this.#port.postMessage(message);
-    const last = this.#calls.at(-1);
-    this.#calls.push(call);
-    this.#updateRef();
-    if (last?.yields) this.wake();
-  }
-
   /** @param {{rows: any[], at: number, error?: Failure}} message */
   #receive({ rows, at, error }) {
     const call = this.#calls.shift();
@@ -254,39 +211,38 @@ class Background {
  * @property {Array<(value?: unknown) => void>} waiting
  */
 
+/** @type {WeakMap<Connection, Pool>} */
+const pools = new WeakMap();
+
 /**
- * Makes a pool of threads for each connection, because starting a thread costs more than a request does.
- * The returned function describes a connection once, and gives a function that runs statements in its pool.
- * @param {number} maxThreads
- * @returns {(db: Connection) => Background["query"]}
+ * Returns a function that runs statements in the connection's pool of threads. Starting a thread costs more
+ * than a statement does.
+ * @param {Connection} db
+ * @returns {Background["query"]}
  */
-function pooled(maxThreads) {
-  /** @type {WeakMap<Connection, Pool>} */
-  const pools = new WeakMap();
-  return (db) => {
-    const description = describe(db);
-    const key = JSON.stringify(description);
-    const last = pools.get(db);
-    /** @type {Pool} */
-    const pool = last?.key === key ? last : { key, busy: 0, idle: new Map(), waiting: [] };
-    pools.set(db, pool);
-    return async (sql, ...parameters) => {
-      if (pool.busy < maxThreads) pool.busy++;
-      else await new Promise((resolve) => pool.waiting.push(resolve));
-      try {
-        const thread = [...pool.idle.keys()].pop() ?? new Background(db, description);
-        clearTimeout(pool.idle.get(thread));
-        pool.idle.delete(thread);
-        return await thread.query(sql, ...parameters).finally(() => {
-          const close = () => pool.idle.delete(thread) && thread.close();
-          pool.idle.set(thread, setTimeout(close, POOL_LINGER_MS));
-        });
-      } finally {
-        const next = pool.waiting.shift();
-        if (next) next();
-        else pool.busy--;
-      }
-    };
+function poolOf(db) {
+  const description = describe(db);
+  const key = JSON.stringify(description);
+  const last = pools.get(db);
+  /** @type {Pool} */
+  const pool = last?.key === key ? last : { key, busy: 0, idle: new Map(), waiting: [] };
+  pools.set(db, pool);
+  return async (sql, ...parameters) => {
+    if (pool.busy < POOL_THREADS) pool.busy++;
+    else await new Promise((resolve) => pool.waiting.push(resolve));
+    try {
+      const thread = [...pool.idle.keys()].pop() ?? new Background(db, description);
+      clearTimeout(pool.idle.get(thread));
+      pool.idle.delete(thread);
+      return await thread.query(sql, ...parameters).finally(() => {
+        const close = () => pool.idle.delete(thread) && thread.close();
+        pool.idle.set(thread, setTimeout(close, POOL_LINGER_MS));
+      });
+    } finally {
+      const next = pool.waiting.shift();
+      if (next) next();
+      else pool.busy--;
+    }
   };
 }
 
@@ -294,13 +250,12 @@ module.exports = {
   Background,
   errorOf,
   finishBackgroundCalls,
-  pooled,
+  poolOf,
   settingsOf,
   BUSY,
   IDLE,
   LEFT,
   PHASE,
-  REPLIES,
   SERIAL,
   TAKEN,
   UNSENT,

@@ -100,8 +100,6 @@ export interface Job extends Message {
   attempts: number;
   key: string | null;
   group: string | null;
-  /** The send's `map`, such as tracing headers. It is empty without one. */
-  map: Record<string, unknown>;
   /**
    * Is aborted at the timeout, and when the job is cancelled or its lease is lost. The code of its
    * reason is "MSG_TIMEOUT" or "MSG_LOST". Such a job is not acknowledged.
@@ -219,36 +217,6 @@ export function send(db: Connection, topic: string, value: Payload, options?: Se
 
 /** Answers a message and returns the answer's id. It is part of the open transaction. */
 export function reply(db: Connection, id: string, value: Payload, options?: SendOptions): string;
-
-/** Sends a request and resolves to the first answer, or rejects with the code "MSG_TIMEOUT". */
-export function request(
-  db: Connection,
-  topic: string,
-  value: Payload,
-  timeoutMs: Duration,
-  options?: SendOptions,
-): Promise<Value>;
-
-/** Collects the answers to an earlier send. Waits for `count` of them, or else for the first. */
-export function answers(db: Connection, id: string, timeoutMs?: Duration, count?: number): Promise<Value[]>;
-
-export interface SubscribeOptions {
-  /** End the loop after this long without a message. By default it ends only with close(). */
-  idleMs?: Duration;
-  /** Receive only the broadcasts whose text matches this regular expression. */
-  match?: string;
-  /** Also receive the earlier broadcasts that are still alive. */
-  catchUp?: boolean;
-}
-
-/** `for await` waits in the background, and `for` blocks the thread. Leaving the loop closes it. */
-export interface Subscription extends Iterable<Message>, AsyncIterableIterator<Message> {
-  /** Ends the loop, and frees the subscription's thread and connection. */
-  close(): void;
-}
-
-/** Receives the broadcasts that are sent to a topic or pattern from now on. */
-export function subscribe(db: Connection, pattern: string, options?: SubscribeOptions): Subscription;
 
 export interface ListenOptions {
   /** Beyond this many unread messages, the listener drops its oldest. The default is 10,000. */

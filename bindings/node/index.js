@@ -6,15 +6,13 @@ const { getLoadablePath, load } = require("./connection.js");
 const { lock, schedule, unlock, unschedule } = require("./coordination.js");
 const { Reject, Snooze } = require("./handler.js");
 const { listen } = require("./listener.js");
-const { answers, enqueue, enqueueMany, reply, request, send } = require("./messages.js");
+const { enqueue, enqueueMany, reply, send } = require("./messages.js");
 const { enqueueStatement, signalStatement } = require("./statement.js");
 const { cancel, JobCancelled, JobFailed, result, ResultTruncated, signal, status } = require("./status.js");
-const { subscribe } = require("./subscription.js");
 const { defineResponder, defineSubscriber, defineTask } = require("./task.js");
 const { serve, work, Worker } = require("./worker.js");
 
 module.exports = {
-  answers,
   serve,
   Reject,
   Snooze,
@@ -25,7 +23,6 @@ module.exports = {
   enqueueMany,
   enqueueStatement,
   reply,
-  request,
   send,
   Worker,
   defineTask,
@@ -41,7 +38,6 @@ module.exports = {
   JobFailed,
   JobCancelled,
   ResultTruncated,
-  subscribe,
   listen,
   call,
   RemoteError,

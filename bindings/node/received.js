@@ -33,18 +33,4 @@ function messageOf(row) {
   return { id, topic, value, sender, msg, map, additional, timestamp, json: () => JSON.parse(value) };
 }
 
-/**
- * Adds properties that comparing, spreading and JSON.stringify do not see.
- * @template {object} T
- * @template {Record<string, unknown>} Hidden
- * @param {T} object
- * @param {Hidden} hidden
- */
-function withHidden(object, hidden) {
-  for (const name in hidden) {
-    Object.defineProperty(object, name, { value: hidden[name], writable: true, configurable: true });
-  }
-  return /** @type {T & Hidden} */ (object);
-}
-
-module.exports = { COLUMNS, events, messageOf, parseLike, withHidden };
+module.exports = { COLUMNS, events, messageOf };

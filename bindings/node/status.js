@@ -1,7 +1,7 @@
 // What became of a job: its status, its result, and signalling or cancelling it.
 "use strict";
 const { setTimeout: sleep } = require("node:timers/promises");
-const { pooled } = require("./background.js");
+const { poolOf } = require("./background.js");
 const { evaluate, inTransaction, isTemporary, milliseconds, query, storeOf } = require("./connection.js");
 const { ID, signalStatement } = require("./statement.js");
 
@@ -14,7 +14,6 @@ const UNFINISHED = `SELECT id, state FROM msg_jobs
 const BATCH_PAUSE_MS = 20;
 /** @type {WeakMap<object, {ids: Set<string>, rows: Promise<Map<string, any>>, next: Promise<unknown>}>} */
 const lastBatches = new WeakMap();
-const resultPoolOf = pooled(4);
 /** @type {Map<string, string>} The tokens of the running jobs that have called job.completeStatement(). */
 const completing = new Map();
 
@@ -72,7 +71,7 @@ function status(db, id) {
  * Returns the job's id and state if the queue still has it and it is not dead. All waits of a connection
  * share one query at a time, so that their number delays no result.
  * @param {import("./index.js").Connection} db
- * @param {ReturnType<typeof resultPoolOf>} queryInPool
+ * @param {ReturnType<typeof poolOf>} queryInPool
  * @param {string} id
  */
 async function findUnfinished(db, queryInPool, id) {
@@ -100,7 +99,7 @@ async function findUnfinished(db, queryInPool, id) {
 function statusReader(db, id) {
   const { isLocal, refusal } = storeOf(db);
   const neverWaits = isLocal && query(db, "PRAGMA journal_mode")[0].journal_mode === "wal";
-  let queryInPool = refusal || neverWaits || !ID.test(id) ? undefined : resultPoolOf(db);
+  let queryInPool = refusal || neverWaits || !ID.test(id) ? undefined : poolOf(db);
   return async () => {
     try {
       const unfinished = queryInPool && (await findUnfinished(db, queryInPool, id));

@@ -498,7 +498,7 @@ class Steps {
         throw new TypeError(`The result of step '${name}' is text that the driver would change. Put it in an array.`);
       }
       isConverted = true;
-      const sql = `INSERT INTO msg_steps(id, token, name, allow_lapsed, result) VALUES (?, ?, ?, 1, ${placeholder})`;
+      const sql = `INSERT INTO msg_steps(id, token, name, result) VALUES (?, ?, ?, ${placeholder})`;
       query(db, sql, id, token, name, parameter);
       return placeholder === "?" ? result : JSON.parse(result);
     } catch (error) {

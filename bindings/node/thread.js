@@ -1,7 +1,7 @@
 // The program of a background thread: it runs the statements that background.js sends.
 "use strict";
 const { workerData } = require("node:worker_threads");
-const { BUSY, IDLE, PHASE, REPLIES, SERIAL, TAKEN, UNSENT } = require("./background.js");
+const { BUSY, IDLE, PHASE, SERIAL, TAKEN, UNSENT } = require("./background.js");
 const { inTransaction, isTemporary, load, query, stateOf, storeOf } = require("./connection.js");
 const { open } = require("./drivers/index.js");
 
@@ -124,8 +124,6 @@ port.on("message", (message) => {
       port.close();
     } else {
       port.postMessage(answer(message));
-      Atomics.add(shared, REPLIES, 1);
-      Atomics.notify(shared, REPLIES);
     }
   } finally {
     Atomics.store(shared, PHASE, IDLE);

@@ -33,7 +33,7 @@ export async function use(signal: AbortSignal) {
   for await (const event of events) isSame<typeof event, Message>(true);
   const { value } = await events.next({ signal });
   isSame<typeof value, Message | undefined>(true);
-  // @ts-expect-error Only subscribe() has this option.
+  // @ts-expect-error A listener gets no earlier broadcasts.
   await listen(db, "a", { catchUp: true });
   // @ts-expect-error A call needs a timeout.
   await call(db, "price", 1);

@@ -254,20 +254,24 @@ test("a signal lets the current job finish", async () => {
   assertState(signals, ["ready"]);
 });
 
-test("requests and their worker share one event loop", async () => {
+test("calls and a worker that replies share one event loop", async () => {
   const responder = worker((job) => msg.reply(db, job.id, job.value * 2), { idleMs: undefined });
   const running = responder.run();
-  const numbers = [...Array(18).keys()]; // These are more requests than the pool has threads.
-  const ask = (n) => msg.request(db, topic, n, PATIENCE_MS, { exclusive: true });
-  const answers = await Promise.all(numbers.map(ask)).finally(() => responder.stop());
-  assert.deepEqual(answers, numbers.map((n) => n * 2));
-  assert.equal(await running, numbers.length);
-  await assert.rejects(msg.request(db, topic, 1, 10), { code: "MSG_TIMEOUT" });
+  const calls = [1, 2, 3].map((n) => msg.call(db, topic, n, PATIENCE_MS));
+  const answers = await Promise.all(calls).finally(() => responder.stop());
+  assert.deepEqual([answers.map(({ value }) => value), await running], [[2, 4, 6], 3]);
+});
 
-  // The idle threads must not carry a request to the previous queue.
-  msg.load(db, target, { queue: "msg" });
-  await assert.rejects(msg.request(db, topic, "moved", 10, { ttlMs: PATIENCE_MS }), /no answer/);
-  assert.deepEqual(column("SELECT value FROM msg_messages WHERE topic = ?", topic), ["moved"]);
+test("result() shares a few threads, which follow the connection to another queue", async () => {
+  openUri(`${topic}-journal`, ""); // A local file in WAL mode would need no thread.
+  policy({ keep_ms: "1h" });
+  const numbers = [...Array(18).keys()]; // These are more jobs than the pool has threads.
+  const ids = numbers.map((n) => msg.enqueue(db, topic, n));
+  await worker((job) => job.value).run();
+  assert.deepEqual(await Promise.all(ids.map((id) => msg.result(db, id))), numbers);
+
+  msg.load(db, target, { queue: "other" });
+  await assert.rejects(msg.result(db, ids[0]), /is unknown/);
 });
 
 test("a snooze costs no attempt", async () => {
@@ -310,10 +314,10 @@ test("an exit during a job fails that job alone", () => {
 
 test("handlers in SQL and later answers", async () => {
   const [first, second] = [1, 2].map((value) => msg.enqueue(db, topic, value));
-  const waiting = msg.answers(db, second, PATIENCE_MS);
   assert.equal(msg.work(db, topic, "INSERT INTO done VALUES (:value)", { max: 1 }), 1);
   assert.equal(msg.serve(db, topic, "SELECT :value * 2"), 1);
-  assert.deepEqual([await msg.answers(db, first), await waiting], [[], [4]]);
+  const answersTo = (id, waitMs) => column("SELECT value FROM msg_answers(?, ?)", id, waitMs);
+  assert.deepEqual([answersTo(second, PATIENCE_MS), answersTo(first, 0)], [[4], []]);
   assertState([1], []);
 });
 
@@ -339,7 +343,8 @@ test("a file without shared locks gets no second connection", async () => {
     msg.enqueue(db, topic, 1);
     assert.equal(await worker(record).run(), 1);
     assertState([1], []);
-    await assert.rejects(msg.request(db, "nobody", 1, 1), RegExp(target === "local" ? reason : "no answer"));
+    const [timeoutMs, failure] = target === "local" ? [PATIENCE_MS, reason] : [1, "no answer"];
+    await assert.rejects(msg.call(db, "nobody", 1, timeoutMs), RegExp(failure));
   }
 });
 
@@ -884,25 +889,6 @@ test("the result of a cancelled or unknown job is an error", async () => {
   for (const id of ["abc", "", "\0", 7]) assert.equal(msg.status(db, id), null);
   await assert.rejects(msg.result(db, "1".repeat(24)), /keep_ms/);
   await assert.rejects(msg.result(db, "1".repeat(24)), /duplicate key can return an id that is never stored/);
-});
-
-test("each subscription receives the broadcasts from its start on", async () => {
-  const send = (value) => msg.send(db, `${topic}.news`, value, { ttlMs: PATIENCE_MS });
-  const [blocking, waiting] = [1, 2].map(() => msg.subscribe(db, `${topic}.*`));
-  const matching = msg.subscribe(db, `${topic}.*`, { match: "^b", idleMs: 0 });
-  const ids = [send("a"), send("b")];
-  const seen = [];
-  for (const message of blocking) if (seen.push(message.id) === 2) break;
-  assert.deepEqual(seen, ids);
-  assert.deepEqual([...matching].map((message) => message.value), ["b"]);
-
-  setTimeout(send, 50, { c: 1 });
-  for await (const message of waiting) {
-    if (seen.push(message) === 5) setTimeout(() => waiting.close(), 50);
-  }
-  assert.deepEqual([seen.length, seen[4].topic, seen[4].json()], [5, `${topic}.news`, { c: 1 }]);
-  assert.throws(() => msg.subscribe(db, "/(/"), /msg: INVALID/);
-  runProgram("msg.subscribe(db, topic);"); // An unused subscription lets the process end.
 });
 
 test("a missing library names the command that builds it", () => {

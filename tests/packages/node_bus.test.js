@@ -448,8 +448,9 @@ test("a schema gives the handler its data, and rejects a wrong value", async () 
 
 test("a responder answers an exclusive request with its content in msg and map, as Java sends it", async () => {
   respond((request) => [request.msg, request.map, request.additional, request.value, "data" in request]);
-  const options = { exclusive: true, msg: "price", map: { item: "tea" } };
-  const answer = await msg.request(other, topic, null, PATIENCE_MS, options);
+  const id = msg.send(other, topic, null, { exclusive: true, msg: "price", map: { item: "tea" } });
+  let answer;
+  await until(() => ([answer] = column("SELECT value FROM msg_answers(?, 0)", id)).length > 0);
   assert.deepEqual(JSON.parse(answer), ["price", { item: "tea" }, [], null, false]);
 });
 
@@ -568,43 +569,17 @@ testIf(isLocal)("a worker declares its subscription once the file is free", asyn
   await until(() => column("SELECT topic FROM msg_subscriptions").length === 1);
 });
 
-// --- What is released ---
+// --- The content of a message ---
 
-test("messages and jobs have msg, map, additional and timestamp, which released objects hide", async () => {
-  const [listener, subscription] = [await listen(topic), msg.subscribe(db, topic)];
-  cleanups.push(subscription.close);
+test("messages and jobs have msg, map, additional and timestamp", async () => {
+  const listener = await listen(topic);
   const received = [];
   for (const options of [{ msg: "text", map: { a: 1 }, additional: [2] }, {}]) {
     for (const send of [msg.send, msg.enqueue]) send(other, topic, 1, options);
-    received.push((await listener.next()).value, (await subscription.next()).value);
-    await new msg.Worker(db, topic, (job) => void received.push(job), { idleMs: 0 }).run();
+    received.push({ ...(await listener.next()).value });
+    await new msg.Worker(db, topic, (job) => void received.push({ ...job }), { idleMs: 0 }).run();
   }
-  const expected = [...Array(3).fill(["text", { a: 1 }, [2]]), ...Array(3).fill([null, {}, []])];
+  const expected = [...Array(2).fill(["text", { a: 1 }, [2]]), ...Array(2).fill([null, {}, []])];
   assert.deepEqual(received.map((each) => [each.msg, each.map, each.additional]), expected);
   for (const { timestamp } of received) assert.ok(Math.abs(timestamp - Date.now()) < PATIENCE_MS);
-  assert.deepEqual(Object.keys(received[1]), ["id", "topic", "value", "sender", "json"]);
-  const jobFields = Object.keys(JSON.parse(JSON.stringify(received[2])));
-  assert.equal(jobFields.join(" "), "id token topic value sender attempts key group map stopping signal");
-});
-
-test("a closed subscription takes no later message from its node", async () => {
-  const named = connect({ sender_id: "shared" });
-  for (const value of range(5)) {
-    const subscription = msg.subscribe(named, topic);
-    const pending = subscription.next();
-    await sleep(20 * value);
-    subscription.close();
-    msg.send(other, topic, value);
-    assert.equal((await pending).done, true);
-    assert.equal(named.prepare("SELECT value FROM msg_await(?, '1m', 1)").get(topic).value, value);
-  }
-});
-
-test("more than 20 open subscriptions recommend listen() once", () => {
-  const subscribe = () => cleanups.push(msg.subscribe(db, topic).close);
-  msg.subscribe(db, topic).close();
-  range(20).forEach(subscribe);
-  assert.deepEqual(printed, []);
-  range(2).forEach(subscribe);
-  assert.deepEqual(printed.map((text) => text.includes("Use listen()")), [true]);
 });
