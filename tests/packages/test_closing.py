@@ -3,51 +3,57 @@
 import asyncio
 import threading
 import time
-from contextlib import suppress
 from unittest import mock
 
 import sqlite_msg as msg
 from installed import PATIENCE_S, Case
-from sqlite_msg._client import background, subscription
+from sqlite_msg._client import background, listeners, shared_node
 from sqlite_msg._work import run
 
 
 class Local(Case):
     def setUp(self):
+        super().setUp()
+        self.db, self.closed = self.connect(), threading.Event()
+        for module in run, listeners:
+            self.enterContext(mock.patch.object(module, "CLOSE_S", PATIENCE_S))
+
+    def close_slowly(self, thread_class):
         def serve_slowly(thread):
             serve(thread)
             time.sleep(0.1)
             self.closed.set()
 
-        super().setUp()
-        self.db, self.closed, serve = self.connect(), threading.Event(), background.ConnectionThread._serve
-        self.enterContext(mock.patch.object(background.ConnectionThread, "_serve", serve_slowly))
-        for module in run, subscription:
-            self.enterContext(mock.patch.object(module, "CLOSE_S", PATIENCE_S))
+        serve = thread_class._serve
+        self.enterContext(mock.patch.object(thread_class, "_serve", serve_slowly))
 
-    def test_an_async_worker(self):
-        asyncio.run(msg.Worker(self.db, "t", print, idle_ms=0).run_async())
+    def test_a_worker_with_batches(self):
+        self.close_slowly(background.ConnectionThread)
+        msg.Worker(self.db, "t", print, idle_ms=0, batch=2).run()
         self.assertTrue(self.closed.is_set())
 
-    def test_a_cancelled_worker(self):
+    def test_a_worker_of_async_tasks(self):
         async def main():
-            worker = asyncio.create_task(msg.Worker(self.db, "t", lambda _: worker.cancel()).run_async())
-            with suppress(asyncio.CancelledError):
-                await worker
+            has_run, tasks = asyncio.Event(), msg.Tasks(self.folder / "shop.db")
 
-        with self.db:
-            msg.enqueue(self.db, "t", 1)
+            @tasks.task
+            async def note():
+                has_run.set()
+
+            with self.db:
+                note.enqueue(self.db)
+            async with tasks.worker(concurrency=2):
+                await asyncio.wait_for(has_run.wait(), PATIENCE_S)
+
+        self.close_slowly(background.ConnectionThread)
         asyncio.run(main())
         self.assertTrue(self.closed.is_set())
 
-    def test_a_subscription(self):
-        msg.subscribe(self.db, "t").close()
-        self.assertTrue(self.closed.is_set())
-
-    def test_an_async_subscription(self):
+    def test_a_listener(self):
         async def main():
-            async with msg.subscribe(self.db, "t"):
+            async with await msg.listen(self.db, "t"):
                 pass
 
+        self.close_slowly(shared_node.SharedNode)
         asyncio.run(main())
         self.assertTrue(self.closed.is_set())

@@ -289,10 +289,9 @@ class Local(Case):
                 return await anext(events)
 
         content, started = {"msg": "placed", "map": {"item": "tea"}, "additional": [1, "x"]}, time.time()
-        with msg.subscribe(self.db, "t") as subscription:
-            seen = [run(listened()), next(subscription)]
+        seen = [run(listened())]
         msg.Worker(self.db, "jobs", seen.append, idle_ms=0).run()
-        self.assertEqual(len(seen), 3)
+        self.assertEqual(len(seen), 2)
         for original in seen:
             plain = type(original)(*astuple(original))
             self.assertEqual((plain, hash(plain), vars(plain)), (original, hash(original), vars(original)))
@@ -301,20 +300,6 @@ class Local(Case):
             for each in original, pickle.loads(pickle.dumps(original)), copy.deepcopy(original):
                 self.assertEqual({name: getattr(each, name) for name in content}, content)
                 self.assertAlmostEqual(each.timestamp / 1000, started, delta=PATIENCE_S)
-
-    def test_a_closed_subscription_swallows_no_later_message(self):
-        async def main():
-            for value in range(5):
-                subscription = msg.subscribe(named, "t")
-                (await turns_while_pending(anext(subscription))).cancel()
-                subscription.close()
-                self.send("t", value)
-                await subscription.aclose()
-                self.assertEqual(column(named, "SELECT msg_await('t', '10s') ->> 'value'"), [value])
-
-        named = self.connect()
-        msg.load(named, self.target, sender_id="web")
-        run(main())
 
 
 class OnlyLocal(Case):
@@ -382,17 +367,6 @@ class OnlyLocal(Case):
                 await anext(events)
 
         run(main())
-
-    def test_many_subscriptions_point_to_listen_once(self):
-        db = self.connect()
-        with self.assertNoLogs("sqlite_msg"):
-            msg.subscribe(db, "t").close()
-            for _ in range(20):
-                self.enterContext(msg.subscribe(db, "t"))
-        with self.assertLogs("sqlite_msg") as logs:
-            for _ in range(2):
-                self.enterContext(msg.subscribe(db, "t"))
-        self.assertEqual(["listen()" in line for line in logs.output], [True])
 
 
 class MongoDB(Local):

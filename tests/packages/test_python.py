@@ -111,9 +111,8 @@ class Local(Case):
         msg.load(self.db, self.target, lease_ms=timedelta(minutes=1))
         self.assertEqual(column(self.db, "SELECT msg_config('lease_ms')"), [60000])
         self.assertEqual(msg.lock(self.db, self.topic, short, short), 1)
-        self.assertEqual(msg.answers(self.db, "1" * 24, short), [])
-        with self.assertRaisesRegex(TimeoutError, "timeout_ms=5"):
-            msg.request(self.db, self.topic, 1, short)
+        with self.assertRaisesRegex(TimeoutError, "within 5 ms"):
+            msg.call(self.db, self.topic, 1, short)
 
     def test_the_package_reads_durations_as_the_extension_does(self):
         for text, ms in (("250", 250), ("1.5s", 1500), (" 1h 30min ", 5_400_000)):
@@ -216,10 +215,9 @@ class Local(Case):
             if job.value < len(errors):
                 raise errors[job.value]
 
-        for run in (msg.Worker.run, lambda worker: asyncio.run(worker.run_async())):
-            self.enqueue(*range(5), max_attempts=1)
-            with self.assertLogs("sqlite_msg"):
-                self.assertEqual(run(self.worker(handler, lease_ms=PATIENCE_MS)), 1)
+        self.enqueue(*range(5), max_attempts=1)
+        with self.assertLogs("sqlite_msg"):
+            self.assertEqual(self.worker(handler, lease_ms=PATIENCE_MS).run(), 1)
         sql = "SELECT DISTINCT reason FROM msg_jobs WHERE topic = ? AND state = 'dead' ORDER BY 1"
         reasons = ["CancelledError: ", "MemoryError: ", "UnprintableError"]
         self.assertEqual(column(self.db, sql, self.topic), reasons)
@@ -229,7 +227,7 @@ class Local(Case):
             ids = [msg.enqueue(self.db, self.topic, value) for value in (1, 2)]
         self.assertEqual(msg.work(self.db, self.topic, "INSERT INTO done VALUES (:value)", max=1), 1)
         self.assertEqual(msg.serve(self.db, self.topic, "SELECT :value * 2"), 1)
-        self.assertEqual([msg.answers(self.db, sent) for sent in ids], [[], [4]])
+        self.assertEqual([column(self.db, "SELECT value FROM msg_answers(?, 0)", sent) for sent in ids], [[], [4]])
         self.assert_state([1], [])
 
     @needs("clock")
@@ -281,51 +279,37 @@ class Local(Case):
         self.assert_state([], ["claimed"])
 
     def test_a_signal_lets_the_current_job_finish(self):
-        numbers = [signal.SIGINT.value, signal.SIGTERM.value] * 2
+        numbers = [signal.SIGINT.value, signal.SIGTERM.value]
         before = [signal.getsignal(number) for number in numbers]
         self.enqueue(*numbers, "left")
-        for n in range(4):
+        for _ in numbers:
             worker = self.worker(lambda job: (signal.raise_signal(job.value), self.record(job)))
-            self.assertEqual(worker.run() if n < 2 else asyncio.run(worker.run_async()), 1)
+            self.assertEqual(worker.run(), 1)
         self.assertEqual([signal.getsignal(number) for number in numbers], before)
         self.assert_state(numbers, ["ready"])
 
-    def test_a_request_and_its_worker_share_one_event_loop(self):
-        async def double(job):
+    def test_a_call_and_its_responder_share_one_event_loop(self):
+        tasks = msg.Tasks(self.folder / "shop.db", self.target)
+
+        @tasks.responder(self.topic)
+        async def double(request):
             await asyncio.sleep(0)
-            msg.reply(self.db, job.id, job.value * 2)
+            return request.value * 2
 
         async def main():
-            worker = self.worker(double, idle_ms=None)
-            running = asyncio.create_task(worker.run_async())
-            answers = await asyncio.gather(
-                *(msg.request_async(self.db, self.topic, n, PATIENCE_MS, exclusive=True) for n in (1, 2))
-            )
-            worker.stop()
-            return answers, await running
+            async with tasks.worker():
+                return await asyncio.gather(*(msg.call_async(self.db, self.topic, n, PATIENCE_MS) for n in (1, 2)))
 
-        with self.assertNoLogs("sqlite_msg"):
-            self.assertEqual(asyncio.run(main()), ([2, 4], 2))
+        with self.assertNoLogs("sqlite_msg", "WARNING"):
+            self.assertEqual([answer.value for answer in asyncio.run(main())], [2, 4])
 
-    def test_a_request_times_out_or_is_cancelled(self):
+    def test_a_call_times_out_or_is_cancelled(self):
         with self.assertRaisesRegex(TimeoutError, "no answer"):
-            msg.request(self.db, self.topic, 1, 10)
+            msg.call(self.db, self.topic, 1, 10)
         start = time.monotonic()
         with self.assertRaises(asyncio.TimeoutError):
-            asyncio.run(asyncio.wait_for(msg.request_async(self.db, self.topic, 1, PATIENCE_MS), 0.1))
+            asyncio.run(asyncio.wait_for(msg.call_async(self.db, self.topic, 1, PATIENCE_MS), 0.1))
         self.assertLess(time.monotonic() - start, PATIENCE_S)
-
-    def test_cancelling_a_worker_gives_its_job_back(self):
-        async def handler(job):
-            self.record(job)
-            caller.cancel()
-            await asyncio.sleep(PATIENCE_S)
-
-        self.enqueue(1)
-        with self.assertRaises(asyncio.CancelledError), closing(asyncio.new_event_loop()) as loop:
-            caller = loop.create_task(self.worker(handler).run_async())
-            loop.run_until_complete(caller)
-        self.assert_state([], ["ready"])
 
     def test_a_database_in_memory(self):
         with closing(sqlite3.connect(":memory:")) as self.db:
@@ -333,7 +317,7 @@ class Local(Case):
             self.enqueue(1)
             self.assertEqual(self.worker(str).run(), 1)
             self.enqueue(2)
-            self.assertEqual(asyncio.run(self.worker(str).run_async()), 1)
+            self.assertEqual(self.worker(str, batch=2).run(), 1)
 
     def open_uri(self, name, parameters):
         self.db = sqlite3.connect(f"file:{self.folder / name}?{parameters}", uri=True)
@@ -349,11 +333,11 @@ class Local(Case):
                 self.enqueue(1)
                 self.assertEqual(self.worker(self.record).run(), 1)
                 self.enqueue(2)
-                self.assertEqual(asyncio.run(self.worker(self.record).run_async()), 1)
+                self.assertEqual(self.worker(self.record, batch=2).run(), 1)
                 local = self.target == "local"
                 failure = (sqlite3.NotSupportedError, reason) if local else (TimeoutError, "no answer")
                 with self.assertRaisesRegex(*failure):
-                    asyncio.run(msg.request_async(self.db, "nobody", 1, 1))
+                    msg.call(self.db, "nobody", 1, PATIENCE_MS if local else 1)
             self.assertEqual({call.args[0] for call in connect.mock_calls}, set() if local else {":memory:"})
             self.assertEqual(column(self.db, "SELECT value FROM done"), [1, 2])
 
@@ -362,20 +346,17 @@ class Local(Case):
         self.enqueue(1)
         with closing(sqlite3.connect(self.folder / "dotfile")) as ordinary:
             ordinary.execute("BEGIN EXCLUSIVE")  # This blocks only connections with the default VFS.
-            work = self.worker(self.record).run_async()
-            self.assertEqual(asyncio.run(asyncio.wait_for(work, PATIENCE_S)), 1)
+            self.assertEqual(self.worker(self.record, batch=2).run(), 1)
 
     def test_misuse_is_refused_before_a_claim(self):
         msg.enqueue(self.db, self.topic, 1)
         with self.assertRaisesRegex(sqlite3.ProgrammingError, "Commit first"):
             self.worker(self.record).run()
         self.db.commit()
-        with self.assertRaisesRegex(TypeError, "run_async"):
+        with self.assertRaisesRegex(TypeError, "async"):
             self.worker(asyncio.sleep).run()
         with self.assertRaisesRegex(TypeError, "generator"):
             self.worker(lambda job: (yield))
-        with self.assertRaisesRegex(sqlite3.ProgrammingError, "autocommit mode"):
-            asyncio.run(msg.Worker(self.connect(isolation_level=None), self.topic, str, idle_ms=0).run_async())
         with self.assertRaisesRegex(ValueError, "idle_ms"):
             self.worker(self.record, idle_ms=-1)
         self.assertEqual(msg.Worker(self.db, "empty", self.record, idle_ms=0).run(), 0)
@@ -386,8 +367,6 @@ class Local(Case):
         with self.db:
             msg.enqueue(self.db, self.topic, 1)
         column(self.db, "SELECT msg_open(?)", MONGODB if self.target == "local" else "local")
-        with self.assertRaisesRegex(sqlite3.ProgrammingError, "instead of msg_open"):
-            asyncio.run(self.worker(self.record).run_async())
         with self.assertRaisesRegex(sqlite3.ProgrammingError, "instead of msg_open"):
             self.worker(self.record, batch=2).run()
         self.assertEqual(msg.Worker(self.db, "empty", self.record, idle_ms=0).run(), 0)  # This uses one connection.
