@@ -12,7 +12,8 @@ const { checkCallback, checkCallbackResult, isPromise, NamedSnooze, Snooze } = r
  * @property {string} name
  * @property {boolean} [mayBeStored] The step has not been looked up yet.
  * @property {boolean} [isComplete] The function has ended before any abort, and has no commit callback.
- * @property {Error} [refusal] The function has called another step. It fails even if it catches this error.
+ * @property {Error} [refusal] The function has called another step or job.completeStatement(). It fails even if it
+ *   catches this error.
  */
 /**
  * @typedef {object} Deadline The end of a sleep or a wait.
@@ -225,7 +226,13 @@ class Steps {
   checkCompletion() {
     this.#attempt.throwIfDecided();
     const [step] = this.#running;
-    if (step) this.#end(new Error(`job.completeStatement() came during step '${step.name}'. Call it after the steps.`));
+    if (step) {
+      const advice = "Call it after the steps, and write a step's rows in its commit callback.";
+      const error = new Error(`job.completeStatement() came during step '${step.name}'. ${advice}`);
+      const caller = currentStep.getStore();
+      if (caller && this.#running.has(caller)) caller.refusal = error;
+      this.#end(error);
+    }
     this.checkOutcome();
   }
 

@@ -251,7 +251,9 @@ test("a completion is refused outside a transaction, in a step, and after a canc
   };
   assert.deepEqual(await runOne(outside), ["dead", null, []]);
   assert.deepEqual(await runOne(async (_, job) => job.step("a", async () => transaction(db, job))), ["dead", null, []]);
+  const catching = (_, job) => job.step("b", () => write("lost") ?? assert.throws(() => job.completeStatement()));
+  assert.deepEqual(await runOne(catching), ["dead", null, []]);
   const cancelled = async (_, job) => msg.cancel(other, job.id) && transaction(db, job);
   assert.deepEqual(await runOne(cancelled), ["cancelled", null, []]);
-  assertErrors(/msg: MISUSE/, /during step 'a'/, /msg: LOCKED|was cancelled/);
+  assertErrors(/msg: MISUSE/, /during step 'a'/, /during step 'b'/, /msg: LOCKED|was cancelled/);
 });
