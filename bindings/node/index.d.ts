@@ -5,14 +5,6 @@ export interface Connection {
   prepare(sql: string): any;
 }
 
-/** A connection of better-sqlite3. */
-export interface Database extends Connection {
-  readonly inTransaction: boolean;
-  readonly open?: boolean;
-  unsafeMode(on: boolean): unknown;
-  transaction(body: () => any): { (): any; immediate(): any };
-}
-
 /** A value as SQLite stores it. An integer is a bigint only where a number would lose digits. */
 export type Value = string | number | bigint | Uint8Array | null;
 
@@ -189,8 +181,8 @@ export function load(db: Connection, target?: string | null, settings?: Record<s
 /** Adds a job for one worker and returns its id. It is part of the open transaction. */
 export function enqueue(db: Connection, topic: string, value: Payload, options?: SendOptions): string;
 
-/** A statement that adds one job, and gives one row with its `id`. */
-export interface EnqueueStatement {
+/** A statement that an ORM runs in its own transaction. One that adds a job gives one row with its `id`. */
+export interface Statement {
   /** The text, with a question mark for each parameter. */
   sql: string;
   /** The text between the parameters, for a template tag: `tag(strings, ...parameters)`. */
@@ -198,11 +190,8 @@ export interface EnqueueStatement {
   parameters: Value[];
 }
 
-/** A statement that an ORM runs in its own transaction. */
-export type Statement = EnqueueStatement;
-
 /** Returns what enqueue() would run, so that an ORM can run it in its own transaction. */
-export function enqueueStatement(topic: string, value: Payload, options?: SendOptions): EnqueueStatement;
+export function enqueueStatement(topic: string, value: Payload, options?: SendOptions): Statement;
 
 /** Adds one job for each value, all or none. */
 export function enqueueMany(
@@ -409,7 +398,7 @@ export interface Task<Input, Result, Data = any> {
   /** Adds a job and returns its id. It is part of the open transaction. A wrong payload throws a TypeError. */
   enqueue(db: Connection, data: Input, options?: JobOptions): string;
   /** Returns what enqueue() would run, so that an ORM can run it in its own transaction. */
-  statement(data: Input, options?: JobOptions): EnqueueStatement;
+  statement(data: Input, options?: JobOptions): Statement;
   /** Does what the function result() does. A worker keeps the results of its tasks for seven days by default. */
   result(db: Connection, id: string, timeoutMs?: Duration): Promise<Result>;
 }

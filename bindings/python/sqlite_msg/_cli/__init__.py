@@ -43,9 +43,6 @@ def add_filter_arguments(parser: argparse.ArgumentParser, states: tuple[str, ...
     add("--since", type=admin.parse_time, metavar="TIME", help=f"{event} since 1d ago, or a date")
     add("--until", type=admin.parse_time, metavar="TIME", help=f"{event} before that time")
     add("--error", metavar="TEXT", help="the whole text of the error")
-    # These abbreviations would otherwise be ambiguous.
-    add("--e", "--er", "--err", "--erro", dest="error", help=argparse.SUPPRESS)
-    add("--ta", dest="target", help=argparse.SUPPRESS)
     add("--error-group", dest="error_groups", action="append", metavar="KEY", help="a group that `dead` lists")
     add("--search", metavar="TEXT", help="a part of the value, error, topic or id, or the id of an event")
     if states is not admin.OUTCOMES:

@@ -23,7 +23,6 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
     parser.add_argument(
         "--trust-proxy", type=_proxy, metavar="ADDRESS", help="accept X-Forwarded-Proto from this IP address; * is any"
     )
-    parser.add_argument("--t", dest="target", help=argparse.SUPPRESS)  # It would otherwise be ambiguous.
     password = parser.add_mutually_exclusive_group()
     password.add_argument("--password-file", metavar="PATH", help=f"a file with the password; or ${_PASSWORD_VARIABLE}")
     password.add_argument("--password", help="the password itself, which other users of this machine can then see")

@@ -29,8 +29,6 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
     parser.description = "Run tasks in supervised processes. SIGTERM or Ctrl-C lets running jobs finish."
     parser.add_argument("tasks", metavar="MODULE:NAME", help="the Tasks object, such as shop:tasks")
     startup.add_arguments(parser)
-    # This abbreviation would otherwise be ambiguous.
-    parser.add_argument("--b", dest="burst", action="store_true", help=argparse.SUPPRESS)
     parser.add_argument(
         "--only", action="append", metavar="PATTERN", help="run only the tasks whose names match; may be repeated"
     )
