@@ -126,8 +126,7 @@ CREATE TEMP VIEW IF NOT EXISTS msg_check AS
          'msg_check_lanes' FROM (SELECT count(*) AS n, max(depth), owner FROM msg_check_lanes) WHERE n;
 
 CREATE TEMP VIEW IF NOT EXISTS msg_dashboard AS
-  SELECT t.topic, t.depth, t.ready, t.claimed, t.delayed, t.dead, t.listeners,
-         t.paused OR t.topic IN (SELECT topic FROM msg_dashboard_flow WHERE paused) AS paused,
+  SELECT t.topic, t.depth, t.ready, t.claimed, t.delayed, t.dead, t.listeners, t.paused,
          round(t.oldest_age_ms / 1000.0, 1) AS oldest_s
   FROM msg_topics AS t
   ORDER BY t.depth DESC, t.topic;

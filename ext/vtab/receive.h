@@ -7,7 +7,7 @@
 enum { MSG_RECEIVE_ARGS_MAX = 10 };
 
 /* These are positions among the hidden columns of msg_claim. `was_lost` is a result, which stands
- * between the arguments because a released column keeps its position. */
+ * between the arguments because the position of an argument is fixed. */
 enum { MSG_RECEIVE_RENEW = 7, MSG_RECEIVE_WAS_LOST, MSG_RECEIVE_RELEASE_ON_HANG };
 
 typedef struct msg_receive_form msg_receive_form;

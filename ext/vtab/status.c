@@ -90,7 +90,8 @@ static int load_topics(msg_table *t, msg_rows *rows, msg_err *err) {
   int rc = begin(t, rows, &r, err);
   if (rc != MSG_OK)
     return rc;
-  rc = msg_policies_load(r.call.session, &r.policies, err);
+  if (!(rows->unused & 1U << COUNT_CELLS)) /* Only the column paused needs the policies. */
+    rc = msg_policies_load(r.call.session, &r.policies, err);
   if (rc == MSG_OK || rc == MSG_AUTH) /* A user who may not read records still sees the counts. */
     rc = r.call.session->ops->admin.topics(r.call.session, rows->key, add_topic, &r, err);
   msg_policies_release(r.policies);

@@ -240,7 +240,8 @@ static void a_claim_owns_until_it_is_settled(void **state) {
   assert_int_equal(msg_node_stat(a.node, MSG_STAT_ACKED), 1);
   assert_int_equal(msg_node_stat(a.node, MSG_STAT_LATE), 1);
   assert_int_equal(msg_node_settle(a.node, &a.call, &ack, items, 0, NULL), MSG_OK);
-  assert_int_equal(fault_store_calls(r.store, FAULT_SETTLE), 1);
+  /* The second call has tried to take back the item that was not done. */
+  assert_int_equal(fault_store_calls(r.store, FAULT_SETTLE), 2);
   msg_list_clear(&list);
   rig_close(&r);
 }

@@ -311,7 +311,7 @@ static void at_commit_as_one(void **state) {
   assert_int_equal(host_int(db, "SELECT msg_ack('" CLAIMED "')"), 0);
   assert_int_equal(host_int(db, "SELECT msg_ack('cccccccccccccccccccccccc')"), 0);
   assert_int_equal(host_int(db, "SELECT msg_ack('" CLAIMED "', 'cccccccccccccccccccccccc')"), 0);
-  expect("");
+  expect("settle(extend*1 ) "); /* The unknown id may have been that of a lapsed claim. */
   host_run(db, "COMMIT");
   expect("apply(ack*1! +1 +2 ) ");
   assert_int_equal(rows_of(db), 1);

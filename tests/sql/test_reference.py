@@ -39,7 +39,7 @@ class Reference(unittest.TestCase):
     def test_tables(self):
         names = self.names("SELECT name FROM pragma_module_list WHERE name GLOB 'msg_*'")
         names -= self.names("SELECT name FROM pragma_function_list")
-        self.assert_named(names, "docs/reference/tables.md")
+        self.assert_named(names - {"msg_queue"}, "docs/reference/tables.md")  # That stub only lets tables be dropped.
 
     def test_columns_of_messages(self):
         names = self.names("SELECT name FROM pragma_table_info('msg_messages')")

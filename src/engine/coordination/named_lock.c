@@ -11,7 +11,7 @@
 #include "model/coerce.h"
 
 /* A remote store does not announce a release, so its waiters poll. Local waiters poll slowly,
- * because a released version gives no signal. */
+ * in case they miss a signal. */
 enum { POLL_MS = 50, LOCAL_POLL_MS = 500, NUMBERS = 4 };
 
 int msg_named_lock_decode(const msg_named_record *record, msg_named_lock *out, msg_err *err) {

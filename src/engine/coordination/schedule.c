@@ -11,7 +11,7 @@
 #include "engine/outbox/record.h"
 
 static const char HEX[] = "0123456789abcdef";
-/* Older versions read 24 bytes of the first line, so a later tick leaves no room for planned_ms. */
+/* The stored first line has at most 24 bytes, so a later tick leaves no room for planned_ms. */
 static const int64_t YEAR_2286_MS = 10000000000000;
 
 int msg_schedule_plan(msg_schedule *schedule, const char *name, const char *expression,

@@ -6,7 +6,7 @@
  * The head alone decides which idle topics the next sample folds into "*". Every sampler that reads
  * this head therefore chooses the same fold, and applies it to the store before it replaces the
  * head. The store ignores a repetition, and events are counted between totals that are both folded.
- * Samplers of version 0.6.0 and older drop the head's idle counts, so they postpone all folds. */
+ */
 #include "engine/monitor/history.h"
 
 #include <stdio.h>

@@ -82,7 +82,7 @@ static enum finding scan(const msg_channel *channel, const msg_barrier *barrier,
   const enum finding enough = kind == MSG_BARRIER_JOB ? ACKNOWLEDGEMENT : WAITING_ROW;
   enum finding found = NOTHING;
   msg_mutex_lock(b->mtx);
-  /* An older version refuses every step, so a refused step gets another attempt. */
+  /* An earlier version may have stored a step as refused, so such a step gets another attempt. */
   for (const msg_entry *e = b->refused.first; kind == MSG_BARRIER_CLAIMS && e; e = e->next)
     if (!msg_record_settles(e->row.body, e->row.size) && names_row(channel, barrier, &e->row))
       found = REFUSED_STEP;

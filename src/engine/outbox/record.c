@@ -25,8 +25,7 @@ enum type { FLAG, NUMBER, BYTES, TEXT, PAYLOAD, RECIPIENTS };
   { tag, type, offsetof(msg_record, member), sizeof(((msg_record *)0)->member) }
 
 /* To store another member, add a line with a new tag. Never reuse a tag, and never renumber an enum
- * that is stored here. A member that is zero or NULL is left out, so older versions still deliver
- * the records that do not use it. */
+ * that is stored here. A member that is zero or NULL is left out. */
 static const struct field {
   uint8_t tag;
   enum type type;
@@ -69,7 +68,7 @@ static const struct field {
     FIELD(34, NUMBER, key_until_ms),
     FIELD(35, NUMBER, how.verb),
     FIELD(36, NUMBER, how.delay_ms),
-    FIELD(36, NUMBER, message.delay_ms), /* Older versions ignore this tag in a send. */
+    FIELD(36, NUMBER, message.delay_ms),
     FIELD(37, TEXT, how.reason),
     FIELD(38, NUMBER, max_attempts),
     FIELD(39, FLAG, message.id_given),
@@ -300,7 +299,7 @@ bool msg_record_id(const void *body, size_t size, msg_oid *id) {
 }
 
 bool msg_record_step_id(const void *body, size_t size, msg_oid *id) {
-  /* A step begins with its name. A signal must not, or older versions would read it as a step. */
+  /* A step begins with its name, and a signal with its flag. */
   const uint8_t *bytes = body;
   return size > 1 && (bytes[1] == STEP_TAG || bytes[1] == SIGNAL_TAG) &&
          read_id(body, size, STEP_ID_TAG, id);

@@ -17,7 +17,7 @@ typedef struct msg_record {
    * If the store may drop the job's send as a duplicate, it also uses key, keeps and timestamp. */
   msg_message message;
   int64_t key_until_ms; /* of a send */
-  /* This makes version 0.6.0 refuse an event with a group, whose order it would ignore. */
+  /* The stored format marks an event that has a group. */
   bool is_grouped_event;
   msg_settle how;       /* of a settle */
   int64_t max_attempts; /* the setting of the settling node */

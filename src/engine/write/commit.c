@@ -289,8 +289,7 @@ static int record(const plan *p, msg_err *err) {
   int rc = msg_backlog_clean(b, p->table, p->count + MSG_BATCH_RECORDS, err);
   /* Steps go first, because a retry needs them, and then settles, whose leases are running. Each
    * kind gets batches of its own, so that a refused send cannot hold back an ack and make its
-   * finished job run again, and so that an older version, which refuses the newer kinds, holds
-   * back no job. Signals go last, because their jobs may be among the sends. */
+   * finished job run again. Signals go last, because their jobs may be among the sends. */
   for (unsigned kind = 0; kind < MSG_RECORD_KINDS; kind++) {
     size_t count = 0, bytes = 0;
     msg_batch_topics topics = {0};

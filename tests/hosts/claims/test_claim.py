@@ -126,14 +126,14 @@ class Leases(support.Case):
         self.assertEqual(a.dump(), before)
         self.assertEqual(b.one("SELECT msg_ack(?, ?)", id, second["token"]), 1)
 
-    def test_an_ack_after_the_lease_gives_0_also_when_nobody_else_came(self):
+    def test_an_ack_after_the_lease_counts_if_nobody_else_came(self):
         a = self.db("a")
         id = a.enqueue("work", 1)
         got = a.claim("work", PERIOD_MS)
         clock.advance(PERIOD_MS)
-        self.assertEqual(a.one("SELECT msg_ack(?, ?)", id, got["token"]), 0)
+        self.assertEqual(a.one("SELECT msg_ack(?, ?)", id, got["token"]), 1)
         self.assertEqual(a.one("SELECT msg_ack(?)", id), 0)
-        self.assertEqual(a.claim("work")["id"], id)
+        self.assertIsNone(a.claim("work"))
 
     def test_the_token_of_an_earlier_claim_of_the_same_node_does_not_settle(self):
         a = self.db("a")

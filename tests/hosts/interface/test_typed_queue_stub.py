@@ -7,7 +7,7 @@ REFUSAL = "msg: UNSUPPORTED: tables of the module msg_queue cannot be created, r
 DEFINITIONS = {
     "topic='orders', customer TEXT, total REAL": ["customer", "total", "msg_id"],
     "total\tINTEGER, topic = 'a=b', hide_id = 1, exclusive=0, node=\"ann\"": ["total"],
-    "\"topic\"='t', hide_id=0, order, 1st ANY, größe$ NUMERIC": ["order", "1st", "größe$", "msg_id"],
+    "\"topic\"='t', hide_id=0, order, first ANY, größe$ NUMERIC": ["order", "first", "größe$", "msg_id"],
     "topic=t, \"a = b\" TEXT, [c d] INT, `e``f`, topic TEXT": ["a = b", "c d", "e`f", "topic", "msg_id"],
 }
 

@@ -234,7 +234,7 @@ class Views(Queue):
         self.n.con.executescript("CREATE TABLE msg_backlogs(mine); CREATE TABLE msg_flow(mine)")
         support.read_views(self.n)
         self.assertEqual(self.n.rows("SELECT topic, paused FROM msg_dashboard"), [("mail", 1)])
-        self.assertEqual(self.n.column("SELECT paused FROM msg_topics"), [0])
+        self.assertEqual(self.n.column("SELECT paused FROM msg_topics"), [1])
         self.assertEqual(self.n.column("SELECT trouble FROM msg_check"), ["unclaimed", "backlog: paused"])
 
     def test_the_check_counts_exactly_the_unclaimed_jobs(self) -> None:

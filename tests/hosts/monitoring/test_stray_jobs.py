@@ -48,7 +48,7 @@ class StrayJobs(Case):
     def test_a_table_with_every_option_is_moved(self) -> None:
         options = self.db().column("SELECT DISTINCT quote(name) FROM msg_help WHERE kind = 'option'")
         self.plain().executescript(f"""
-            CREATE TABLE msg_jobs(value, options, {", ".join(options)});
+            CREATE TABLE msg_jobs(topic, value, options, {", ".join(options)});
             INSERT INTO msg_jobs(topic, value) VALUES ('t', 1);
         """)
         self.assertEqual(self.follow_advice(1), "")

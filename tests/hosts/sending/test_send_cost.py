@@ -104,12 +104,12 @@ class FirstSend(support.Case):
         for name in "shop-1-2", "shop-1-01234567891-eu", "shop-x-01234567891":
             self.assertFails("is not alive", lambda name=name: replier.send("t", recipient=name))
 
-    def test_a_name_or_the_registry_announces_the_node_at_once(self):
-        for options in ('{"sender_id": "shop"}', '{"registry_enabled": true}'):
+    def test_only_a_name_announces_the_node_at_once(self):
+        for options, is_announced in ('{"sender_id": "shop"}', True), ('{"registry_enabled": true}', False):
             with self.subTest(options=options), mock.patch.dict(os.environ, MSG_OPTIONS=options):
                 db = self.db()
                 sender = self.owner.one("SELECT sender FROM msg_messages WHERE id = ?", db.enqueue("t"))
-                self.assertIn(sender, self.participants())
+                self.assertEqual(sender in self.participants(), is_announced)
 
     def test_a_connection_that_may_not_write_is_refused(self):
         for sql in SENDS:

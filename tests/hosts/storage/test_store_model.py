@@ -72,6 +72,7 @@ class Message:
         self.recipients, self.deliver_at = recipients, deliver_at
         self.state, self.owner, self.token = None, None, None
         self.attempts, self.deliveries, self.rolled_back = 0, 0, False
+        self.lapsed = None  # The owner, token and delivery time of a claim whose lease has ended
 
 
 class Model:
@@ -140,7 +141,7 @@ class Model:
                     buried = True
                 else:
                     m.state, m.owner, m.attempts = "claimed", node, m.attempts + 1
-                    m.deliveries += 1
+                    m.deliveries, m.lapsed = m.deliveries + 1, None
                     taken.append(id)
         return sorted(taken, key=order)
 
@@ -275,6 +276,9 @@ class Store(support.Case):
         done = []
         for id, token in zip(ids, tokens):
             m = self.model.messages.get(id)
+            if m and m.state == "ready" and m.lapsed and m.lapsed[2] == m.deliver_at and \
+                    (token == m.lapsed[1] if token else self.node == m.lapsed[0]):
+                m.state, m.owner, m.token, m.lapsed = "claimed", *m.lapsed[:2], None
             if m and m.state == "claimed" and id not in done and (token or m.token) == m.token and \
                     (token or m.owner == self.node):
                 done.append(id)
@@ -338,7 +342,9 @@ class Store(support.Case):
 
     def end_leases(self):
         for id in self.settle("SELECT msg_extend(?, 1)", lambda id, m: None):
-            self.model.give_back(self.model.messages[id])
+            m = self.model.messages[id]
+            m.lapsed = m.owner, m.token, m.deliver_at
+            self.model.give_back(m)
         self.sweep()
 
     def sweep(self):
@@ -402,7 +408,7 @@ class Store(support.Case):
         dead = [m for m in self.model.messages.values() if m.state == "dead" and matches(m.topic, pattern)]
         self.assertEqual(self.one.one("SELECT msg_redrive(?)", pattern), len(dead), self.at)
         for m in dead:
-            m.attempts, m.rolled_back = 0, False
+            m.attempts, m.rolled_back, m.lapsed = 0, False, None
             self.model.free(m)
 
     @support.local_only("it reads the tables of the local store")

@@ -200,7 +200,7 @@ class Rights(OwnServer):
                 self.admin.run(self.database, {"updateUser": USER, "roles": ["read"]})
                 db = self.open(None, layout=layout, queue=layout, read_only=True)
                 tables = set(db.column("SELECT name FROM msg_help WHERE kind = 'table'"))
-                for table in sorted(tables - {"msg_await", "msg_claim", "msg_request", "msg_answers", "msg_queue"}):
+                for table in sorted(tables - {"msg_await", "msg_claim", "msg_request", "msg_answers"}):
                     db.rows(f"SELECT * FROM {table}")
                 support.read_views(db)
                 self.assertEqual(db.rows("SELECT topic, claimed FROM msg_topics"), [("work", 1)])

@@ -356,7 +356,7 @@ class Races(EndingsCase):
         job, token = self.claimed(self.other, ttl_ms=HOUR_MS)
         clock.advance(2 * HOUR_MS)
         self.assertEqual(self.status(job), "cancelled")
-        self.assertEqual(self.other.one("SELECT msg_extend(?, 1000, ?, 1)", job, token), 0)
+        self.assertEqual(self.other.one("SELECT msg_extend(?, 1000, ?)", job, token), 0)
 
 
 class UnconfirmedEndings(EndingsCase):

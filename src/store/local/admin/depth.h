@@ -1,7 +1,7 @@
 /* depth.h - counters of the depth of tracked topics, which triggers in the file maintain.
  *
- * Triggers count the writes of every process, including those of version 0.1.0, and roll back with
- * them. They exist only while some topic is tracked. docs/internals/storage.md lists the tables. */
+ * Triggers count the writes of every process, and roll back with them. They exist only while some
+ * topic is tracked. docs/internals/storage.md lists the tables. */
 #ifndef MSG_LOCAL_DEPTH_H
 #define MSG_LOCAL_DEPTH_H
 

@@ -193,8 +193,7 @@ int msg_local_sweep_due(msg_local_session *s, int64_t now_ms, bool *due, msg_err
 /* SQL: of the claim of a row of msg_store_message AS m. */
 #define MSG_LOCAL_HELD(column)                                                                     \
   "CASE WHEN m.state = 1 OR m.state = 6 THEN " MSG_LOCAL_CLAIM(column, "m.seq") " END"
-/* A message's own max_attempts is in the upper half of `redriven`. Version 0.1.0 only increments
- * and compares that column, so it keeps the value, and files need no migration. */
+/* A message's own max_attempts is in the upper half of `redriven`. */
 #define MSG_LOCAL_MAX_ATTEMPTS "redriven >> 32"
 /** Columns of msg_store_message in the order msg_local_read_row expects; use as "SELECT "
  * MSG_LOCAL_COLUMNS " FROM @.msg_store_message AS m ...". */

@@ -23,7 +23,7 @@ const char msg_local_sets_sql[] =
     "CREATE TABLE IF NOT EXISTS @.msg_store_undecided(queue TEXT NOT NULL, name TEXT NOT NULL,"
     " PRIMARY KEY(queue, name)) WITHOUT ROWID;";
 
-/* A dead job gets the offset back, so that it waits again whichever version revives it. The DELETE
+/* A dead job gets the offset back, so that it waits again when it is revived. The DELETE
  * removes what is left from a message table that was dropped, and its triggers with it. */
 static const char SQL_CREATE_TRIGGERS[] =
     "DELETE FROM @.msg_store_dependency AS d WHERE "

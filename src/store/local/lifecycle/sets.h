@@ -1,10 +1,10 @@
 /* sets.h - the members of sets, and the jobs that wait for them (model/dependency.h).
  *
  * A job with part_of or wait_for has the bit MSG_LOCAL_IN_SETS and a row in msg_store_dependency.
- * While it waits, its deliver_at is raised by MSG_LOCAL_WAIT_OFFSET, so that every version treats
- * it as a delayed job. Triggers keep the rows in step with the jobs, and note in
+ * While it waits, its deliver_at is raised by MSG_LOCAL_WAIT_OFFSET, so that it counts as a
+ * delayed job. Triggers keep the rows in step with the jobs, and note in
  * msg_store_undecided which sets a transaction has changed. The last step before the commit decides
- * about the jobs that wait for those sets. What an older process leaves undecided, a sweep finds.
+ * about the jobs that wait for those sets. A sweep finds what was left undecided.
  *
  * The first job that uses a set creates the tables and triggers. */
 #ifndef MSG_LOCAL_SETS_H

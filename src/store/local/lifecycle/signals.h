@@ -2,7 +2,7 @@
  *
  * Both use the tables of steps.h, because applications list our tables for their migration tools.
  * A wait replaces the job's row of progress, with the token "signal:<time>" or "sleep:<time>". It
- * counts only while that is the job's delivery time, so no version has to remove it. */
+ * counts only while that is the job's delivery time, so nothing has to remove it. */
 #ifndef MSG_LOCAL_SIGNALS_H
 #define MSG_LOCAL_SIGNALS_H
 

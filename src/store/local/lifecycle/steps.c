@@ -33,7 +33,7 @@ static int create_tables(msg_local_session *s, msg_err *err) {
 /* --- steps --------------------------------------------------------------------------------- */
 
 /* Converts a job's timestamp to the column sent_at, or back. The column is negative for a signal,
- * so that no version takes the row for a step of the job. */
+ * so that no query takes the row for a step of the job. */
 static int64_t convert_sent_at(int64_t value, bool is_signal) {
   return is_signal ? -1 - value : value;
 }

@@ -1,7 +1,6 @@
 /* steps.h - the steps and the progress of jobs. See store/steps.h.
  *
- * The first write creates both tables, and a trigger that removes a job's rows with the job. So
- * they also go when an older version removes it. */
+ * The first write creates both tables, and a trigger that removes a job's rows with the job. */
 #ifndef MSG_LOCAL_STEPS_H
 #define MSG_LOCAL_STEPS_H
 

@@ -265,7 +265,7 @@ static int try_open(msg_outbox_table *t, sqlite3 *host, enum msg_outbox_access a
     int rc = run(t, LOCK, err);
     if (rc == MSG_NOTFOUND && (rc = run(t, CREATE, err)) == MSG_OK)
       rc = run(t, LOCK, err);
-    /* Older versions create the table without the index, which only saves time. */
+    /* Earlier versions created the table without the index, which only saves time. */
     if (rc == MSG_OK && (rc = run(t, INDEX, err)) == MSG_AUTH)
       rc = MSG_OK;
     return rc == MSG_NOTFOUND ? ignored(err) : rc;

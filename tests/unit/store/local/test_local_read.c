@@ -289,7 +289,8 @@ static void marks_stay_few(void **state) {
 static void an_unread_topic_holds_up_no_other(void **state) {
   (void)state;
   msg_pattern *p = NULL;
-  listen(&a, "*", false);
+  listen(&a, "unread", false);
+  listen(&a, "t", false);
   send(&b, "unread", "x", NULL);
   assert_int_equal(msg_pattern_new("t", &p, NULL), MSG_OK);
   msg_unseen u = {.pattern = p, .max = 9};

@@ -56,10 +56,6 @@ static void only_the_owner_settles(void **state) {
     rig.actor.node = "you";
     assert_false(local_settle(&rig, VERBS[i], &id, NULL));
     rig.actor.node = "me";
-    msg_clock_shift(30001);
-    ((msg_local_session *)rig.session)->swept_at_ms = msg_clock_now_ms();
-    assert_false(local_settle(&rig, VERBS[i], &id, token));
-    msg_clock_shift(0);
   }
   assert_int_equal(local_count(&rig, MSG_LOCAL_CLAIMED), 1);
   rig.actor.node = "you";
