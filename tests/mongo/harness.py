@@ -29,7 +29,7 @@ now_ms = clock.now_ms
 
 
 def end_sweep_pause():
-    """A sweep examines groups and batch leases again only after a pause, which is twenty times as long
+    """A sweep examines groups again only after a pause, which is twenty times as long
     as it took. The step is no longer than that needs, so that a test notices an excessive pause."""
     clock.advance(60000)
 

@@ -104,6 +104,7 @@ static int session_open(msg_store *base, msg_host *host, const char *queue,
   s->registry = settings->registry_enabled;
   s->sweeps = settings->dm_cleanup_orphans_on_startup;
   s->lean = strcmp(msg_settings_indexes(settings), "lean") == 0;
+  s->read_only = settings->read_only;
   s->check = msg_settings_implementation_check(settings)[0];
   *out = &s->base;
   return MSG_OK;

@@ -159,7 +159,6 @@ class Many(OwnServer):
         entries = self.admin.find("local", "oplog.rs", {"o.applyOps": {"$elemMatch": {
             "op": "u", "ns": self.database + ".msg"}}})
         self.assertEqual([len(entry["o"]["applyOps"]) for entry in entries], [40, 40])
-        self.assertNotIn("msg_leases", self.admin.collections(self.database))
 
     @support.fresh_database
     def test_a_batch_that_is_too_large_or_keeps_conflicting_is_marked_without_a_transaction(self):

@@ -6,6 +6,7 @@ import shutil
 import tempfile
 import unittest
 
+from batch_leases import write_lease
 from endings import RUNS, check_endings, keep_history
 from harness import HOUR_MS, Background, OwnServer, clock, main, mongod, support, until
 
@@ -102,7 +103,7 @@ class Rights(OwnServer):
 
     def allow_only_messages_and(self, *optional):
         actions = ["find", "insert", "update", "remove", "createIndex", "listIndexes"]
-        names = ["msg", "msg_lck", "msg_keys", "msg_leases", "msg_participants", *optional]
+        names = ["msg", "msg_lck", "msg_keys", "msg_participants", *optional]
         privileges = [{"resource": {"db": self.database, "collection": name}, "actions": actions} for name in names]
         self.admin.run(self.database, {"createRole": "narrow", "privileges": privileges, "roles": []})
         self.admin.run(self.database, {"updateUser": USER, "roles": ["narrow"]})
@@ -165,6 +166,33 @@ class Rights(OwnServer):
             self.assertIsNone(a.state(job))
         self.assertEqual(self.find(collection=RUNS), [])
         self.assertIn("not authorized", a.one("SELECT value FROM msg_doctor WHERE item = 'history'"))
+
+    def grant_on_leases(self, *actions):
+        leases = {"resource": {"db": self.database, "collection": "msg_leases"}, "actions": actions}
+        self.admin.run(self.database, {"grantPrivilegesToRole": "narrow", "privileges": [leases]})
+
+    def test_a_user_who_cannot_migrate_batch_leases_is_refused_until_the_rights_are_granted(self):
+        write_lease(self, ["done"], done=True, lease_ms=-1000)
+        write_lease(self, ["open"], lease_ms=-1000)
+        self.allow_only_messages_and()
+        a = self.open("a")
+        a.enqueue("mail")
+        for sql in "SELECT * FROM msg_claim('work')", "SELECT * FROM msg_topics":
+            error = self.assertFails("msg: AUTH", a.rows, sql)
+            self.assertIn("find and remove on the collection 'msg_leases'", error)
+        self.assertEqual(len(self.find({"sq.state": "claimed"})), 2)
+        self.grant_on_leases("find", "remove")
+        self.assertEqual([job["value"] for job in a.claims("work", wait_ms=20000)], ["open"])
+        self.assertEqual(self.find(collection="msg_leases"), [])
+
+    def test_a_batch_lease_without_jobs_does_not_stop_a_user_who_cannot_remove_it(self):
+        write_lease(self, ["done"], done=True)
+        self.admin.delete(self.database, "msg", {})
+        self.allow_only_messages_and()
+        self.grant_on_leases("find")
+        a = self.open("a")
+        job = a.enqueue("work")
+        self.assertEqual(a.claim("work")["id"], job)
 
     def test_a_poller_needs_no_more(self):
         a, b = self.open("a"), self.open("b", use_change_stream=False)

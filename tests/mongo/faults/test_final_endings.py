@@ -333,9 +333,18 @@ class Races(EndingsCase):
 
     def test_a_job_that_dies_between_the_read_and_the_write_stays_with_its_key(self):
         job, token = self.claimed(self.other, key="k")
-        self.update(job, {"$set": {"sq.lease": True}})  # A job of a batch lease is read before its removal.
-        db = self.before_the_write("delete", lambda: self.other.one(REJECT, job, token))
-        self.assertEqual((db.one("SELECT msg_cancel(?)", job), self.status(job)), (0, "dead"))
+        proxy = self.link()
+        # If the removal without a read finds nothing, the job is read and then deleted.
+        missed = proxy.refuse("findAndModify", {"ok": 1, "value": None}, limit=1)
+
+        def reject_first(command):
+            if command[:2] == ("delete", "msg"):
+                self.other.one(REJECT, job, token)
+            return False
+
+        proxy.refuse(reject_first, None)
+        self.assertEqual((self.db().one("SELECT msg_cancel(?)", job), self.status(job)), (0, "dead"))
+        self.assertEqual(len(missed.commands), 1)
         self.assertEqual(self.other.enqueue("t", key="k"), job)
 
     def test_a_job_that_java_is_running_can_be_cancelled(self):

@@ -5,6 +5,7 @@
 #include "base/mem.h"
 #include "store/mongo/admin/admin.h"
 #include "store/mongo/admin/count.h"
+#include "store/mongo/catalog/lease_migration.h"
 #include "store/mongo/catalog/place_catalog.h"
 #include "store/mongo/catalog/place_pipe.h"
 #include "store/mongo/catalog/place_topics.h"
@@ -70,16 +71,13 @@ static bson_t *lock_stage(const msg_mongo_session *s, const msg_mongo_locks *loc
     "$st"]}}});
 }
 
-/* This stage groups by key, state and the token of a batch lease. A message that may be in several
- * lanes gets a group of its own, so that it counts once. */
+/* This stage groups by key and state. A message that may be in several lanes gets a group of its
+ * own, so that it counts once. */
 static bson_t *first_group_stage(const bson_t *key) {
   return MSG_BSON({"$group": {
     "_id": {
       "k": Doc(key),
       "st": "$st",
-      "lease": {"$cond": [
-        {"$and": [{"$eq": ["$sq.state", "claimed"]}, "$sq.lease", {"$ne": ["$processed_by", []]}]},
-        "$sq.token", null]},
       "id": {"$cond": [
         {"$and": ["$lane", {"$ne": [{"$size": Take(array_or_empty("$recipients"))}, 1]}]},
         "$_id", null]}},
@@ -107,6 +105,9 @@ int msg_mongo_count_by(msg_mongo_session *s, msg_mongo_use *u, const msg_mongo_p
                        msg_mongo_row_fn row, void *arg, msg_err *err) {
   if (places->n == 0)
     return MSG_OK;
+  const int rc = msg_mongo_migrate_leases(s, u, err);
+  if (rc != MSG_OK)
+    return rc;
   msg_auto_bson *match = MSG_BSON({...Doc(filter)});
   msg_mongo_append_there(match);
   msg_auto_bson *apply_locks = locks && locks->n > 0 ? lock_stage(s, locks) : NULL;
@@ -114,10 +115,6 @@ int msg_mongo_count_by(msg_mongo_session *s, msg_mongo_use *u, const msg_mongo_p
     {"$addFields": {"st": Take(msg_mongo_state_expr())}},
     If(apply_locks) Doc(apply_locks),
     Take(first_group_stage(key)),
-    /* The jobs of a lease that is done have been acknowledged (lease.h). */
-    {"$lookup": {"from": Name(s->queue->names.leases), "localField": "_id.lease",
-                 "foreignField": "_id", "as": "lease"}},
-    {"$match": {"lease.done": {"$ne": true}}},
     {"$group": {"_id": "$_id.k", "oldest": {"$min": "$oldest"},
                 "claimed_since": {"$min": "$claimed_since"}, ...Take(sums_by_state())}},
     {"$sort": {"_id": 1}}]);

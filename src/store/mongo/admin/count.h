@@ -14,7 +14,7 @@ int msg_mongo_count_by(msg_mongo_session *s, msg_mongo_use *u, const msg_mongo_p
 /** Read the numbers of such a row. */
 void msg_mongo_count_read(const bson_t *doc, msg_count *out);
 /** Returns an expression for a message's state, as msg_mongo_message tells it, but without the
- *  locks and leases. The caller destroys it. */
+ *  locks. The caller destroys it. */
 bson_t *msg_mongo_state_expr(void);
 /** Lists the lanes without a live owner. The caller clears *out, also after a failure. */
 int msg_mongo_orphaned_lanes(msg_mongo_session *s, msg_mongo_use *u, msg_mongo_places *out);

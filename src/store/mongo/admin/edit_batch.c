@@ -10,6 +10,7 @@
 #include "store/mongo/admin/admin.h"
 #include "store/mongo/admin/update.h"
 #include "store/mongo/admin/update_content.h"
+#include "store/mongo/catalog/lease_migration.h"
 #include "store/mongo/catalog/place_where.h"
 #include "store/mongo/client/clock.h"
 #include "store/mongo/client/fail.h"
@@ -79,7 +80,7 @@ static int add_write(part *p, item *one, msg_mongo_target *t) {
   const bool is_locked = msg_mongo_locks_find(&p->locks, m);
   if (!msg_mongo_target_meets(t, is_locked ? MSG_STATE_CLAIMED : m->state, t->given->expect))
     return MSG_OK;
-  if (t->leased || msg_message_uses_sets(m) || (is_locked && t->given->content_fields))
+  if (msg_message_uses_sets(m) || (is_locked && t->given->content_fields))
     return MSG_MISUSE;
   const bool revives = t->given->makes_ready && m->state == MSG_STATE_DEAD;
   p->affected->revives |= revives;
@@ -279,8 +280,9 @@ int msg_mongo_edit_batch(msg_session *base, const msg_actor *actor, const msg_ed
   int rc = msg_mongo_take_bounded(s, common.what, &u, err);
   if (rc != MSG_OK)
     return rc;
-  rc = n == 1 ? msg_mongo_edit_one(s, &u, actor, edits, err)
-              : edit_many(s, &u, &common, edits, n, err);
+  if ((rc = msg_mongo_migrate_leases(s, &u, err)) == MSG_OK)
+    rc = n == 1 ? msg_mongo_edit_one(s, &u, actor, edits, err)
+                : edit_many(s, &u, &common, edits, n, err);
   msg_mongo_give(&u);
   return rc == MSG_NOTFOUND ? MSG_OK : msg_mongo_content_explain(s->store, &edits->update, rc, err);
 }

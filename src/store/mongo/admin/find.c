@@ -3,6 +3,7 @@
 #include "base/mem.h"
 #include "store/mongo/admin/admin.h"
 #include "store/mongo/admin/scan.h"
+#include "store/mongo/catalog/lease_migration.h"
 #include "store/mongo/catalog/place_where.h"
 #include "store/mongo/client/clock.h"
 #include "store/mongo/client/read.h"
@@ -121,6 +122,7 @@ static int read_own_claims(struct msg_mongo_find *f, msg_err *err) {
     rc = place ? msg_mongo_places_add(&scan->places, place, err) : MSG_NOTFOUND;
   }
   if (rc != MSG_OK || (rc = msg_mongo_take_for_call(f->s, "find", &scan->u, err)) != MSG_OK ||
+      (rc = msg_mongo_migrate_leases(f->s, &scan->u, err)) != MSG_OK ||
       (rc = msg_mongo_scan_query(scan, w, &(msg_mongo_part){0}, INT64_MAX, err)) != MSG_OK)
     goto done;
   size_t claimed = 0;
@@ -186,17 +188,12 @@ static int get_at(msg_mongo_session *at, msg_mongo_use *u, const msg_oid *id, ms
                   msg_err *err) {
   const bson_t *doc;
   int64_t now_ms = msg_mongo_now_ms(at->store);
-  msg_mongo_acked acked = {0};
-  bool gone = false;
   msg_auto_bson *filter = MSG_BSON({"_id": ObjectId(id)});
   msg_mongo_append_there(filter);
   mongoc_cursor_t *cursor = msg_mongo_cursor(u, at->names.messages, filter, NULL);
   int rc = msg_mongo_next(u, cursor, "get", &doc, err);
   if (rc == MSG_OK)
-    rc = msg_mongo_is_acked(at, u, &acked, doc, &gone, err);
-  if (rc == MSG_OK)
-    rc = gone ? MSG_NOTFOUND : msg_mongo_message(doc, now_ms, false, out, err);
-  msg_mongo_acked_clear(&acked);
+    rc = msg_mongo_message(doc, now_ms, false, out, err);
   mongoc_cursor_destroy(cursor);
   if (rc == MSG_OK && out->exclusive && out->state != MSG_STATE_CLAIMED) {
     msg_mongo_places place = {&at->place, 1, 1};
@@ -223,7 +220,8 @@ int msg_mongo_get(msg_session *base, const msg_oid *id, msg_message *out, msg_er
   int rc = msg_mongo_take_for_call(s, "get", &u, err);
   if (rc != MSG_OK)
     return rc;
-  rc = get_at(s, &u, id, out, err);
+  if ((rc = msg_mongo_migrate_leases(s, &u, err)) == MSG_OK)
+    rc = get_at(s, &u, id, out, err);
   msg_mongo_give(&u);
   return rc;
 }

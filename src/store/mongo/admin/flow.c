@@ -5,6 +5,7 @@
 #include <string.h>
 
 #include "store/mongo/admin/count.h"
+#include "store/mongo/catalog/lease_migration.h"
 #include "store/mongo/catalog/place_catalog.h"
 #include "store/mongo/catalog/place_pipe.h"
 #include "store/mongo/catalog/place_topics.h"
@@ -29,7 +30,7 @@ static int scope_open(scope *c, msg_session *base, const char *topic, msg_err *e
   *c = (scope){.filter = bson_new(), .s = (msg_mongo_session *)base};
   msg_mongo_seen_flush(c->s);
   int rc = msg_mongo_take_for_call(c->s, "count", &c->u, err);
-  if (rc == MSG_OK)
+  if (rc == MSG_OK && (rc = msg_mongo_migrate_leases(c->s, &c->u, err)) == MSG_OK)
     rc = msg_mongo_places_all(c->s, &c->u, &c->places, err);
   if (rc != MSG_OK || !topic)
     return rc;

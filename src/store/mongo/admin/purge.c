@@ -4,6 +4,7 @@
 #include "base/mem.h"
 #include "model/coerce.h"
 #include "store/mongo/admin/admin.h"
+#include "store/mongo/catalog/lease_migration.h"
 #include "store/mongo/catalog/place_catalog.h"
 #include "store/mongo/catalog/place_topics.h"
 #include "store/mongo/catalog/set_catalog.h"
@@ -14,7 +15,6 @@
 #include "store/mongo/format/query.h"
 #include "store/mongo/lifecycle/ending.h"
 #include "store/mongo/lifecycle/follow_up.h"
-#include "store/mongo/lifecycle/lease.h"
 #include "store/mongo/lifecycle/locks.h"
 
 /* ---- steps ---- */
@@ -71,24 +71,6 @@ static int write_in_steps(msg_mongo_session *s, msg_mongo_use *u, msg_mongo_endi
 
 /* ---- purge ---- */
 
-struct over {
-  const msg_texts *topics;
-  size_t from, n;
-  int64_t now_ms;
-};
-
-/* Leases that are over: what bears one afterwards was acked by it, and is only still to be
- * removed. */
-static int break_over(msg_mongo_session *s, msg_mongo_use *u, void *arg, msg_err *err) {
-  const struct over *w = arg;
-  msg_auto_bson *filter = bson_new();
-  bool plain;
-  msg_mongo_append_topics(filter, w->topics->at + w->from, w->n);
-  MSG_BSON_APPEND(filter, {"sq.until": {"$lte": Date(w->now_ms)}, "sq.state": "claimed",
-                           "sq.lease": true});
-  return msg_mongo_leases_break(s, u, "purge", filter, &plain, NULL, NULL, err);
-}
-
 /* Everything but what is claimed, by us or by a Java node's lock; or was acked. */
 static void append_purged(bson_t *filter, const msg_texts *topics, size_t from, size_t n,
                           const msg_mongo_locks *locks, int64_t now_ms) {
@@ -97,8 +79,7 @@ static void append_purged(bson_t *filter, const msg_texts *topics, size_t from, 
   msg_mongo_append_topics(filter, topics->at + from, n);
   MSG_BSON_APPEND(filter, {"$nor": [
     Doc(done),
-    {"sq.state": "claimed", "sq.until": {"$gt": Date(now_ms)}},
-    {"sq.state": "claimed", "sq.lease": true, "processed_by.0": {"$exists": true}}]});
+    {"sq.state": "claimed", "sq.until": {"$gt": Date(now_ms)}}]});
   msg_mongo_append_unlocked(filter, locks);
 }
 
@@ -110,10 +91,6 @@ static int purge(msg_mongo_session *s, msg_mongo_use *u, const msg_actor *actor,
   int rc = msg_mongo_locks_read(u, &place, NULL, now_ms, &locks, err);
   for (size_t i = 0; rc == MSG_OK && i < topics->n; i += MSG_MONGO_TOPICS_MAX) {
     size_t n = topics->n - i < MSG_MONGO_TOPICS_MAX ? topics->n - i : MSG_MONGO_TOPICS_MAX;
-    struct over over = {topics, i, n, now_ms};
-    rc = msg_mongo_alone(s, u, break_over, &over, err);
-    if (rc != MSG_OK)
-      break;
     bson_t filter = BSON_INITIALIZER;
     append_purged(&filter, topics, i, n, &locks, now_ms);
     msg_mongo_ending ending = {"purge", &filter, .error = MSG_RUN_PURGED};
@@ -199,8 +176,8 @@ static int run(msg_session *base, const msg_actor *actor, const char *what,
   int rc = msg_mongo_take_for_call(s, what, &u, err);
   if (rc != MSG_OK)
     return rc;
-  rc = msg_mongo_sets_detect(s, &u, err);
-  if (rc == MSG_OK)
+  rc = msg_mongo_migrate_leases(s, &u, err);
+  if (rc == MSG_OK && (rc = msg_mongo_sets_detect(s, &u, err)) == MSG_OK)
     rc = msg_mongo_everywhere(s, &u, act_at, &w, err);
   (void)msg_mongo_follow_up(s, &u, &w.affected, NULL);
   msg_mongo_give(&u);

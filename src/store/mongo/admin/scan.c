@@ -7,6 +7,7 @@
 #include "base/sort.h"
 #include "store/mongo/admin/count.h"
 #include "store/mongo/admin/find_browse.h"
+#include "store/mongo/catalog/lease_migration.h"
 #include "store/mongo/catalog/place_catalog.h"
 #include "store/mongo/catalog/place_pipe.h"
 #include "store/mongo/catalog/set_catalog.h"
@@ -109,7 +110,7 @@ int msg_mongo_scan_begin(msg_mongo_scan *scan, msg_mongo_session *s, const msg_f
     uses_deliver_at = uses_deliver_at || f->terms[i].field == MSG_FIELD_DELIVER_AT;
   msg_mongo_seen_flush(s);
   int rc = msg_mongo_take_for_call(s, "find", &scan->u, err);
-  if (rc == MSG_OK)
+  if (rc == MSG_OK && (rc = msg_mongo_migrate_leases(s, &scan->u, err)) == MSG_OK)
     rc = places_of(s, &scan->u, f, &scan->places, err);
   if (rc == MSG_OK && uses_deliver_at)
     rc = msg_mongo_sets_detect(s, &scan->u, err);
@@ -166,7 +167,6 @@ void msg_mongo_scan_end(msg_mongo_scan *scan) {
   msg_mongo_give(&scan->u);
   msg_mongo_places_clear(&scan->places);
   msg_mongo_locks_clear(&scan->locks);
-  msg_mongo_acked_clear(&scan->acked);
   bson_destroy(scan->search);
   scan->search = NULL;
 }
@@ -302,18 +302,13 @@ int msg_mongo_scan_rest(msg_mongo_scan *scan, const msg_filter *f, const msg_mon
 int msg_mongo_scan_next(msg_mongo_scan *scan, const msg_filter *f, msg_message *out, msg_err *err) {
   const bson_t *doc;
   while (scan->rows.cursor && scan->read < scan->most) {
-    bool acked = false;
     int rc = msg_mongo_rows_next(&scan->rows, &scan->u, "find", &doc, err);
     if (rc != MSG_OK)
       return rc;
     msg_mongo_get_oid(doc, "_id", &scan->last);
     if (++scan->read < BATCH_MAX && !f->id_count)
       mongoc_cursor_set_batch_size(scan->rows.cursor, (uint32_t)next_batch(scan));
-    rc = msg_mongo_is_acked(scan->s, &scan->u, &scan->acked, doc, &acked, err);
-    if (acked)
-      continue;
-    if (rc == MSG_OK)
-      rc = msg_mongo_message(doc, scan->now_ms, f->bare, out, err);
+    rc = msg_mongo_message(doc, scan->now_ms, f->bare, out, err);
     if (rc == MSG_CORRUPT) {
       msg_mongo_quarantine_foreign_id(scan->s->store);
       continue;

@@ -9,7 +9,6 @@
 
 #include "model/filter.h"
 #include "store/mongo/catalog/place_merge.h"
-#include "store/mongo/lifecycle/lease_acked.h"
 #include "store/mongo/lifecycle/locks.h"
 
 enum { MSG_MONGO_FIRST_BATCH = 101 };
@@ -20,7 +19,6 @@ typedef struct msg_mongo_scan {
   int64_t now_ms;
   msg_mongo_places places;
   msg_mongo_locks locks; /* These are the locks of Java nodes. */
-  msg_mongo_acked acked;
   msg_mongo_rows rows;
   bson_t *search;     /* Unless this is NULL, each query has this filter of search_query.h. */
   msg_oid last;       /* This is the id of the last document that was read. */

@@ -7,6 +7,7 @@
 #include "store/in_transit.h"
 #include "store/mongo/admin/admin.h"
 #include "store/mongo/admin/update_content.h"
+#include "store/mongo/catalog/lease_migration.h"
 #include "store/mongo/catalog/place_where.h"
 #include "store/mongo/client/clock.h"
 #include "store/mongo/client/read.h"
@@ -14,8 +15,6 @@
 #include "store/mongo/format/query.h"
 #include "store/mongo/lifecycle/ending.h"
 #include "store/mongo/lifecycle/follow_up.h"
-#include "store/mongo/lifecycle/lease.h"
-#include "store/mongo/lifecycle/lease_acked.h"
 #include "store/mongo/lifecycle/locks.h"
 #include "store/mongo/lifecycle/sweep.h"
 #include "store/mongo/lifecycle/timers.h"
@@ -26,17 +25,10 @@
 int msg_mongo_target_read(void *arg, const bson_t *doc, msg_err *err) {
   msg_mongo_target *w = arg;
   const char *state = msg_mongo_get_text(doc, "sq.state");
-  msg_mongo_acked acked = {0};
-  bool gone;
-  int rc = msg_mongo_is_acked(w->s, w->u, &acked, doc, &gone, err);
-  msg_mongo_acked_clear(&acked);
-  if (rc != MSG_OK || gone)
-    return rc;
   snprintf(w->state, sizeof w->state, "%s", state ? state : "");
-  w->leased = msg_mongo_get_int(doc, "sq.lease", 0) != 0;
   w->waits = bson_has_field(doc, "sq.deliver_at");
   w->read_ms = msg_mongo_now_ms(w->s->store);
-  rc = msg_mongo_message(doc, w->read_ms, true, &w->m, err);
+  const int rc = msg_mongo_message(doc, w->read_ms, true, &w->m, err);
   if (rc == MSG_OK && msg_message_uses_sets(&w->m))
     w->s->queue->uses_sets = true;
   w->there = rc == MSG_OK;
@@ -210,50 +202,23 @@ bson_t *msg_mongo_target_change(const msg_mongo_target *w) {
                    If(min_delete_at_ms) Take(extend_life_stage(w, min_delete_at_ms))]);
 }
 
-/* ---- leases ---- */
-
-struct breaking {
-  const msg_oid *id;
-  msg_texts done; /* its lease's token, if that is done */
-};
-
-static int break_in(msg_mongo_session *s, msg_mongo_use *u, void *arg, msg_err *err) {
-  struct breaking *w = arg;
-  msg_auto_bson *filter = MSG_BSON({"_id": ObjectId(w->id), "sq.state": "claimed"});
-  bool plain;
-  msg_texts_clear(&w->done);
-  return msg_mongo_leases_break(s, u, "change", filter, &plain, &w->done, NULL, err);
-}
-
-/* Nobody acks it with its lease any more; or *done that way. */
-static int break_lease(msg_mongo_session *s, msg_mongo_use *u, const msg_oid *id, bool *done,
-                       msg_err *err) {
-  struct breaking w = {.id = id};
-  int rc = msg_mongo_alone(s, u, break_in, &w, err);
-  *done = w.done.n > 0;
-  msg_texts_clear(&w.done);
-  return rc;
-}
-
 /* ---- the change ---- */
 
-/* Only as it was read. What has a life is of no lease. */
+/* Only as it was read. */
 static bson_t *guard_of(const msg_mongo_target *w) {
-  bson_t *filter = MSG_BSON({"_id": ObjectId(w->id),
-                             If(w->m.wait_for) "sq.deliver_at": {"$exists": Bool(w->waits)},
-                             If(w->update.has_ttl) "sq.lease": {"$ne": true},
-                             ...Doc(w->unchanged)});
+  bson_t *filter =
+      MSG_BSON({"_id": ObjectId(w->id),
+                If(w->m.wait_for) "sq.deliver_at": {"$exists": Bool(w->waits)},
+                ...Doc(w->unchanged)});
   append_as_read(w, filter);
   return filter;
 }
 
 static int change(msg_mongo_target *w, int64_t *matched, msg_err *err) {
   msg_auto_bson *filter = guard_of(w), *how = msg_mongo_target_change(w);
-  bool done;
   *matched = !how;
-  int rc = w->leased && w->update.has_ttl ? break_lease(w->s, w->u, w->id, &done, err) : MSG_OK;
-  if (rc != MSG_OK || !how)
-    return rc;
+  if (!how)
+    return MSG_OK;
   return msg_mongo_update(w->u, w->s->names.messages, "update", filter, how, matched, err);
 }
 
@@ -324,7 +289,7 @@ struct removing {
 static bson_t *removable(const msg_oid *id) {
   bson_t *filter = MSG_BSON({"_id": ObjectId(id)});
   msg_mongo_append_there(filter);
-  return MSG_BSON_APPEND(filter, {"sq.lease": {"$ne": true}});
+  return filter;
 }
 
 /* A cancellation must succeed however often workers claim the job, so it tests only that the job
@@ -403,21 +368,18 @@ static int remove_unread_work(msg_mongo_session *s, msg_mongo_use *u, void *arg,
 static int try_remove(struct removing *w, bool *again, msg_err *err) {
   msg_mongo_target *read = &w->read;
   const msg_message *m = &read->m;
-  bool acked = false;
   *again = false;
   int rc = read_it(read, w->expect, err);
   if (rc != MSG_OK)
     return rc;
   rc = note_followers(w, err);
-  if (rc == MSG_OK && read->leased)
-    rc = break_lease(read->s, read->u, read->id, &acked, err);
-  if (rc == MSG_OK && !acked) {
+  if (rc == MSG_OK) {
     rc = m->exclusive ? msg_mongo_write_atomically(read->s, read->u, "delete", remove_work, w, err)
                       : msg_mongo_alone(read->s, read->u, remove_work, w, err);
     *again = rc == MSG_NOTFOUND;
   }
   msg_mongo_target_clear(read);
-  return rc == MSG_OK && acked ? MSG_NOTFOUND : rc;
+  return rc;
 }
 
 static int remove_at(msg_mongo_session *s, msg_mongo_use *u, void *arg, msg_err *err) {
@@ -428,7 +390,7 @@ static int remove_at(msg_mongo_session *s, msg_mongo_use *u, void *arg, msg_err 
   if ((w.expect.is_job || !msg_expect_admits(w.expect, MSG_STATE_READY)) && !s->store->sharded &&
       !s->store->plain)
     rc = msg_mongo_write_atomically(s, u, "delete", remove_unread_work, &w, err);
-  /* Only a read tells a job that is gone from one that has a batch lease or a Java node's lock. */
+  /* Only a read tells a job that is gone from one that has a Java node's lock. */
   bool again = rc == MSG_NOTFOUND;
   for (int i = 0; i < TRIES && again; i++)
     rc = try_remove(&w, &again, err);
@@ -455,7 +417,8 @@ static int take_and_edit(msg_session *base, const msg_actor *actor, msg_edit edi
   int rc = msg_mongo_take_bounded(s, edit.removes ? "delete" : "update", &u, err);
   if (rc != MSG_OK)
     return rc;
-  rc = msg_mongo_edit_one(s, &u, actor, &edit, err);
+  if ((rc = msg_mongo_migrate_leases(s, &u, err)) == MSG_OK)
+    rc = msg_mongo_edit_one(s, &u, actor, &edit, err);
   msg_mongo_give(&u);
   return rc;
 }

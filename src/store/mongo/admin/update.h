@@ -16,12 +16,12 @@ typedef struct msg_mongo_target {
   msg_oid edit;      /* New content is marked with this id, so that a lost reply does no harm. */
   bool has_content;  /* The document has that mark already. */
   int64_t read_ms;   /* The message had its state at this time of the server. */
-  bool there, leased;
+  bool there;
   bool waits;     /* Its real timestamp is in sq.deliver_at. It may have died waiting. */
   char state[16]; /* This is sq.state, or "" if there is none. */
 } msg_mongo_target;
 
-/** This msg_mongo_row_fn fills in a target whose `s` and `u` are set. */
+/** This msg_mongo_row_fn fills in a target whose `s` is set. */
 int msg_mongo_target_read(void *target, const bson_t *doc, msg_err *err);
 void msg_mongo_target_clear(msg_mongo_target *t);
 /** Tells whether the message meets the expectation, if it is in this state. */

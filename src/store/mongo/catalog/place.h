@@ -29,7 +29,6 @@ typedef struct msg_mongo_place {
   bool unnamed;          /* a message with `name` alone was met */
   int64_t locked_at_ms;  /* a lock of a Java node was met, monotonic; 0 never */
   msg_mongo_ids skipped; /* Sorted ids of documents that cannot be updated. */
-  bool leased;           /* a lease of anybody's was met */
   bool admitted;         /* of a topic's: who shares it was looked up */
   msg_texts topics;      /* of a topic's: those met in it */
   /* Each of the following belongs to one module, which creates it at first use. */

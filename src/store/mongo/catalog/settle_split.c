@@ -1,6 +1,7 @@
 #include "store/mongo/catalog/settle_split.h"
 
 #include "base/mem.h"
+#include "store/mongo/catalog/lease_migration.h"
 
 /* If the collection has `all` the messages, no id needs to be looked up. */
 static int add_piece(msg_mongo_split *out, const msg_unit *unit, const msg_mongo_spot *spot,
@@ -28,9 +29,11 @@ int msg_mongo_split_unit(const msg_mongo_session *s, msg_mongo_use *u, const msg
   *out = (msg_mongo_split){0};
   if (unit->settle_count == 0)
     return MSG_OK;
+  int rc = msg_mongo_migrate_leases(s, u, err);
+  if (rc != MSG_OK)
+    return rc;
   msg_mongo_ids ids = {0};
   msg_mongo_spots spots = {0};
-  int rc = MSG_OK;
   for (size_t i = 0; i < unit->settle_count; i++)
     for (size_t k = 0; rc == MSG_OK && k < unit->settles[i].n; k++)
       rc = msg_mongo_ids_add(&ids, &unit->settles[i].items[k].id);

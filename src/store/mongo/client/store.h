@@ -48,6 +48,7 @@ typedef struct msg_mongo_queue {
   atomic_bool writes_signals;         /* The user has proved the right to store signals. */
   atomic_bool changes_records;        /* A commit has proved that the user may write records. */
   atomic_bool reads_receipts;         /* A probe has proved that the user may read the receipts. */
+  atomic_bool leases_migrated;        /* msg_mongo_migrate_leases has succeeded. */
   atomic_bool uses_steps;             /* This process has written or read a step. */
   _Atomic int64_t large_jobs_until_ms; /* Until this monotonic time, runs are taken to be large. */
   _Atomic int64_t group_check_due_ms;  /* Monotonic: when a grouped event's check asks again. */
@@ -156,6 +157,7 @@ typedef struct msg_mongo_session {
   int64_t update_ms;     /* registry_update_interval_s */
   bool registry, sweeps; /* registry_enabled; and dm_cleanup_orphans_on_startup */
   bool lean;             /* only the indexes that we need */
+  bool read_only;        /* The session must not migrate stored data. */
   char check;            /* implementation_check: 'w', 't', 'i' */
   /* the owner's */
   bool has_checked_layout; /* msg_mongo_check_layout has succeeded. */

@@ -3,9 +3,8 @@
  * they hold. Who waits long for the server has them ended sooner, by the store's thread.
  *
  * A transaction is ended if its connection is gone, or if it has run no command for
- * MSG_MONGO_SILENT_MS. An upload is silent too, and releases up to 0.6.0 add up all pauses.
- * A "long" transaction therefore has an application name that those releases do not know, and is
- * ended only if its connection is gone. */
+ * MSG_MONGO_SILENT_MS. An upload is silent too. A "long" transaction therefore has an application
+ * name of its own, and is ended only if its connection is gone. */
 #ifndef MSG_MONGO_TRANSACTION_LEFTOVERS_H
 #define MSG_MONGO_TRANSACTION_LEFTOVERS_H
 

@@ -13,6 +13,7 @@
 #include "base/mem.h"
 #include "model/unknown_task.h"
 #include "store/mongo/catalog/indexes.h"
+#include "store/mongo/catalog/lease_migration.h"
 #include "store/mongo/catalog/place_catalog.h"
 #include "store/mongo/catalog/place_topics.h"
 #include "store/mongo/catalog/place_where.h"
@@ -401,7 +402,8 @@ int msg_mongo_claiming_run(msg_session *base, msg_mongo_claiming *c, const char 
   int rc = msg_mongo_take_bounded(s, what, &u, err);
   if (rc != MSG_OK)
     return rc;
-  rc = work(s, c, arg, err);
+  if ((rc = msg_mongo_migrate_leases(s, &u, err)) == MSG_OK)
+    rc = work(s, c, arg, err);
   if (rc != MSG_OK && has_lost(c, err)) {
     claiming_clear(c);
     rc = work(s, c, arg, err);

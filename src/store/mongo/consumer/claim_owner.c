@@ -186,8 +186,7 @@ static int step_back(msg_mongo_claiming *c, const msg_mongo_ids *ids, msg_err *e
                                            "cond": {"$ne": ["$$this", Literal(c->actor->node)]}}},
               "delete_at": {"$ifNull": ["$sq.life", "$delete_at"]},
               "sq.attempts": {"$subtract": ["$sq.attempts", 1]}}},
-    {"$unset": ["sq.state", "sq.token", "sq.owner", "sq.since", "sq.until", "sq.life",
-                "sq.lease"]}]);
+    {"$unset": ["sq.state", "sq.token", "sq.owner", "sq.since", "sq.until", "sq.life"]}]);
   return msg_mongo_update(c->u, c->s->names.messages, "claim", filter, change, NULL, err);
 }
 

@@ -100,7 +100,7 @@ static int run_update(batch *b, update x, msg_err *err) {
 
 static int extend_unswept(batch *b, msg_err *err) {
   msg_auto_bson *condition = MSG_BSON({
-    "sq.state": "claimed", "sq.lease": {"$ne": true},
+    "sq.state": "claimed",
     /* A job whose lifetime has ended during its claim counts as cancelled from the lease's end. */
     "$expr": {"$gt": [{"$ifNull": ["$sq.life", Date(MSG_TIME_MAX_MS)]}, Now(0)]}});
   msg_auto_bson *change = msg_mongo_change_extend(b->mark, &(msg_settle){.lease_ms = b->lease_ms});
@@ -121,7 +121,7 @@ static int skip_java_locks(batch *b, msg_err *err) {
   return rc;
 }
 
-/* All versions change sq.mark when they end a later claim, and remove sq.attempts in a redrive. */
+/* The end of a later claim changes sq.mark, and a redrive removes sq.attempts. */
 static int take_back(batch *b, msg_err *err) {
   msg_auto_bson *condition = MSG_BSON({
     "sq.attempts": {"$gt": 0}, "sq.state": null, "processed_by": [],

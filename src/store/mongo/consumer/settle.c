@@ -3,9 +3,8 @@
  * A direct call is handled as a unit with one settlement. Both take the same steps:
  *   1. The items are divided by collection (settle_split.h), and then by token.
  *   2. A bulk write changes the jobs whose claims still hold.
- *   3. If some jobs have not matched, their batch leases are broken and the write is repeated.
- *   4. A direct call finds out which items are done. A unit holds as a whole, or fails.
- *   5. The follow-up lets groups and sets go on.
+ *   3. A direct call finds out which items are done. A unit holds as a whole, or fails.
+ *   4. The follow-up lets groups and sets go on.
  *
  * Nothing is deleted here. Each write leaves a mark in its jobs, by which a repeated call finds
  * them. That call leaves them alone, because they may have another claim by then. */
@@ -25,7 +24,6 @@
 #include "store/mongo/format/query.h"
 #include "store/mongo/lifecycle/ending.h"
 #include "store/mongo/lifecycle/follow_up.h"
-#include "store/mongo/lifecycle/lease.h"
 #include "store/mongo/lifecycle/locks.h"
 #include "store/mongo/lifecycle/timers.h"
 #include "store/mongo/lifecycle/transaction.h"
@@ -62,7 +60,6 @@ typedef struct batch {
   size_t count;
   msg_mongo_ids jobs; /* These are the ids of all the claims. The list is borrowed. */
   int64_t matched;
-  bool has_unleased; /* Some of the jobs are claimed, and have no batch lease any more. */
 } batch;
 
 /* --- the write ------------------------------------------------------------------------------- */
@@ -76,8 +73,7 @@ static bson_t *filter_of(const claim *c, bool ignores_lease) {
   return MSG_BSON({"_id": {"$in": ObjectIds(c->ids, c->n)}, "sq.state": "claimed",
                    If(c->token) "sq.token": Text(c->token),
                    If(!c->token && !frees(c)) "sq.owner": Text(c->settle->node),
-                   If(!ignores_lease && !frees(c)) "$expr": {"$gt": ["$sq.until", Now(0)]},
-                   "sq.lease": {"$ne": true}});
+                   If(!ignores_lease && !frees(c)) "$expr": {"$gt": ["$sq.until", Now(0)]}});
 }
 
 static bson_t *change_of(const struct msg_unit_settle *settle, const char *mark) {
@@ -126,25 +122,6 @@ static int write_claims(msg_mongo_session *s, msg_mongo_use *u, batch *b, msg_er
   return keeps_history(b->w)
              ? msg_mongo_end_each(s, u, b->endings, b->count, &b->matched, err)
              : msg_mongo_write_batch(s, u, b->w->what, b->jobs.n, end_claims, b, err);
-}
-
-static int break_leases(msg_mongo_session *s, msg_mongo_use *u, void *arg, msg_err *err) {
-  batch *b = arg;
-  return msg_mongo_leases_break_ids(s, u, b->w->what, b->jobs.at, b->jobs.n, &b->has_unleased, err);
-}
-
-static int write_batch(msg_mongo_session *s, msg_mongo_use *u, batch *b, msg_err *err) {
-  int rc = write_claims(s, u, b, err);
-  if (rc != MSG_OK || b->matched >= (int64_t)b->jobs.n)
-    return rc;
-  rc = b->w->caller ? msg_mongo_alone(s, u, break_leases, b, err) : break_leases(s, u, b, err);
-  if (rc != MSG_OK || !b->has_unleased)
-    return rc;
-  /* A direct call may extend, and its jobs then match twice. A job of a unit matches only once. */
-  const int64_t before = b->w->caller ? 0 : b->matched;
-  rc = write_claims(s, u, b, err);
-  b->matched += before;
-  return rc;
 }
 
 /* --- the locks of Java nodes ----------------------------------------------------------------- */
@@ -294,7 +271,7 @@ static int settle_batch(msg_mongo_session *s, msg_mongo_use *u, const settling *
     e->change = i > 0 && w->caller ? bson_copy(e[-1].change) : change_of(c->settle, e->mark);
     b.jobs.n += c->n;
   }
-  int rc = write_batch(s, u, &b, err);
+  int rc = write_claims(s, u, &b, err);
   if (rc == MSG_OK && w->caller)
     rc = report_items(s, u, &b, err);
   else if (rc == MSG_OK && b.matched < (int64_t)b.jobs.n && !frees(claims))

@@ -8,7 +8,7 @@
 /* --- parts that several changes share -------------------------------------------------------- */
 
 static bson_t *claim_fields(void) {
-  return MSG_BSON(["sq.token", "sq.owner", "sq.since", "sq.life", "sq.lease", "sq.limit"]);
+  return MSG_BSON(["sq.token", "sq.owner", "sq.since", "sq.life", "sq.limit"]);
 }
 
 /* These fields let a message with a delete_at outlive its lease. sq.life keeps the old time. */
@@ -73,7 +73,6 @@ bson_t *msg_mongo_change_claim(const char *node, const char *token, int64_t leas
               "sq": {"$mergeObjects": ["$sq", {
                 "state": "claimed", "token": Name(token), "owner": Literal(node),
                 "limit": Long(max_attempts), "since": Now(0), "until": Now(lease_ms),
-                "lease": "$$REMOVE",
                 "attempts": {"$add": [{"$ifNull": ["$sq.attempts", 0]}, 1]}}]}}},
     If(mortal) {"$set": Take(mortal ? outlive(lease_ms) : NULL)}]);
 }

@@ -5,7 +5,7 @@
  *   sq.state     "delayed", "claimed", "blocked" (behind its group's head), "done", "dead"
  *   sq.token, owner, since, until   the claim; until is also the end of a delay
  *   sq.retry     the mark of the last msg_retry, which tells its dead letter from a rejection
- *   sq.limit     the max_attempts under which the claim was made; version 0.1.0 writes none
+ *   sq.limit     the max_attempts under which the claim was made; version 0.1.0 wrote none
  *   sq.attempts, reason, key, group
  *   sq.head      true: the one of its group that may be claimed
  *   sq.yields    true: a head that older ones came back to; once free it is a follower
@@ -19,7 +19,7 @@
  *   sq.to        recipients of a delayed broadcast or direct (null: everybody)
  *   sq.life      delete_at before a claim moved it
  *   sq.type      of a value that is no text: "integer", "real", "blob", "json", "bytes"
- *   sq.lease     true: claimed by a lease, whose document may say that it is done (lease.h)
+ *   sq.lease     true: left by version 0.1.0; only catalog/lease_migration.h reads it
  *   sq.mark      the call that changed it last
  *   sq.at        when it was done
  *   sq.progress, progress_token   the last progress as JSON text, and the claim that reported it
@@ -33,7 +33,7 @@
  * A delayed message that is not exclusive has such a recipient, too.
  *
  * A job that waits for a set is delayed until MSG_TIME_MAX_MS, which is also its `timestamp`. So
- * the claims, sweeps and group promotions of versions that know no sets leave it waiting. */
+ * the claims, sweeps and group promotions leave it waiting without knowing of sets. */
 #ifndef MSG_MONGO_DOCUMENT_H
 #define MSG_MONGO_DOCUMENT_H
 

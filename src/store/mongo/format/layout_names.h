@@ -20,7 +20,7 @@ typedef struct msg_mongo_names {
   char participants[MSG_MONGO_NAME_MAX]; /* <messages>_participants */
   char keys[MSG_MONGO_NAME_MAX];         /* <messages>_keys: de-duplication, ours */
   char listeners[MSG_MONGO_NAME_MAX];    /* <messages>_listeners: ours */
-  char leases[MSG_MONGO_NAME_MAX];       /* <messages>_leases: ours, lease.h */
+  char leases[MSG_MONGO_NAME_MAX];       /* <messages>_leases: catalog/lease_migration.h */
 } msg_mongo_names;
 
 /** Names for a queue.

@@ -44,11 +44,6 @@ void msg_mongo_append_ids(bson_t *doc, const char *key, const char *op, const ms
   MSG_BSON_APPEND(doc, {Name(key): {Name(op): ObjectIds(ids, n)}});
 }
 
-void msg_mongo_append_texts(bson_t *doc, const char *key, const char *op, char *const *texts,
-                            size_t n, bool null) {
-  MSG_BSON_APPEND(doc, {Name(key): {Name(op): [...Texts(texts, n), If(null) null]}});
-}
-
 /* The server turns such an expression into a range of an index. Without memory it matches all. */
 static void append_prefix(bson_t *array, const char *starred) {
   msg_str regex = MSG_STR_INIT;

@@ -29,10 +29,8 @@ bson_t *msg_mongo_join(const char *op, bson_t *a, bson_t *b);
 /** key: {op: [ids]}, op "$in" or "$nin". */
 void msg_mongo_append_ids(bson_t *doc, const char *key, const char *op, const msg_oid *ids,
                           size_t n);
-/** key: {op: [texts]}. `null`: and null, which means missing, too. */
-void msg_mongo_append_texts(bson_t *doc, const char *key, const char *op, char *const *texts,
-                            size_t n, bool null);
-/** key: {$in: [...]} for the names and prefixes of msg_pattern_cover. `null` is as above. */
+/** key: {$in: [...]} for the names and prefixes of msg_pattern_cover. With `null`, it also matches
+ *  a field that is null or missing. */
 void msg_mongo_append_cover(bson_t *doc, const char *key, const msg_texts *cover, bool null);
 /** Not expired at `now_ms`: delete_at: {$not: {$lte: now}}. */
 void msg_mongo_append_alive(bson_t *doc, int64_t now_ms);

@@ -9,14 +9,11 @@
 #include "store/mongo/format/query.h"
 #include "store/mongo/lifecycle/deadline.h"
 #include "store/mongo/lifecycle/group.h"
-#include "store/mongo/lifecycle/lease_acked.h"
 
 #define LOOK 100
 
 struct soonest {
   msg_mongo_session *s; /* where it looks */
-  msg_mongo_use *u;
-  msg_mongo_acked acked;
   int64_t at_ms, now_ms;
   int64_t last_ms; /* of those that do not count */
   int rows;
@@ -30,17 +27,16 @@ static bool is_done(const bson_t *doc) {
 
 static int note_until(void *arg, const bson_t *doc, msg_err *err) {
   struct soonest *w = arg;
-  bool acked;
-  int rc = msg_mongo_is_acked(w->s, w->u, &w->acked, doc, &acked, err);
+  (void)err;
   w->rows++;
   w->last_ms = msg_mongo_get_int(doc, "sq.until", MSG_NEVER);
   if (w->last_ms == MSG_TIME_MAX_MS && w->s->store->replicated) { /* The job waits for a set. */
     w->s->queue->uses_sets = true;
     w->last_ms = MSG_NEVER;
   }
-  if (w->last_ms < w->at_ms && !is_done(doc) && !acked)
+  if (w->last_ms < w->at_ms && !is_done(doc))
     w->at_ms = w->last_ms;
-  return rc;
+  return MSG_OK;
 }
 
 static int note_life(void *arg, const bson_t *doc, msg_err *err) {
@@ -60,7 +56,6 @@ static int note_life(void *arg, const bson_t *doc, msg_err *err) {
 static int look_for(msg_mongo_session *s, msg_mongo_use *u, const bson_t *filter,
                     const bson_t *opts, msg_mongo_row_fn note, struct soonest *w, msg_err *err) {
   w->s = s;
-  w->u = u;
   int rc = msg_mongo_each(u, s->names.messages, "look for a deadline", filter, opts, note, w, err);
   if (w->rows == LOOK && w->last_ms < w->at_ms)
     w->at_ms = w->last_ms;
@@ -72,8 +67,7 @@ static int first_until(msg_mongo_session *s, msg_mongo_use *u, struct soonest *w
   msg_auto_bson *filter = MSG_BSON({"sq.until": {"$gt": Date(0)}});
   msg_auto_bson *opts = MSG_BSON({
     "sort": {"sq.until": 1}, "limit": Long(LOOK),
-    "projection": {"sq.until": 1, "sq.state": 1, "sq.group": 1, "sq.lease": 1, "sq.token": 1,
-                   "processed_by": 1}});
+    "projection": {"sq.until": 1, "sq.state": 1, "sq.group": 1}});
   return look_for(s, u, filter, opts, note_until, w, err);
 }
 
@@ -105,7 +99,6 @@ static int first(msg_mongo_session *s, const bson_t *due, msg_mongo_at_fn look, 
   rc = due ? msg_mongo_wherever(s, &u, due, look, &w, err)
            : msg_mongo_everywhere(s, &u, look, &w, err);
   msg_mongo_give(&u);
-  msg_mongo_acked_clear(&w.acked);
   if (rc == MSG_OK)
     *at_ms = w.at_ms == MSG_NEVER ? MSG_NEVER : w.at_ms - msg_mongo_clock_offset_ms(s->store);
   return rc;

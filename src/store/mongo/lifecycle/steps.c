@@ -23,8 +23,7 @@ enum {
 
 /* --- documents ----------------------------------------------------------------------------- */
 
-/* This follows the job's id in a key. Versions without signals sweep both kinds of documents, but
- * list only those with a token. */
+/* This follows the job's id in a key, and keeps a signal apart from a step of the same name. */
 static char separator(bool is_signal) {
   return is_signal ? ':' : '/';
 }

@@ -4,6 +4,7 @@
 
 #include "base/clock.h"
 #include "base/mem.h"
+#include "store/mongo/catalog/lease_migration.h"
 #include "store/mongo/catalog/place.h"
 #include "store/mongo/catalog/place_topics.h"
 #include "store/mongo/client/clock.h"
@@ -17,7 +18,6 @@
 #include "store/mongo/lifecycle/finished.h"
 #include "store/mongo/lifecycle/follow_up.h"
 #include "store/mongo/lifecycle/group.h"
-#include "store/mongo/lifecycle/lease.h"
 #include "store/mongo/lifecycle/skipped.h"
 #include "store/mongo/lifecycle/sweep.h"
 #include "store/mongo/lifecycle/sweep_apart.h"
@@ -26,7 +26,6 @@
 #define PAUSE_MS  50
 #define IDLE_MS   1000 /* A sweep that finds nothing is followed by at most this pause. */
 #define PASS_MS   500  /* between looks for heads that Java nodes took, and ... */
-#define TIDY_MS   1000 /* for documents of leases; */
 #define REPAIR_MS 3000 /* for groups without head; */
 #define ORPHAN_MS 1000 /* A process that blocks a removal for this long may have died. */
 #define SHARE     20   /* at most one part of so many of the time */
@@ -41,9 +40,6 @@ struct due {
   msg_mongo_ids done;          /* settled long enough ago: go */
   msg_mongo_ids recent;        /* settled just now: stay a moment */
   msg_mongo_ids settled;       /* heads that died or yielded: their group needs another */
-  msg_mongo_ids leased;        /* claimed by a lease */
-  msg_texts acked;             /* tokens of leases that are done, */
-  msg_texts just_acked;        /* of which these not long ago */
   msg_mongo_documents expired; /* The envelopes of `over`, for the counters. */
   msg_mongo_affected affected;
   int64_t now_ms;
@@ -59,9 +55,6 @@ static void due_clear(struct due *d) {
   msg_mongo_ids_clear(&d->done);
   msg_mongo_ids_clear(&d->recent);
   msg_mongo_ids_clear(&d->settled);
-  msg_mongo_ids_clear(&d->leased);
-  msg_texts_clear(&d->acked);
-  msg_texts_clear(&d->just_acked);
   msg_mongo_groups_clear(&d->affected.groups);
 }
 
@@ -92,8 +85,6 @@ static int note(void *arg, const bson_t *doc, msg_err *err) {
       msg_mongo_get_int(doc, "sq.life", MSG_NEVER) <= d->now_ms)
     d->head_expires = true;
   d->ends_claims |= strcmp(state, "claimed") == 0;
-  if (strcmp(state, "claimed") == 0 && msg_mongo_get_int(doc, "sq.lease", 0) != 0)
-    return add(d, &d->leased, &id, doc, err);
   if (strcmp(state, "claimed") == 0 || strcmp(state, "delayed") == 0)
     return add(d, &d->back, &id, doc, err); /* its group: it may die */
   if (strcmp(state, "done") != 0)
@@ -107,7 +98,7 @@ static int note(void *arg, const bson_t *doc, msg_err *err) {
 static int look(msg_mongo_session *s, msg_mongo_use *u, struct due *d, msg_err *err) {
   msg_auto_bson *filter = msg_mongo_due_filter(d->now_ms);
   msg_auto_bson *opts = MSG_BSON({"limit": Long(BATCH), "projection": {
-    "topic": 1, "delete_at": 1, "sq.state": 1, "sq.until": 1, "sq.lease": 1, "sq.at": 1,
+    "topic": 1, "delete_at": 1, "sq.state": 1, "sq.until": 1, "sq.at": 1,
     "sq.group": 1, "processed_by": 1, "name": 1, "sender": 1, "recipients": 1, "exclusive": 1,
     "timestamp": 1, "sq.sent": 1, "delete_after_processing": 1, "sq.head": 1, "sq.life": 1}});
   return msg_mongo_each(u, s->names.messages, "sweep", filter, opts, note, d, err);
@@ -152,7 +143,7 @@ static int bring_back(msg_mongo_session *s, msg_mongo_use *u, const struct due *
   msg_auto_bson *change = msg_mongo_change_release(mark, &(msg_settle){0}, NULL, 0);
   msg_auto_bson *filter = MSG_BSON({
     "_id": {"$in": ObjectIds(ids->at, ids->n)},
-    "sq.state": {"$in": ["claimed", "delayed", "done"]}, "sq.lease": {"$ne": true},
+    "sq.state": {"$in": ["claimed", "delayed", "done"]},
     /* A lease that has begun since the look may belong to a claim that is still running. */
     "sq.until": {"$lte": Date(d->now_ms)}});
   msg_mongo_append_there(filter);
@@ -194,53 +185,6 @@ static int put_off(msg_mongo_session *s, msg_mongo_use *u, const msg_mongo_ids *
   return update_some(s, u, ids, MSG_BSON({"sq.state": "done"}), change, err);
 }
 
-/* ---- leases ---- */
-
-/* Afterwards only those that are done are leases. */
-static int break_leases(msg_mongo_session *s, msg_mongo_use *u, void *arg, msg_err *err) {
-  struct due *d = arg;
-  bool plain;
-  msg_texts_clear(&d->acked);
-  msg_texts_clear(&d->just_acked);
-  msg_auto_bson *filter =
-      MSG_BSON({"_id": {"$in": ObjectIds(d->leased.at, d->leased.n)}, "sq.state": "claimed"});
-  append_due(filter);
-  return msg_mongo_leases_break(s, u, "sweep", filter, &plain, &d->acked, &d->just_acked, err);
-}
-
-static bson_t *leased(void) {
-  return MSG_BSON({"sq.state": "claimed", "sq.lease": true, "processed_by.0": {"$exists": true}});
-}
-
-/* As put_off. */
-static int put_off_leased(msg_mongo_session *s, msg_mongo_use *u, const struct due *d,
-                          msg_err *err) {
-  bson_t *filter = leased(), *change = MSG_BSON([{"$set": {"sq.until": Now(MSG_MONGO_KEPT_MS)}}]);
-  msg_mongo_append_texts(filter, "sq.token", "$in", d->just_acked.at, d->just_acked.n, false);
-  return update_some(s, u, &d->leased, filter, change, err);
-}
-
-static int remove_leased(msg_mongo_session *s, msg_mongo_use *u, const struct due *d,
-                         msg_err *err) {
-  bson_t *filter = leased();
-  append_due(filter);
-  msg_mongo_append_texts(filter, "sq.token", "$in", d->acked.at, d->acked.n, false);
-  return update_some(s, u, &d->leased, filter, NULL, err);
-}
-
-/* Those whose lease is done go; the others come back as other claims do. */
-static int end_leases(msg_mongo_session *s, msg_mongo_use *u, struct due *d, msg_err *err) {
-  int rc = msg_mongo_alone(s, u, break_leases, d, err);
-  if (rc == MSG_OK && d->just_acked.n)
-    rc = put_off_leased(s, u, d, err);
-  if (rc == MSG_OK && d->acked.n)
-    rc = remove_leased(s, u, d, err);
-  for (size_t i = 0; rc == MSG_OK && i < d->leased.n; i++)
-    if (msg_mongo_ids_add(&d->back, &d->leased.at[i]) != MSG_OK)
-      rc = msg_err_nomem(err);
-  return rc;
-}
-
 static int note_settled(msg_mongo_session *s, msg_mongo_use *u, const msg_mongo_ids *ids,
                         msg_err *err) {
   bson_t *filter = MSG_BSON({"sq.state": {"$in": ["dead", "blocked"]}});
@@ -248,9 +192,7 @@ static int note_settled(msg_mongo_session *s, msg_mongo_use *u, const msg_mongo_
 }
 
 static int move(msg_mongo_session *s, msg_mongo_use *u, struct due *d, msg_err *err) {
-  int rc = d->leased.n ? end_leases(s, u, d, err) : MSG_OK;
-  if (rc == MSG_OK && d->back.n)
-    rc = bring_back(s, u, d, err);
+  int rc = d->back.n ? bring_back(s, u, d, err) : MSG_OK;
   if (rc == MSG_OK && d->heads.n)
     rc = demote_heads(s, u, &d->heads, err);
   d->affected.ids = d->back.at;
@@ -275,7 +217,6 @@ typedef struct msg_mongo_sweep_timers {
   msg_mongo_turn swept;    /* for what is due */
   msg_mongo_turn passed;   /* for heads that Java nodes took */
   msg_mongo_turn repaired; /* for groups without head */
-  msg_mongo_turn tidied;   /* for leases that are over */
   msg_oid contested; /* The latest removal that met another process began with this message. */
   int64_t orphan_check_ms; /* This is a monotonic time. */
 } sweep_timers;
@@ -366,22 +307,7 @@ int msg_mongo_sweep_groups(msg_mongo_session *s, int *moved, msg_err *err) {
   return rc;
 }
 
-/* ---- leases that are over ---- */
-
-static bool is_leased(msg_mongo_session *s) {
-  msg_mutex_lock(s->store->mtx);
-  bool is = s->place->leased;
-  msg_mutex_unlock(s->store->mtx);
-  return is;
-}
-
-static int tidy(msg_mongo_session *s, msg_mongo_use *u, msg_mongo_turn *turn, msg_err *err) {
-  if (!is_turn(s, turn, TIDY_MS, false))
-    return MSG_OK;
-  int rc = msg_mongo_leases_tidy(s, u, err);
-  end_turn(s, turn, LONGEST_MS);
-  return rc;
-}
+/* ---- the sweep ---- */
 
 /* Tells whether removals have been stuck at this message for a while. */
 static bool suspects_orphan(msg_mongo_session *s, sweep_timers *timers, const msg_oid *first) {
@@ -426,7 +352,7 @@ static int move_due(msg_mongo_session *s, msg_mongo_use *u, sweep_timers *timers
   int rc = look(s, u, &d, err);
   skip_running_claims(s, &d.back);
   const bool has_groups = d.affected.groups.n > 0;
-  size_t count = d.back.n + d.settled.n + d.leased.n;
+  size_t count = d.back.n + d.settled.n;
   if (rc == MSG_OK)
     rc = move(s, u, &d, err);
   if (rc == MSG_OK)
@@ -444,14 +370,12 @@ static int sweep(msg_mongo_session *s, msg_mongo_use *u, sweep_timers *timers, i
   size_t n = 0;
   int passed = 0;
   bool again;
-  int rc = msg_mongo_finished_remove(s, u, err);
-  if (rc != MSG_OK)
+  int rc = msg_mongo_migrate_leases(s, u, err);
+  if (rc != MSG_OK || (rc = msg_mongo_finished_remove(s, u, err)) != MSG_OK)
     return rc;
   rc = move_due(s, u, timers, &n, &again, err);
   if (rc == MSG_OK && again)
     rc = move_due(s, u, timers, &n, &again, err);
-  if (rc == MSG_OK && is_leased(s))
-    rc = tidy(s, u, &timers->tidied, err);
   if (rc == MSG_OK && msg_mongo_is_grouped(s))
     rc = tend_groups(s, u, &passed, err);
   if (rc == MSG_OK && moved)

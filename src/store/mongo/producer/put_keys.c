@@ -6,6 +6,7 @@
 #include "base/clock.h"
 #include "base/mem.h"
 #include "base/str.h"
+#include "store/mongo/catalog/lease_migration.h"
 #include "store/mongo/client/clock.h"
 #include "store/mongo/client/fail.h"
 #include "store/mongo/client/pool.h"
@@ -402,7 +403,10 @@ int msg_mongo_find_duplicate(msg_session *base, msg_put *item, msg_err *err) {
   int rc = msg_mongo_take_bounded(s, "send", &u, err);
   if (rc != MSG_OK)
     return rc;
-  rc = msg_mongo_alone(s, &u, duplicate_work, item, err);
+  if (item->message->keeps)
+    rc = msg_mongo_migrate_leases(s, &u, err);
+  if (rc == MSG_OK)
+    rc = msg_mongo_alone(s, &u, duplicate_work, item, err);
   msg_mongo_give(&u);
   return rc;
 }

@@ -4,6 +4,7 @@
 
 #include "base/mem.h"
 #include "store/mongo/catalog/indexes.h"
+#include "store/mongo/catalog/lease_migration.h"
 #include "store/mongo/catalog/place_topics.h"
 #include "store/mongo/client/clock.h"
 #include "store/mongo/producer/validate.h"
@@ -108,6 +109,8 @@ int msg_mongo_routes_ready(const msg_mongo_session *s, msg_mongo_use *u, const m
       rc = msg_mongo_check_transactions(s->store, m, err);
       if (rc == MSG_OK && msg_message_uses_sets(m))
         msg_mongo_need_sets(&at);
+      if (rc == MSG_OK && m->keeps) /* A finished job must not suppress the send. */
+        rc = msg_mongo_migrate_leases(s, u, err);
     }
     if (rc == MSG_OK)
       rc = msg_mongo_indexes(&at, u, err);
