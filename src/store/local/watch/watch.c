@@ -2,8 +2,8 @@
  * looks.
  *
  * Most such commits give a signal (db/signal.h). A slow poll finds the others, such as those of
- * a process that was killed before its signal. What changes without a commit is known beforehand: the next deadline of the
- * store, and the processes that own claims. */
+ * a process that was killed before its signal. What changes without a commit is known beforehand:
+ * the next deadline of the store, and the processes that own claims. */
 #include <string.h>
 
 #include "base/clock.h"
