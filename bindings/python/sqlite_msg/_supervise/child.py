@@ -12,10 +12,10 @@ from collections.abc import Callable, Sequence
 from contextlib import AbstractContextManager, suppress
 from dataclasses import dataclass, field
 from functools import partial
-from typing import Literal, NamedTuple
+from typing import ClassVar, Literal, NamedTuple
 
 from .._client.connection import is_temporary
-from .._work.attempt import Attempt
+from .._work.attempt import Attempt, Job
 from .._work.base import MAX_JOBS
 from .._work.checkouts import follow_sqlalchemy
 from .._work.endings import Outcome, is_damage
@@ -24,7 +24,7 @@ from .._work.loops import HandlerLoop
 from .._work.scopes import Scope
 from .._work.signals import on_shutdown_signal
 from .._work.state import RunState
-from .._work.worker import Job, Worker, check_count
+from .._work.worker import Worker, check_count
 from . import board
 from .burst import is_held_back
 from .logs import configure_logging
@@ -39,6 +39,7 @@ _HELD_BACK_MS = 250  # A burst waits this long for a limit to lift before it loo
 # A process reports the start of its worker, its first job, and how its worker has ended. A "spent" one is to be
 # replaced. A "failed" worker has raised an error, and an "exited" one has obeyed a task's sys.exit().
 Report = Literal["ready", "working", "finished", "spent", "exited", "failed", "damaged"]
+Isolation = Literal["lost", "suspect"]
 
 
 class Limits(NamedTuple):
@@ -67,9 +68,13 @@ class SupervisedWorker(Worker):
     """The worker of tasks. It logs every attempt, and tells its supervisor, if any, which jobs it holds and runs.
 
     threads: how many sync tasks run at a time, beside up to `concurrency` async ones.
+    isolate: which jobs a concurrent worker runs alone after a crash: all "lost" ones, or only the "suspect" ones.
     """
 
     threads: int | None = field(default=None, kw_only=True)
+    concurrency: int = field(default=1, kw_only=True)
+    isolate: Isolation = field(default="lost", kw_only=True)
+    _shares_connection: ClassVar[bool] = False
     _child: "Child | None" = field(default=None, init=False)
     _loop: HandlerLoop = field(init=False)  # The async tasks run on this.
 
@@ -77,14 +82,18 @@ class SupervisedWorker(Worker):
         super().__post_init__()
         if self.threads is not None:
             check_count("threads", self.threads)
+        check_count("concurrency", self.concurrency)
+        if self.isolate not in ("lost", "suspect"):
+            raise ValueError(f"isolate must be 'lost' or 'suspect', not {self.isolate!r}.")
         if self.batch > 1 and self._slots() > 1:
-            raise ValueError("batch cannot be combined with threads, which claims several jobs by itself.")
+            option = "concurrency" if self.concurrency > 1 else "threads"
+            raise ValueError(f"batch cannot be combined with {option}, which claims several jobs by itself.")
 
     def run(self) -> int:
         try:
             if self._slots() > 1:
                 self._loop.get()  # Several threads will use it.
-            return self._run()
+            return super().run()
         finally:
             self._loop.release()
 
@@ -95,6 +104,9 @@ class SupervisedWorker(Worker):
         if self.threads and self.concurrency > 1:
             return min(self.threads + self.concurrency, MAX_JOBS)
         return self.threads or self.concurrency
+
+    def _isolation(self) -> str | bool:
+        return self.isolate if self._slots() > 1 else super()._isolation()
 
     def _new_executors(self, scope: Scope) -> Sequence[Executor]:
         if self._slots() == 1:

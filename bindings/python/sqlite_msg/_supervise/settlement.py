@@ -20,10 +20,10 @@ _RETRY_S = 0.25
 _GIVE_UP_S = 60
 
 _RELEASE = (
-    "INSERT OR IGNORE INTO msg_acks(id, token, action, refund, allow_lapsed) "
-    "SELECT json_extract(value, '$[0]'), json_extract(value, '$[1]'), 'release', 1, 1 FROM json_each(?)"
+    "INSERT OR IGNORE INTO msg_acks(id, token, action, refund) "
+    "SELECT json_extract(value, '$[0]'), json_extract(value, '$[1]'), 'release', 1 FROM json_each(?)"
 )
-_RETRY = "INSERT OR IGNORE INTO msg_acks(id, token, action, error, allow_lapsed) VALUES (?, ?, 'retry', ?, 1)"
+_RETRY = "INSERT OR IGNORE INTO msg_acks(id, token, action, error) VALUES (?, ?, 'retry', ?)"
 # Another worker may have settled the job first, and may even have made further attempts.
 _IS_FINAL = (
     "SELECT attempts = ?2 AND (state = 'dead' OR state = 'claimed' "

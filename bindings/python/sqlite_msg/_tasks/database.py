@@ -3,13 +3,11 @@
 import os
 import sqlite3
 from collections.abc import Callable
-from typing import Any, TypeVar
+from typing import Any
 
 from .._client import hosts
 from .._client.connection import _load, _opened, store_and_queue
-from .running import WorkerConnection
-
-Connection = TypeVar("Connection", bound=sqlite3.Connection)
+from .._work.transaction import is_same_file
 
 
 class Database:
@@ -51,10 +49,11 @@ class Database:
         """Return the result of a job that is done."""
         return status["result"]
 
-    def _connect_worker(self) -> WorkerConnection:
-        return self._prepared(WorkerConnection(self._location(runs_jobs=True)[0]))
+    def _connect_worker(self) -> sqlite3.Connection:
+        """An async task records its steps in other threads than that of its worker."""
+        return self._prepared(sqlite3.connect(self._location(runs_jobs=True)[0], check_same_thread=False))
 
-    def _prepared(self, db: Connection) -> Connection:
+    def _prepared(self, db: sqlite3.Connection) -> sqlite3.Connection:
         try:
             if self._on_connect:
                 self._on_connect(db)
@@ -76,7 +75,7 @@ def open_queue(tasks: Database, db: sqlite3.Connection, announce: bool = True) -
     store, queue = store_and_queue(db)
     target = target or os.environ.get("MSG_TARGET") or "local"
     own_queue = tasks._settings.get("queue", "msg")
-    if target == "local" and store != path and not _is_same_file(store, path):
+    if target == "local" and store != path and not is_same_file(store, path):
         found, wanted = store if is_file(store) else "MongoDB", path
     elif target.startswith("mongodb") and is_file(store):
         found, wanted = store, "MongoDB"
@@ -92,10 +91,3 @@ def open_queue(tasks: Database, db: sqlite3.Connection, announce: bool = True) -
 
 def is_file(store: str) -> bool:
     return store == ":memory:" or os.path.isabs(store)
-
-
-def _is_same_file(one: str, other: str) -> bool:
-    try:
-        return os.path.samefile(one, other)
-    except OSError:
-        return False

@@ -1,4 +1,4 @@
-"""Responders and subscribers: tasks whose jobs are calls or copies of events, and whose argument is a Message."""
+"""Handlers, responders and subscribers: tasks whose jobs other programs send, and whose argument is a Message."""
 
 import json
 import logging
@@ -46,6 +46,11 @@ class Receiver(Task[[Message], Any]):
 
     def _declare(self, db: sqlite3.Connection, subscribed: set[tuple[str, str]]) -> None:
         """Store what a worker needs before its first claim. `subscribed` has the stored names and patterns."""
+        keep_history(db, self.topic)
+
+
+class Handler(Receiver):
+    """Its jobs are ordinary ones."""
 
 
 class Responder(Receiver):
@@ -53,14 +58,23 @@ class Responder(Receiver):
         job._attempt.keep_answer(None)
         return super()._receive(job)
 
-    def _job_result(self, attempt: Attempt, value: object) -> None:
+    def _declare(self, db: sqlite3.Connection, subscribed: set[tuple[str, str]]) -> None:
+        """Calls have no history by default."""
+
+    def _job_result(self, attempt: Attempt, value: object) -> object:
+        if attempt.completion:
+            return value
+        attempt.keep_answer(self._stored_result(attempt, value))
+        return None
+
+    def _stored_result(self, attempt: Attempt, value: object) -> object:
         """Unlike a task's result, an answer that cannot be stored fails the attempt, and so reaches the caller."""
         if is_write_cursor(value):
             value = None
         form = self._conversion and self._conversion.result
         if form and value is not None and (form.adapter or form.problem):
             value = form.dump(value, f"the answer of the responder {self.name!r}")
-        attempt.keep_answer(value)
+        return value
 
 
 class Subscriber(Receiver):
@@ -75,7 +89,7 @@ class Subscriber(Receiver):
         return _message_with(event_id or job.id, event_topic or job.topic, job)
 
     def _declare(self, db: sqlite3.Connection, subscribed: set[tuple[str, str]]) -> None:
-        keep_history(db, self.topic)
+        super()._declare(db, subscribed)
         stored = {pattern for name, pattern in subscribed if name == self.topic}
         subscribe(db, [(self.topic, pattern) for pattern in sorted(set(self.patterns) - stored)])
         for pattern in sorted(stored.difference(self.patterns, self.former_patterns)):

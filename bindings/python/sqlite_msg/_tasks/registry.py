@@ -51,7 +51,7 @@ class Registry(Database):
         missing = sorted(wanted - subscribed)
         try:
             with db:
-                keep_histories(db, {task.topic: None if isinstance(task, Subscriber) else PATTERN for task in tasks})
+                keep_histories(db, {task.topic: None if isinstance(task, Receiver) else PATTERN for task in tasks})
             for start in range(0, len(missing), _ROWS_PER_COMMIT):
                 rows = missing[start : start + _ROWS_PER_COMMIT]
                 with db:

@@ -42,12 +42,9 @@ class Task(Generic[P, R]):
         function: Callable[P, R],
         name: str | None,
         schedule: str | None,
-        pydantic: bool | Mapping[str, object] = False,
-        options: Mapping[str, object] | None = None,
+        pydantic: bool,
+        options: Mapping[str, object],
     ) -> None:
-        if isinstance(pydantic, Mapping):  # In version 0.4.0, the fifth argument was `options`.
-            options = pydantic
-            pydantic = False
         if not callable(function):
             raise TypeError("task() takes a function. Give a name as task(name=...).")
         if inspect.isgeneratorfunction(function) or inspect.isasyncgenfunction(function):
@@ -68,7 +65,7 @@ class Task(Generic[P, R]):
 
             self._conversion = conversion.Conversion(self.name, function)
         self._schedule = schedule
-        self._options = dict(options or {})  # One decorator may register several functions.
+        self._options = dict(options)  # One decorator may register several functions.
         self._timeout_ms = checked_timeout(self._options.pop("timeout_ms", None))
         warn_of_unknown(self._options, self.topic)
         self._call_timeout_ms: int | str | None = None

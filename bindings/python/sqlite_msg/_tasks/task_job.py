@@ -14,7 +14,6 @@ from .._client.results import cancel, is_id, poll_until_done, status, wait_until
 from .._client.shared_reader import SharedReader
 from .calls import PATTERN, keep_history
 from .database import Database, is_file, open_queue
-from .running import running
 
 
 @dataclass(frozen=True)
@@ -59,13 +58,10 @@ class TaskJob:
         return await write_on_async(db, lambda inner: self.signal(inner, name, value))
 
     def cancel(self, db: "Host | None" = None) -> bool:
-        """Cancel the job, and return whether it was unfinished. On `db`, this needs a commit, like a DELETE.
-
-        Without `db` it acts at once, except in a task that has written, where it commits with those writes.
-        """
+        """Cancel the job, and return whether it was unfinished. On `db`, this needs a commit, like a DELETE."""
         if not is_id(self.id):
             return False
-        if db is not None or (db := self._locking_connection()):
+        if db is not None:
             return write_on(db, self._cancel_on)
         with closing(self._tasks.connect()) as own, own:
             self._keep_history(own)
@@ -91,14 +87,6 @@ class TaskJob:
         """No worker may have started yet, and without history a cancelled job would become unknown."""
         for (topic,) in query(db, "SELECT topic FROM msg_jobs WHERE id = ?", self.id):
             keep_history(db, topic, PATTERN)
-
-    def _locking_connection(self) -> sqlite3.Connection | None:
-        """Return the running task's connection, if it has a transaction open."""
-        current = running.get()
-        if not current or current.tasks is not self._tasks or current.has_ended:
-            return None
-        db = current.job._attempt.scope.opened
-        return db if db and db.in_transaction else None
 
     def _connect_to_read(self) -> sqlite3.Connection:
         """Unlike Tasks.connect(), this neither announces a node nor sets the journal mode, which are writes."""

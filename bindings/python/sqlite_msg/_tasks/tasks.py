@@ -1,28 +1,24 @@
 """Tasks: registered functions whose calls are jobs on the topic `tasks.NAME`."""
 
-import sqlite3
 from collections.abc import Callable, Sequence
 from contextlib import closing
-from typing import TYPE_CHECKING, Any, ParamSpec, TypeVar, overload
+from typing import Any, ParamSpec, TypeVar, overload
 
 from .._client.messages import Message
 from .._client.options import Duration
+from .._supervise.child import Isolation
 from .._work.attempt import Job
-from .._work.base import Isolation
 from .embedded import EmbeddedWorker
-from .receivers import Receiver, Responder, Subscriber, checked_patterns
+from .receivers import Handler, Receiver, Responder, Subscriber, checked_patterns
 from .registry import Registry
-from .running import Running, running
+from .running import running
 from .task import Task
 from .task_job import TaskJob
 from .worker import TaskWorker
 
-if TYPE_CHECKING:
-    from sqlalchemy.orm import Session
-
 P = ParamSpec("P")
 R = TypeVar("R")
-Handler = TypeVar("Handler", bound=Callable[[Message], object])
+F = TypeVar("F", bound=Callable[[Message], object])
 
 
 class Tasks(Registry):
@@ -74,21 +70,20 @@ class Tasks(Registry):
 
         return register if function is None else register(function)
 
+    def handler(
+        self, topic: str, /, *, timeout_ms: Duration | None = None, pydantic: bool | None = None
+    ) -> Callable[[F], F]:
+        """Register a function for the jobs that any program enqueues on `topic`. It takes each as a Message."""
+        return self._receiving(Handler, topic, timeout_ms, pydantic)
+
     def responder(
         self, topic: str, /, *, timeout_ms: Duration | None = None, pydantic: bool | None = None
-    ) -> Callable[[Handler], Handler]:
+    ) -> Callable[[F], F]:
         """Register a function that answers the calls on `topic`. It takes a Message, and returns the answer.
 
-        The answer commits with the function's writes. If it raises, the caller gets a RemoteError.
+        To commit rows with the answer, pass it to job.complete(). If it raises, the caller gets a RemoteError.
         """
-        if callable(topic):
-            raise TypeError('A responder needs its topic. Write @tasks.responder("topic").')
-
-        def register(function: Handler) -> Handler:
-            self._add(Responder(self, function, topic, self._pydantic if pydantic is None else pydantic, timeout_ms))
-            return function
-
-        return register
+        return self._receiving(Responder, topic, timeout_ms, pydantic)
 
     def subscriber(
         self,
@@ -99,7 +94,7 @@ class Tasks(Registry):
         former_patterns: str | Sequence[str] = (),
         timeout_ms: Duration | None = None,
         pydantic: bool | None = None,
-    ) -> Callable[[Handler], Handler]:
+    ) -> Callable[[F], F]:
         """Register a function that handles each broadcast on a topic, a pattern or a list of them as a job.
 
         It takes the event as a Message. A worker creates the durable subscription when it starts.
@@ -109,7 +104,7 @@ class Tasks(Registry):
         """
         patterns, former = checked_patterns(name, pattern, former_patterns)
 
-        def register(function: Handler) -> Handler:
+        def register(function: F) -> F:
             subscriber = Subscriber(self, function, name, self._pydantic if pydantic is None else pydantic, timeout_ms)
             subscriber.patterns, subscriber.former_patterns = patterns, former
             self._add(subscriber)
@@ -117,28 +112,40 @@ class Tasks(Registry):
 
         return register
 
+    def _receiving(
+        self, kind: type[Receiver], topic: str, timeout_ms: Duration | None, pydantic: bool | None
+    ) -> Callable[[F], F]:
+        if callable(topic):
+            name = kind.__name__.lower()
+            raise TypeError(f'A {name} needs its topic. Write @tasks.{name}("topic").')
+
+        def register(function: F) -> F:
+            self._add(kind(self, function, topic, self._pydantic if pydantic is None else pydantic, timeout_ms))
+            return function
+
+        return register
+
     def _add(self, receiver: Receiver) -> None:
         if self._tasks.setdefault(receiver.topic, receiver) is not receiver:
             raise ValueError(
-                f"A responder or subscriber named {receiver.name!r} exists. Give each its own name, "
+                f"A handler, responder or subscriber named {receiver.name!r} exists. Give each its own name, "
                 "and give one subscriber a list if it needs several patterns."
             )
 
     @property
     def current_job(self) -> Job:
         """The job of the task that is running."""
-        return self._current("current_job").job
-
-    @property
-    def db(self) -> sqlite3.Connection:
-        """The running task's connection. Its writes commit with the job's acknowledgement."""
-        return self._current("db").connection()
-
-    def session(self) -> "Session":
-        """Return the running task's SQLAlchemy session. Its changes commit with the job's acknowledgement."""
-        current = self._current("session()")
-        session: Session = current.open_session(current)
-        return session
+        if not (current := running.get()) or current.tasks is not self:
+            raise RuntimeError(
+                "tasks.current_job exists only while a worker runs a task, and not in the task's own threads. "
+                "In a test, enqueue the task and call tasks.drain()."
+            )
+        if current.has_ended:
+            raise RuntimeError(
+                f"The task of job {current.job.id} has ended, so its job is no longer available. "
+                "Let a task await everything that it starts."
+            )
+        return current.job
 
     def job(self, id: str) -> TaskJob:
         """Return the job with this id, for example in a later request."""
@@ -166,15 +173,7 @@ class Tasks(Registry):
         """Return a worker that runs in a thread of this process during a `with` or `async with` block.
 
         With `async with`, the async tasks run on the caller's event loop. Leaving the block waits for
-        the running jobs. `isolate` is as for Worker, and the other arguments are the flags of the worker command.
+        the running jobs. `isolate` says which jobs run alone after a crash: all "lost" ones, or only the "suspect"
+        ones. The other arguments are the flags of the worker command.
         """
         return EmbeddedWorker(self, threads=threads, concurrency=concurrency, batch=batch, only=only, isolate=isolate)
-
-    def _current(self, attribute: str) -> Running:
-        if (current := running.get()) and current.tasks is self:
-            current.refuse_if_ended()
-            return current
-        raise RuntimeError(
-            f"tasks.{attribute} exists only while a worker runs a task, and not in the task's own threads. "
-            "In a test, enqueue the task and call tasks.drain()."
-        )

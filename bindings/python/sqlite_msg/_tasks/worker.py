@@ -5,32 +5,29 @@ import inspect
 import sqlite3
 from collections.abc import Awaitable, Iterator, Sequence
 from contextlib import contextmanager, suppress
-from dataclasses import replace
 from functools import partial
-from typing import TYPE_CHECKING, Any, cast
+from typing import Any, cast
 
 from .._client.background import POLL_S, running_loop
 from .._client.options import duration_ms
 from .._supervise.child import SupervisedWorker
 from .._work.attempt import Attempt, Job
 from .._work.base import Kind
-from .._work.endings import Outcome, Snooze
+from .._work.completion import RecordStep
+from .._work.endings import Snooze
 from .._work.executors import EventLoop, Executor
 from .._work.loops import HandlerLoop, noting_threads, with_steps
 from .._work.scopes import Scope
 from .._work.state import RunState
 from .._work.worker import is_async
 from .calls import PREFIX, UnknownTasks
-from .completion import TaskCompletion, has_writes
+from .completion import TaskCompletion
 from .receivers import Receiver
 from .registry import Registry
-from .running import Running, WorkerConnection, running, session_of
-from .scopes import ReadingScope, ThreadScope
+from .running import Running, running
+from .scopes import PooledScope
 from .selection import chosen_tasks, pattern_of, topics_of
 from .steps import TaskSteps
-
-if TYPE_CHECKING:
-    from .session import TaskSession
 
 _MOST_TOPICS = 1000  # A claim tests up to this many topics before it leases a job.
 
@@ -55,10 +52,9 @@ class TaskWorker(SupervisedWorker):
         self._tasks, self._only, self._only_topics = tasks, only, only_topics
         self._unknown = UnknownTasks()
         self._loop = HandlerLoop(loop, in_thread=self._slots() > 1)
-        self._shares_loop = loop is not None or self._slots() > 1
         self._blocks_loop = False  # The worker runs in a thread whose event loop is running.
         self._refused: str | None = None  # This task was async, and could therefore not run.
-        self._free: list[WorkerConnection] = []  # Concurrent async tasks borrow these.
+        self._pool: list[sqlite3.Connection] = []  # The steps of concurrent tasks borrow these.
 
     def run(self) -> int:
         self._blocks_loop = running_loop() is not None
@@ -66,8 +62,8 @@ class TaskWorker(SupervisedWorker):
         try:
             done = super().run()
         finally:
-            while self._free:
-                self._free.pop().close()
+            while self._pool:
+                self._pool.pop().close()
             running.reset(outer)
         if self._refused:
             raise RuntimeError(
@@ -77,12 +73,12 @@ class TaskWorker(SupervisedWorker):
         return done
 
     def _new_thread_scope(self, state: RunState) -> Scope:
-        return ThreadScope(state, self._tasks._connect_worker)
+        return PooledScope(state, self._tasks._connect_worker, self._pool)
 
     def _new_async_executor(self, scope: Scope) -> Executor:
         if self.concurrency == 1:
             return super()._new_async_executor(scope)
-        new_scope = partial(ReadingScope, scope, self._tasks._connect_worker, self._free)
+        new_scope = partial(self._new_thread_scope, scope.state)
         return EventLoop(scope.state, self.concurrency, self._loop.get(), new_scope)
 
     def _name_of(self, job: Job) -> str:
@@ -127,7 +123,7 @@ class TaskWorker(SupervisedWorker):
             self._refused = self._name_of(job)
             self.stop()
             raise Snooze(0)
-        if isinstance(job._attempt.scope, ReadingScope):  # This call is on the loop already.
+        if self.concurrency > 1 and job._attempt.is_async:  # This call is on the loop already.
             return self._await_task(job, value)
         return self._loop.run(job, self._await_task(job, value))
 
@@ -144,67 +140,19 @@ class TaskWorker(SupervisedWorker):
 
     @contextmanager
     def _around(self, job: Job) -> Iterator[None]:
-        current, is_handler = Running(self._tasks, job, self._open_session), job._attempt.is_in_handler()
-        token = running.set(current)
+        token = running.set(current := Running(self._tasks, job))
         try:
             with super()._around(job):
                 yield
-                if (session := session_of(job)) and not job._attempt.completion:
-                    current.has_ended = True  # What the task has left running must not use the session any more.
-                    current = replace(current, has_ended=False)
-                    running.set(current)
-                    _finish_session(job, session, is_handler)
         finally:
             current.has_ended = True
             running.reset(token)
-            if current.cleanup:
-                current.cleanup.close()
 
     def _open_steps(self, attempt: Attempt) -> TaskSteps:
-        return TaskSteps(attempt, self._tasks._tasks.get(attempt.job.topic), self._shares_loop)
+        return TaskSteps(attempt, self._open_completion, self._tasks._tasks.get(attempt.job.topic))
 
-    def _open_completion(self, attempt: Attempt) -> TaskCompletion:
-        return TaskCompletion(attempt, self._tasks)
-
-    def _has_writes(self, attempt: Attempt) -> bool:
-        return has_writes(attempt)
-
-    def _started(self, job: Job, timeout_ms: int | None) -> None:
-        _discard_session(job)  # A batch may have rolled back an attempt without ending it.
-        super()._started(job, timeout_ms)
-
-    def _ended(self, job: Job, outcome: Outcome, error: BaseException | None) -> None:
-        _discard_session(job)
-        super()._ended(job, outcome, error)
-
-    def _open_session(self, current: Running) -> "TaskSession":
-        if self.concurrency > 1 and (not self.threads or current.job._attempt.is_async):
-            raise RuntimeError(
-                "With --concurrency, tasks.session() needs a sync task and --threads. Run an async task that "
-                "uses it in a worker without --concurrency, which --only can select, and add --processes."
-            )
-        from .session import TaskSession, engine_on  # SQLAlchemy is optional.
-
-        db = cast(WorkerConnection, current.connection())
-        if not db.session:
-            db.engine = db.engine or engine_on(db)
-            db.session = TaskSession(db.engine, db)
-        return cast(TaskSession, db.session)
-
-
-def _finish_session(job: Job, session: "TaskSession", is_handler: bool) -> None:
-    callbacks = job._attempt.callbacks
-    if is_handler and callbacks is not None and (callbacks or session.has_changes()):
-        # The worker waits for the write lock before the callbacks, and comes here again after them.
-        callbacks.insert(0, session.close)
-    else:
-        session.finish()
-
-
-def _discard_session(job: Job) -> None:
-    if session := session_of(job):
-        cast(WorkerConnection, job._attempt.scope.db).session = None
-        session.discard()
+    def _open_completion(self, attempt: Attempt, record_step: RecordStep | None = None) -> TaskCompletion:
+        return TaskCompletion(attempt, record_step, self._tasks)
 
 
 def _parse(job: Job) -> tuple[list[Any], dict[str, Any], int | None]:

@@ -14,7 +14,7 @@ from contextvars import Context, copy_context
 from dataclasses import dataclass, fields
 from datetime import date
 from functools import partial
-from typing import Any, Literal, NoReturn, ParamSpec, Protocol, TypeVar
+from typing import Any, Literal, NoReturn, ParamSpec, Protocol
 
 from .._client import errors
 from .._client.background import running_loop
@@ -24,21 +24,18 @@ from .._client.hooks import EnteredHooks, run_hooks
 from .._client.hosts import AsyncHost, Host
 from .._client.messages import Value, _bind
 from .._client.options import Duration
-from .endings import DONE, Ending, NotStarted, Outcome, Reject, Snooze
-from .reasons import detail_of, reason_of
-
-__all__ = ["Job", "Reject", "Snooze", "detail_of"]  # Earlier versions have defined these here, and pickles name them.
+from .endings import DONE, Ending, NotStarted, Outcome, Snooze
+from .reasons import reason_of
 
 P = ParamSpec("P")
-Callback = TypeVar("Callback", bound=Callable[[], object])
-Phase = Literal["claimed", "running", "returned", "committing", "settled"]
+Phase = Literal["claimed", "running", "returned", "settled"]
 
 _log = logging.getLogger("sqlite_msg")
 
 _FRESH_S = 0.05  # The engine does not learn of a loss sooner, so a quick job need not ask.
 _NO_TIMEOUT_MS = 2**31 - 1  # A clock with this timeout only tells the engine that the job is running.
 _STORABLE = (str, int, float, bytes, bytearray, dict, list, tuple)
-_ACK = "INSERT INTO msg_acks(id, token, allow_lapsed, result) VALUES (?, ?, 1, {})"
+_ACK = "INSERT INTO msg_acks(id, token, result) VALUES (?, ?, {})"
 _COMPLETE = "INSERT INTO msg_acks(id, token, action, result) VALUES (?, ?, 'complete', {})"
 COMPLETED = "{}, because job.complete() has ended the job. Do that work before job.complete(), or in another job."
 _opening = threading.Lock()  # Two threads of a handler may make its first call of step() or complete() together.
@@ -52,7 +49,7 @@ class StepRunner(Protocol):
     def sleep(self, name: str, until: Duration | date) -> Any: ...
     def wait(self, name: str, timeout_ms: Duration | date | None) -> Any: ...
     def progress(self, value: object) -> None: ...
-    def take_callback(self, callback: Callable[[], object]) -> bool: ...
+    def open_completion(self) -> "Completer | None": ...
     def require_none_running(self) -> None: ...
     async def finish_async(self, error: Exception) -> None: ...
     def close(self, error: BaseException | None) -> None: ...
@@ -67,7 +64,6 @@ class Completer(Protocol):
     async def complete_async(self, host: Any, result: object) -> None: ...
     def state(self) -> str | None: ...
     def is_committed(self) -> bool: ...
-    def protect(self, db: sqlite3.Connection) -> None: ...
     async def roll_back_async(self) -> None: ...
     def close(self, error: BaseException | None) -> None: ...
     def forget(self) -> None: ...
@@ -84,10 +80,9 @@ class JobScope(Protocol):
     def opened(self) -> sqlite3.Connection | None: ...
     @property
     def watched(self) -> sqlite3.Connection | None: ...
+    @property
+    def handler_db(self) -> sqlite3.Connection | None: ...
     def has_writes(self) -> bool: ...
-    def has_awaited_writes(self) -> bool: ...
-    def adopt(self, callback: Callable[[], object]) -> Callable[[], object]: ...
-    async def commit(self, attempt: "Attempt") -> None: ...
 
 
 class JobWorker(Protocol):
@@ -103,6 +98,7 @@ class JobClaimer(Protocol):
     """What a job needs from Claimer in claimer.py, which imports this module."""
 
     is_local: bool
+    outbox_file: str | None
     is_stopped: Callable[[], bool]
     release_on_hang: bool
     renewed_by: int | None
@@ -148,27 +144,10 @@ class Job(_Claimed):
         attempt: Attempt | None = getattr(self, "_attempt", None)
         return bool(attempt and attempt.claimer.is_stopped())
 
-    def before_commit(self, callback: Callback) -> Callback:
-        """Call `callback()` in the acknowledgement's transaction, if the handler succeeds.
-
-        Inside a step's function, the callback belongs to the transaction of that step.
-        """
-        if not callable(callback) or inspect.iscoroutinefunction(callback):
-            raise TypeError("before_commit() needs a function that takes no argument and is not async.")
-        attempt: Attempt | None = getattr(self, "_attempt", None)
-        if not attempt or attempt.callbacks is None:
-            raise RuntimeError(
-                "before_commit() works only while the handler runs, on the job that the worker passed to it."
-            )
-        attempt.refuse_after_completion("before_commit() cannot add a function")
-        adopted = attempt.scope.adopt(callback)
-        if not (attempt.steps and attempt.steps.take_callback(adopted)):
-            attempt.callbacks.append(adopted)
-        return callback
-
     def complete(self, db: "Host | None" = None, /, result: object = None) -> None:
         """Make the job done in your own transaction on `db`, which you then commit. Its writes commit only once.
 
+        In a step's function, this finishes that step instead. In a responder, `result` is the answer.
         `db` is whatever enqueue() takes, and in Django the default is the current atomic block.
         If this raises, for example because another worker has the job, that transaction is rolled back.
         """
@@ -179,7 +158,7 @@ class Job(_Claimed):
         await self._completion().complete_async(db, result)
 
     def step(self, name: str, function: Callable[P, object], /, *args: P.args, **kwargs: P.kwargs) -> Any:
-        """Return the stored result of this step. Without one, call `function`, and commit its writes with its result.
+        """Return the stored result of this step. Without one, call `function`, and store what it returns.
 
         The result is bytes, or anything that JSON can hold. In an async handler, await this call.
         """
@@ -229,8 +208,8 @@ CLAIM = (
 class Attempt:
     """One delivery of a job. Only its own methods assign its attributes. Times are those of time.monotonic().
 
-    The phase is "claimed" until the handler is called, "running" until that has ended, and then "returned", except
-    that it is "committing" during the commit callbacks. It is "settled" once the worker no longer holds the claim.
+    The phase is "claimed" until the handler is called, "running" until that has ended, and then "returned".
+    It is "settled" once the worker no longer holds the claim.
     The ending is None for as long as the job may still be acknowledged.
     """
 
@@ -238,14 +217,13 @@ class Attempt:
     phase: Phase = "claimed"
     ending: Ending | None = None
     scope: JobScope  # A job has this from its start.
-    context: Context | None = None  # The handler, its callbacks, the hooks and the log line run in this.
+    context: Context | None = None  # The handler, the hooks and the log line run in this.
     loop: asyncio.AbstractEventLoop | None = None  # This loop awaits an async handler.
     loaded: Sequence[int] = ()  # This is what loaded_by_job has in the job's context.
     timeout_ms: int | None = None
     told = False  # The handler has seen job.cancelled, so its work may be incomplete.
-    callbacks: list[Callable[[], object]] | None = None
     steps: StepRunner | None = None  # Only a handler that uses steps or progress has this.
-    completion: Completer | None = None  # Only a handler that has called complete() has this.
+    completion: Completer | None = None  # Only a handler that has called complete() outside a step has this.
     result: Any = None
     kept_result: tuple[str, Value] | None = None
     is_answering = False  # The job is a request, and `kept_result` is its answer.
@@ -284,7 +262,7 @@ class Attempt:
 
     def start(self, timeout_ms: int | None) -> None:
         """Note that the handler begins. The engine fails the job if the handler hangs past its timeout."""
-        self.timeout_ms, self.callbacks, self._started_at = timeout_ms, [], time.monotonic()
+        self.timeout_ms, self._started_at = timeout_ms, time.monotonic()
         self.loaded, self._blocked_loop = [], running_loop()
         loaded_by_job.set(self.loaded)
         if self.claimer.release_on_hang:  # While another job hangs, only a running clock keeps the claim.
@@ -310,12 +288,6 @@ class Attempt:
             self._deadline = None
             self._set_clock(None)
 
-    def set_in_callbacks(self, is_in_callbacks: bool) -> None:
-        """Note that the commit callbacks begin or end. They have no timeout, but the job counts as running."""
-        self.phase = "committing" if is_in_callbacks else "returned"
-        if self.claimer.release_on_hang and self.callbacks:
-            self._pause_clock(is_in_callbacks)
-
     def reset(self) -> None:
         """Let the handler run again, because the transaction of its batch was rolled back."""
         self.phase = "claimed"
@@ -323,7 +295,7 @@ class Attempt:
 
     def forget(self) -> None:
         """Note that the job is settled, or is no longer this worker's."""
-        self.phase, self.callbacks, self.result = "settled", None, None
+        self.phase, self.result = "settled", None
 
     def is_in_handler(self) -> bool:
         return self.phase == "running"
@@ -344,8 +316,7 @@ class Attempt:
             self.ending = Ending("released", error, is_final)
 
     def fail(self, error: BaseException, is_interruption: bool = False) -> None:
-        """Note the error that has ended the handler, a callback or the commit. A job that is done stays so."""
-        self.callbacks = None
+        """Note the error that has ended the handler or the commit. A job that is done stays so."""
         if self.ending is DONE:
             _log.error("Job %s is done, but its handler has failed after that.", self.job.id, exc_info=error)
         elif is_interruption or not (self.ending and self.ending.is_final):
@@ -353,7 +324,7 @@ class Attempt:
 
     def end(self, ending: Ending) -> None:
         """Note that the acknowledgement has committed, or what has become of a job that has failed."""
-        self.ending, self.callbacks = ending, None
+        self.ending = ending
 
     def report(self, ended: Callable[[Job, Outcome, BaseException | None], None]) -> None:
         """Tell the worker and the hooks how the settled job has ended."""
@@ -399,7 +370,10 @@ class Attempt:
         return self.steps
 
     def open_completion(self) -> Completer:
+        """Return the completion of the step whose function is calling, or else that of the job."""
         with _opening:
+            if self.steps and (of_step := self.steps.open_completion()):
+                return of_step
             # A call after the handler's end only rolls its transaction back, and must not change the job's ending.
             completion = self.completion or self.claimer.worker._open_completion(self)
             if self.phase == "running":
@@ -448,7 +422,7 @@ class Attempt:
         if self.claimer.is_local or self._deadline is None:
             return
         with _pausing:
-            left_ms = self._pause_clock(is_paused)
+            left_ms = ask_engine("SELECT msg_claim_pause(?, ?, ?)", self.job.id, self.job.token, is_paused)
             if self.phase == "running" and not self.timed_out():
                 self._deadline = math.inf if left_ms is None else time.monotonic() + left_ms / 1000
                 self.claimer.worker._moved_deadline(self.job, self._deadline)
@@ -461,9 +435,6 @@ class Attempt:
         """Return whether the engine renews the claim."""
         sql = "SELECT msg_claim_timeout(?, ?, ?)"
         return bool(self.claimer.renewed_by and ask_engine(sql, self.job.id, self.job.token, timeout_ms))
-
-    def _pause_clock(self, is_paused: bool) -> Any:
-        return ask_engine("SELECT msg_claim_pause(?, ?, ?)", self.job.id, self.job.token, is_paused)
 
     def is_lost(self) -> bool:
         """Tell whether the job was cancelled or has lost its lease. This never waits."""
@@ -492,7 +463,6 @@ class Attempt:
 
     def keep_result(self) -> None:
         """Prepare for a later acknowledgement. The next handler may change the returned object."""
-        self.callbacks = None
         if self.result is not None:
             self.kept_result, self.result = self._bind_result(self.result), None
 
@@ -511,7 +481,11 @@ class Attempt:
         self._insert_ack(db, _ACK, self.kept_result if self.result is None else self._bind_result(self.result))
 
     def complete(self, db: sqlite3.Connection, result: object) -> None:
-        self._insert_ack(db, _COMPLETE, self._bind_result(result))
+        """Acknowledge the job in the handler's own transaction, which must be open if the job is to be answered."""
+        if self.is_answering:
+            self.keep_answer(result)
+            self.send_answer(db)
+        self._insert_ack(db, _COMPLETE, self.kept_result if self.is_answering else self._bind_result(result))
 
     def _insert_ack(self, db: sqlite3.Connection, sql: str, bound: tuple[str, Value] | None) -> None:
         """Acknowledge the job. A result that cannot be stored is left out."""
@@ -554,14 +528,6 @@ def bind_result(result: Any) -> tuple[str, Value]:
 def is_write_cursor(result: object) -> bool:
     """A lambda that writes returns its cursor without meaning to."""
     return isinstance(result, sqlite3.Cursor) and not result.description
-
-
-def call_callbacks(callbacks: list[Callable[[], object]]) -> None:
-    for callback in callbacks:  # A callback may add more callbacks.
-        if inspect.isawaitable(returned := callback()):
-            refuse_awaitable(returned, "A function given to before_commit() must not be async.")
-        if inspect.isgenerator(returned) or inspect.isasyncgen(returned):
-            raise TypeError("A function given to before_commit() is a generator. Remove its `yield`.")
 
 
 def refuse_awaitable(awaitable: object, message: str) -> NoReturn:

@@ -5,11 +5,11 @@ import sqlite3
 from collections.abc import Callable, Sequence
 from contextlib import AbstractContextManager, nullcontext
 from dataclasses import KW_ONLY, dataclass, field
-from typing import ClassVar, Literal, NamedTuple
+from typing import ClassVar, NamedTuple
 
 from .._client.options import Duration, duration_ms
 from .attempt import Attempt, Job, job_fields
-from .completion import Completion
+from .completion import Completion, RecordStep
 from .endings import Outcome
 from .steps import Steps
 
@@ -18,12 +18,6 @@ _log = logging.getLogger("sqlite_msg")
 MAX_JOBS = 1000
 
 _NO_CONTEXT = nullcontext()
-_NO_STEPS = (
-    "job.step() and job.sleep() cannot be used with transaction=, because a step has to commit "
-    "while its handler runs. Give this topic a worker without that option."
-)
-
-Isolation = Literal["lost", "suspect"]
 
 
 class Kind(NamedTuple):
@@ -45,17 +39,14 @@ class BaseWorker:
     lease_ms: Duration | None = None
     idle_ms: Duration | None = None
     timeout_ms: Duration | None = None
-    concurrency: int = 1
     batch: int = 1
-    transaction: Callable[[], AbstractContextManager[object]] | None = None
     handle_signals: bool = True
-    isolate: Isolation = "lost"
     _stopped: bool = field(default=False, init=False, repr=False)
     _warned_of_discards: set[str] = field(default_factory=set, init=False, repr=False)  # These are topics.
     # If `topic` matches more than the worker serves, a claim takes only these.
     _only_topics: Sequence[str] = field(default=(), init=False, repr=False)
-    # If a subclass turns this off, a handler commits by itself, and may close and replace `db`.
-    _handler_in_transaction: ClassVar[bool] = True
+    _shares_connection: ClassVar[bool] = True  # A handler may write on `db`, and those writes commit with its job.
+    _keeps_connection: ClassVar[bool] = True  # Otherwise a framework may close and replace `db` during a job.
     _renews_leases: ClassVar[bool] = True
 
     def stop(self) -> None:
@@ -67,7 +58,11 @@ class BaseWorker:
 
     def _slots(self) -> int:
         """Return how many jobs may be under way at a time."""
-        return self.concurrency
+        return 1
+
+    def _isolation(self) -> str | bool:
+        """Return which lost jobs have to run alone. A crash costs each job of a batch an attempt."""
+        return self.batch > 1
 
     def _is_async_job(self, job: Job) -> bool:
         """Choose between the two executors of a worker that has one for sync and one for async handlers."""
@@ -101,20 +96,16 @@ class BaseWorker:
         """A pause has moved the end of the job's timeout."""
 
     def _around(self, job: Job) -> AbstractContextManager[object]:
-        """Enclose the handler, and later the commit callbacks, but not the waits for the write lock."""
+        """Enclose the handler, but not the wait for its commit."""
         return _NO_CONTEXT
 
     def _open_steps(self, attempt: Attempt) -> Steps:
         """The handler has made its first call of step(), sleep() or progress()."""
-        return Steps(attempt, _NO_STEPS if self.transaction else None)
+        return Steps(attempt, self._open_completion)
 
-    def _open_completion(self, attempt: Attempt) -> Completion:
-        """The handler has made its first call of complete()."""
-        return Completion(attempt)
-
-    def _has_writes(self, attempt: Attempt) -> bool:
-        """Tell whether the handler has writes that wait for the job's acknowledgement."""
-        return attempt.scope.has_writes()
+    def _open_completion(self, attempt: Attempt, record_step: RecordStep | None = None) -> Completion:
+        """The handler or a step's function has made its first call of complete()."""
+        return Completion(attempt, record_step)
 
     def _is_final(self, job: Job, error: BaseException) -> bool:
         """Tell whether this failure makes the job a dead letter, whatever attempts it has left."""

@@ -5,6 +5,7 @@ of its group. A job that wrote leaves its transaction open for the next handlers
 recent handlers were quick, because nobody can commit that transaction while a handler runs.
 """
 
+import itertools
 import logging
 import math
 import sqlite3
@@ -16,8 +17,9 @@ from .._client.connection import query
 from .attempt import Attempt
 from .endings import DONE
 from .scopes import Scope
+from .state import RunState
 from .steps import RunAlone
-from .transaction import ImplicitTransactions, Marker, commit, rollback
+from .transaction import ImplicitTransactions, commit, rollback
 
 _log = logging.getLogger("sqlite_msg")
 
@@ -26,16 +28,33 @@ _OVERDUE_S = 0.1  # The second connection makes the deferred acknowledgements th
 _SLOW_S = 0.05  # A handler that takes this long counts as slow.
 _QUICK_NEEDED = 100  # This many quick handlers must follow the start, and each _SLOW_S of a slow handler.
 
+_numbers = itertools.count(1)
+
+
+class Marker:
+    """A temporary row that tells whether a handler has rolled back the transaction that wrote it.
+
+    The sqlite3 module has no rollback hook. Create a marker outside a transaction.
+    """
+
+    def __init__(self, db: sqlite3.Connection) -> None:
+        query(db, "CREATE TEMP TABLE IF NOT EXISTS _msg_markers(slot INTEGER PRIMARY KEY, number) WITHOUT ROWID")
+        self._db, self._number = db, 0
+
+    def set(self) -> None:
+        self._number = next(_numbers)
+        query(self._db, "REPLACE INTO temp._msg_markers VALUES (0, ?)", self._number)
+
+    def is_present(self) -> bool:
+        return bool(query(self._db, "SELECT 1 FROM temp._msg_markers WHERE number = ?", self._number))
+
 
 class Batch(Scope):
-    """Runs a group of the waiting jobs on the connection of `single`, which runs the jobs that must be alone."""
+    """Runs a group of the waiting jobs on the worker's own connection."""
 
-    def __init__(self, single: Scope) -> None:
-        super().__init__(single.state)
-        self._single, self._claimer = single, single.state.claimer
-        self.refusal_of_async = (
-            single.refusal_of_async or "With batch, a handler that returns an awaitable must be an `async def`."
-        )
+    def __init__(self, state: RunState) -> None:
+        super().__init__(state)
+        self._claimer = state.claimer
         self._quick_needed: float = _QUICK_NEEDED  # It is infinite once handlers need their own transactions.
         self._suspect: Attempt | None = None  # This job may have failed only because it shared a transaction.
         self._alone: set[Attempt] = set()  # A shared transaction was rolled back, so these run again in their own.
@@ -48,17 +67,17 @@ class Batch(Scope):
         self._lock = threading.Lock()  # It guards the acknowledgement of `_deferred`.
         self.state.background.timer = self._acknowledge_overdue
 
-    async def run(self, attempt: Attempt) -> list[Attempt]:
+    def run(self, attempt: Attempt) -> list[Attempt]:
         if attempt in self._alone:
             self._alone.remove(attempt)
-            await self._single.run(attempt)
+            super().run(attempt)
             if attempt is self._suspect and attempt.error is None:
                 self._quick_needed = math.inf
             return [attempt]
         db, self._shared, self._finished = self.db, [], []
         with ImplicitTransactions(db):
             try:
-                await self._run_handlers(db, attempt)
+                self._run_handlers(db, attempt)
                 if self._shared:
                     self._commit_shared()
             finally:
@@ -68,24 +87,14 @@ class Batch(Scope):
             deferred, self._deferred = self._deferred, []
         return deferred + self._finished
 
-    @property
-    def watched(self) -> sqlite3.Connection | None:
-        return self._single.watched
-
-    async def commit(self, attempt: Attempt) -> None:
-        await self._single.commit(attempt)
-
-    async def wait_until_free(self) -> None:
-        await self._single.wait_until_free()
-
-    async def _run_handlers(self, db: sqlite3.Connection, attempt: Attempt) -> None:
+    def _run_handlers(self, db: sqlite3.Connection, attempt: Attempt) -> None:
         """Run handlers until the group has to end."""
-        state, waiting, marker = self.state, self._claimer.waiting, Marker(db, 0)
+        state, waiting, marker = self.state, self._claimer.waiting, Marker(db)
         now = self._began_at = time.perf_counter()  # monotonic() may have steps of 16 ms on Windows.
         while True:
             started_at = now
             try:
-                await (self._run_in_savepoint if self._shared else self._run_outside_transaction)(db, attempt, marker)
+                (self._run_in_savepoint if self._shared else self._run_outside_transaction)(db, attempt, marker)
             except BaseException as error:
                 self._note_failure(attempt, error)
             now = time.perf_counter()
@@ -101,23 +110,23 @@ class Batch(Scope):
                 return
             attempt = waiting.popleft()
 
-    async def _run_outside_transaction(self, db: sqlite3.Connection, attempt: Attempt, marker: Marker) -> None:
+    def _run_outside_transaction(self, db: sqlite3.Connection, attempt: Attempt, marker: Marker) -> None:
         """Run a job that holds no lock and no snapshot until it writes."""
         changes = self._changes = db.total_changes
-        await self._call(attempt)
+        self._call(attempt)
         if attempt.ending:  # The handler has completed the job.
             return self._finished.append(attempt)
         if not db.in_transaction and db.total_changes != changes:
             self._quick_needed = math.inf  # The next handler's rollback would repeat what this one has committed.
-        if db.in_transaction or attempt.callbacks or db.total_changes != changes:
-            await self.acknowledge(attempt, changes)
+        if db.in_transaction or db.total_changes != changes:
+            self.acknowledge(attempt, changes)
             marker.set()
             self._shared.append(attempt)
         else:
             attempt.keep_result()
             self._deferred.append(attempt)
 
-    async def _run_in_savepoint(self, db: sqlite3.Connection, attempt: Attempt, marker: Marker) -> None:
+    def _run_in_savepoint(self, db: sqlite3.Connection, attempt: Attempt, marker: Marker) -> None:
         """Run a job in the transaction of earlier jobs. A failure undoes only its own writes."""
         error = None
         try:
@@ -128,8 +137,8 @@ class Batch(Scope):
             return
         self.is_shared, self._changes = True, db.total_changes
         try:
-            await self._call(attempt)
-            await self.acknowledge(attempt, -1)
+            self._call(attempt)
+            self.acknowledge(attempt, -1)
         except BaseException as failure:
             if not self.state.is_original_process():
                 raise

@@ -56,7 +56,7 @@ class Claimer:
     and copied by single dict operations.
     """
 
-    def __init__(self, worker: BaseWorker, is_local: bool, is_async: bool, is_stopped: Callable[[], bool]) -> None:
+    def __init__(self, worker: BaseWorker, is_local: bool, is_stopped: Callable[[], bool]) -> None:
         self.waiting: deque[Attempt] = deque()
         self.pending: Future[list[Attempt]] | None = None  # The second connection is making a claim,
         self.pending_room: Room = 0, None  # for this room.
@@ -69,22 +69,23 @@ class Claimer:
         self._backlog_kind: bool | None = None  # The last claim was for all kinds, and has found only this one.
         self._lease_ms = duration_ms("lease_ms", worker.lease_ms) if worker.lease_ms else None
         self._most = self._count = worker.batch * self._slots
-        # A crash costs the whole of a batch an attempt. Concurrent jobs share that risk however they were claimed.
-        self._isolate = worker.isolate if self._slots > 1 else worker.batch > 1
+        self._isolate = worker._isolation()
         # The engine of this process renews the leases, until their jobs are settled or their connection closes.
         self.renewed_by = os.getpid() if worker._renews_leases else None
         self.release_on_hang = self._most > 1 and worker._renews_leases and worker._may_hang()
-        keeps_connection = worker._handler_in_transaction or self._slots > 1
+        keeps_connection = worker._keeps_connection or self._slots > 1
         # The next jobs are claimed in the transaction that acknowledges the last ones.
-        self._prefetches = is_local and keeps_connection and not (is_async and self._slots > 1)
+        self._prefetches = is_local and keeps_connection
         # The worker would hold the file's write lock for most of the time if it never paused.
         self._yields = (is_local or worker.batch > 1) and keeps_connection
         self._busy_since: float | None = None  # The worker has had a backlog since this time.
         self._least_pause_ms = 0
         self._checks_layout = not is_local
+        self.outbox_file: str | None = None  # On MongoDB, a step is in this file until the server has it.
         if not is_local:
             # The usual msg_acks locks the file, so even a job that wrote nothing would go through the outbox.
             with suppress(sqlite3.DatabaseError):  # An authorizer may forbid this.
+                self.outbox_file = query(worker.db, "PRAGMA database_list")[0][2]
                 query(worker.db, "CREATE VIRTUAL TABLE IF NOT EXISTS temp.msg_acks USING msg_acks")
 
     def room(self, settled: Sequence[Attempt] = ()) -> Room:

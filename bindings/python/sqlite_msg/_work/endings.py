@@ -53,7 +53,7 @@ class Ending(NamedTuple):
     """The ending of an attempt. After an error, it is "released" until ending_of() has said how to settle the job."""
 
     outcome: Outcome
-    error: BaseException | None = None  # The handler, a callback or the commit has raised this.
+    error: BaseException | None = None  # The handler or the commit has raised this.
     is_final: bool = False  # The job becomes a dead letter.
     stops_worker: bool = False  # The error is not the job's fault, and would fail the other jobs too.
     sql: str = ""

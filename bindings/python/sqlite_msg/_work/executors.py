@@ -15,7 +15,6 @@ from .endings import NotStarted
 from .loops import closed_loop_error
 from .scopes import Scope
 from .state import RunState
-from .transaction import run_blocking
 
 
 class Executor:
@@ -28,7 +27,7 @@ class Executor:
     def has_room(self) -> bool:
         return len(self.running) < self._size
 
-    async def start(self, attempt: Attempt) -> None:
+    def start(self, attempt: Attempt) -> None:
         raise NotImplementedError
 
     def conclude(self, attempt: Attempt) -> None:
@@ -38,15 +37,12 @@ class Executor:
     def check(self) -> None:
         """Finish the jobs that can no longer finish by themselves."""
 
-    def cancel(self) -> None:
-        """The task that runs the worker was cancelled."""
-
     def close(self) -> None:
         """The run has ended, and all its jobs are concluded."""
 
 
 class Inline(Executor):
-    """Runs a job in the worker's own thread or task, which meanwhile does nothing else."""
+    """Runs a job in the worker's own thread, which meanwhile does nothing else."""
 
     def __init__(self, scope: Scope) -> None:
         super().__init__(scope.state, 1)
@@ -55,12 +51,8 @@ class Inline(Executor):
     def has_room(self) -> bool:
         return not self._state.finished
 
-    async def start(self, attempt: Attempt) -> None:
-        await self._scope.wait_until_free()
-        if self._state.stopped:
-            self._state.claimer.waiting.appendleft(attempt)
-        else:
-            self._state.finished.update(dict.fromkeys(await self._scope.run(attempt)))
+    def start(self, attempt: Attempt) -> None:
+        self._state.finished.update(dict.fromkeys(self._scope.run(attempt)))
 
 
 class Threads(Executor):
@@ -76,7 +68,7 @@ class Threads(Executor):
         self._jobs: queue.SimpleQueue[tuple[Attempt, threading.Event] | None] = queue.SimpleQueue()
         self._reporting: set[Attempt] = set()  # These jobs are settled, and still occupy their threads.
 
-    async def start(self, attempt: Attempt) -> None:
+    def start(self, attempt: Attempt) -> None:
         if len(self._threads) < min(self._size, len(self.running) + len(self._reporting) + 1):
             name = f"sqlite-msg-task-{len(self._threads) + 1}"
             thread = threading.Thread(target=copy_context().run, args=[self._serve], name=name, daemon=True)
@@ -102,7 +94,7 @@ class Threads(Executor):
             attempt, settled = job
             try:
                 scope = scope or self._new_scope()
-                run_blocking(scope.run(attempt))
+                scope.run(attempt)
                 scope.reset_cursors()  # In some journal modes, a cursor would block the worker's commit.
             except BaseException as error:
                 if not state.is_original_process():
@@ -122,9 +114,9 @@ class Threads(Executor):
 
 
 class EventLoop(Executor):
-    """Runs each job as an asyncio task, on the worker's own loop or on one in another thread.
+    """Runs each job as an asyncio task, on a loop in another thread.
 
-    A commit would block the loop or meet another job's transaction, so the worker commits these jobs.
+    A commit would block the loop, so the worker commits these jobs.
     """
 
     def __init__(
@@ -132,9 +124,9 @@ class EventLoop(Executor):
     ) -> None:
         super().__init__(state, size)
         self._loop, self._new_scope = loop, new_scope
-        self._tasks: dict[Attempt, asyncio.Task[object]] = {}  # Only the loop's thread uses this.
+        self._tasks: dict[Attempt, asyncio.Task[object]] = {}  # The loop has only weak references to its tasks.
 
-    async def start(self, attempt: Attempt) -> None:
+    def start(self, attempt: Attempt) -> None:
         scope = self.running[attempt] = self._new_scope()
         with suppress(RuntimeError):  # The loop is closed, which check() notices.
             self._loop.call_soon_threadsafe(self._create_task, attempt, scope)
@@ -149,16 +141,12 @@ class EventLoop(Executor):
                 attempt.fail(closed_loop_error())
                 self._finish(attempt)
 
-    def cancel(self) -> None:
-        for task in self._tasks.values():
-            task.cancel()
-
     def _create_task(self, attempt: Attempt, scope: Scope) -> None:
         def on_done(_: object) -> None:
             del self._tasks[attempt]
             self._finish(attempt)
 
-        self._tasks[attempt] = self._loop.create_task(scope.run(attempt))
+        self._tasks[attempt] = self._loop.create_task(scope.run_on_loop(attempt))
         self._tasks[attempt].add_done_callback(on_done)
 
     def _finish(self, attempt: Attempt) -> None:

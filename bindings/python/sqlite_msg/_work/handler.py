@@ -5,11 +5,9 @@ import inspect
 import logging
 import sqlite3
 import time
-from collections.abc import Awaitable
-from typing import Any
 
 from .._client.hooks import run_hooks
-from .attempt import Attempt, JobScope, call_callbacks, refuse_awaitable
+from .attempt import Attempt, JobScope, refuse_awaitable
 from .checkouts import checkouts
 from .endings import DONE, decision_in
 from .loops import watched
@@ -20,15 +18,17 @@ from .write_locks import end_open_transactions
 
 _log = logging.getLogger("sqlite_msg")
 
+NOT_ASYNC = "The handler of a Worker cannot be async. Register it with @tasks.handler(topic) instead."
 
-async def call_handler(state: RunState, scope: JobScope, attempt: Attempt, refusal: str | None) -> None:
+
+async def call_handler(state: RunState, scope: JobScope, attempt: Attempt, may_await: bool) -> None:
     """Run the handler in a copy of the current context, and raise if it has failed.
 
     If this returns, the attempt has an ending only if the handler has completed the job itself.
-    refusal: why the handler may not return an awaitable, or None if it may.
+    Without `may_await`, it never suspends.
     """
     try:
-        await stepwise(_call(state, attempt, refusal), attempt.assign(scope).run)
+        await stepwise(_call(state, attempt, may_await), attempt.assign(scope).run)
     except BaseException as error:
         _close(state, attempt, error)
         if attempt.ending is not DONE and (decision := decision_in(error)):
@@ -50,30 +50,18 @@ def _close(state: RunState, attempt: Attempt, error: BaseException | None) -> No
 
 def _warn_of_discarded_writes(state: RunState, attempt: Attempt, decision: BaseException) -> None:
     worker, job = state.worker, attempt.job
-    if job.topic not in worker._warned_of_discards and worker._has_writes(attempt):
+    if job.topic not in worker._warned_of_discards and attempt.scope.has_writes():
         worker._warned_of_discards.add(job.topic)
         _log.warning(
-            "The job %s %s raised %s, which discards its writes on the worker's connection, even those after which "
-            "it has called session.commit(). To keep writes, make them in a step or on a connection of your own.",
+            "The job %s %s raised %s, which discards its writes on the worker's connection. "
+            "To keep writes, make them in a step or on a connection of your own.",
             worker._name_of(job),
             job.id,
             type(decision).__name__,
         )
 
 
-def run_callbacks(state: RunState, attempt: Attempt) -> None:
-    def run() -> None:
-        with state.worker._around(attempt.job):
-            call_callbacks(attempt.callbacks or [])
-
-    attempt.set_in_callbacks(True)
-    try:
-        attempt.in_context(run)
-    finally:
-        attempt.set_in_callbacks(False)
-
-
-async def _call(state: RunState, attempt: Attempt, refusal: str | None) -> None:
+async def _call(state: RunState, attempt: Attempt, may_await: bool) -> None:
     worker, claimer, job = state.worker, state.claimer, attempt.job
     timeout_ms = worker._timeout_of(job)
     worker._started(job, timeout_ms)
@@ -86,15 +74,15 @@ async def _call(state: RunState, attempt: Attempt, refusal: str | None) -> None:
                     attempt.enter_hooks()
                 result = worker.handler(job)
                 if result is not None and inspect.isawaitable(result):
-                    if refusal:
-                        refuse_awaitable(result, refusal)
-                    result = await _await_result(state, attempt, result)
+                    if not may_await:
+                        refuse_awaitable(result, NOT_ASYNC)
+                    result = await watched(attempt, result)
             except BaseException as error:
                 attempt.finish(None, error)
                 raise
             attempt.finish(result)
     except (Exception, asyncio.CancelledError) as error:
-        if not attempt.timed_out() or state.is_interruption(error):
+        if not attempt.timed_out():
             raise
         cause = error
     finally:
@@ -106,14 +94,3 @@ async def _call(state: RunState, attempt: Attempt, refusal: str | None) -> None:
         raise timeout_error(timeout_ms) from cause
     if attempt.told:
         raise sqlite3.IntegrityError("The job was cancelled or lost its lease while its handler ran.")
-
-
-async def _await_result(state: RunState, attempt: Attempt, awaitable: Awaitable[object]) -> object:
-    task: Any = asyncio.current_task()
-    try:
-        # The handlers of run_async() are cancelled only by their timeout, and tasks also by the loss of their job.
-        return await watched(attempt, awaitable, on_loss=not state.task)
-    finally:
-        # A failed TaskGroup leaves its request behind too, which would confuse the next handler's timeouts.
-        while hasattr(task, "uncancel") and task.cancelling() and not state.is_cancelled():
-            task.uncancel()

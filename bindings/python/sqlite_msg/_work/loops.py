@@ -1,4 +1,4 @@
-"""The event loop on which a worker without a loop of its own runs async handlers."""
+"""The event loop on which a worker runs async handlers."""
 
 import asyncio
 import atexit
@@ -133,30 +133,29 @@ def closed_loop_error() -> RuntimeError:
     return RuntimeError("The application closed its event loop while the task was running.")
 
 
-async def watched(attempt: Attempt, awaitable: Awaitable[object], on_loss: bool) -> object:
-    """Await a handler. Cancel it once when it has timed out or, with `on_loss`, when its job is cancelled or lost."""
+async def watched(attempt: Attempt, awaitable: Awaitable[object]) -> object:
+    """Await a handler. Cancel it once when it has timed out, or its job is cancelled or lost."""
     task: Any = asyncio.current_task()
     attempt.await_on(loop := task.get_loop())
-    timer: asyncio.TimerHandle | None = None
+    timer: asyncio.TimerHandle
 
     def watch() -> None:
         nonlocal timer
         if attempt.is_completed():
             return
-        if attempt.job.cancelled if on_loss else attempt.timed_out():
+        if attempt.job.cancelled:
             task.cancel()
         else:  # A step may have paused the timeout, or the timer has fired slightly early.
             timer = loop.call_later(min(_WATCH_S, attempt.left_s()), watch)
 
-    if on_loss or attempt.timeout_ms is not None:
-        timer = loop.call_later(min(_WATCH_S, attempt.left_s()), watch)
+    timer = loop.call_later(min(_WATCH_S, attempt.left_s()), watch)
     try:
         return await with_steps(attempt, awaitable)
     finally:
-        if timer:
-            timer.cancel()
-        if attempt.completion and not isinstance(sys.exc_info()[1], GeneratorExit):
-            await attempt.completion.roll_back_async()
+        timer.cancel()
+        completion = attempt.completion
+        if completion and completion.state() == "pending" and not isinstance(sys.exc_info()[1], GeneratorExit):
+            await completion.roll_back_async()
 
 
 async def with_steps(attempt: Attempt, awaitable: Awaitable[object]) -> object:
@@ -173,7 +172,7 @@ async def outcome_of(job: Job, awaitable: Awaitable[object]) -> "Future[object]"
     """Await a task. Its result or error comes back in a finished future, because a SystemExit would end the loop."""
     outcome = Future[object]()
     try:
-        outcome.set_result(await watched(job._attempt, awaitable, on_loss=True))
+        outcome.set_result(await watched(job._attempt, awaitable))
     except BaseException as error:
         outcome.set_exception(error)
     return outcome

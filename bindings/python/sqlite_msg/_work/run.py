@@ -1,13 +1,10 @@
 """The pipeline of every worker: claim, execute, commit, settle.
 
-Two things vary: the executor (executors.py) and the transaction scope (scopes.py and batch.py). The stages are
-written once, as coroutines. Under Worker.run() they never suspend, because their waits block instead.
+Two things vary: the executor (executors.py) and the transaction scope (scopes.py and batch.py).
 """
 
-import asyncio
 import logging
 import sqlite3
-import sys
 import time
 from collections.abc import Callable, Sequence
 from contextlib import ExitStack, suppress
@@ -28,7 +25,7 @@ _BUSY_WAIT_MS = 100  # While jobs run, a claim waits at least this long, whateve
 
 
 class Run:
-    """One call of Worker.run() or Worker.run_async().
+    """One call of Worker.run().
 
     scope: that of the worker's own connection.
     executors: one for all handlers, or one for the sync and one for the async ones.
@@ -43,54 +40,39 @@ class Run:
         self._last_runs_alone = False  # This is about the job that started last.
         self._kept: Attempt | None = None  # The worker waits for its running jobs instead of postponing this one.
         self._locks = LockWatcher(state.claimer.held, worker._name_of)
-        # A claim must not block an event loop or a settlement while it waits for jobs.
-        self._may_block = not state.task and worker._slots() == 1
+        # A claim must not block a settlement while it waits for jobs.
+        self._may_block = worker._slots() == 1
         # And a claim is renewed only until its connection closes, which a framework may do.
-        needs_own_connection = not self._may_block or not worker._handler_in_transaction
+        needs_own_connection = not self._may_block or not worker._keeps_connection
         self._claims_in_background = needs_own_connection and not state.background.refusal
 
-    async def work(self) -> int:
+    def work(self) -> int:
         state = self._state
         with ExitStack() as stack:
             stack.callback(self._close)
             stack.enter_context(self._locks)
             if state.worker.handle_signals:
                 stack.enter_context(on_shutdown_signal(state.worker.stop))
-            if state.background.timer and not state.background.refusal and not state.task:
+            if state.background.timer and not state.background.refusal:
                 state.background.submit(lambda _: None).result()  # Fail before claiming, if at all.
-            # A handler's TaskGroup or timeout cancels the task that it runs in, which must not be the caller's.
-            await (asyncio.create_task(self._work()) if state.task else self._work())
+            self._work()
         if state.exit is not None:
             raise state.exit
         return self._settler.done
 
-    async def work_async(self) -> int:
-        """Do what work() does, and wait for the second connection to close without blocking the event loop."""
-        try:
-            return await self.work()
-        finally:
-            if not isinstance(sys.exc_info()[1], GeneratorExit):  # A coroutine that is being closed cannot wait.
-                await self._state.background.wait_closed(CLOSE_S)
-
-    async def _work(self) -> None:
-        state, cancellations = self._state, 0
+    def _work(self) -> None:
+        state = self._state
         while not self._is_over():
             try:
                 if not (self._may_block and self._claimer.waiting):
-                    await self._postpone_lost_job()
-                    await self._claim()
-                await self._execute()
+                    self._postpone_lost_job()
+                    self._claim()
+                self._execute()
                 if state.finished:
-                    await self._settler.settle(self._conclude)
-                    await self._yield_write_lock()
-            except GeneratorExit:
-                raise
+                    self._settler.settle(self._conclude)
+                    self._yield_write_lock()
             except BaseException as error:  # The jobs that are running still have to be settled.
                 state.end_with(error)
-            if state.task and state.cancellations() > cancellations:
-                cancellations = state.cancellations()
-                for executor in self._executors:
-                    executor.cancel()
 
     def _is_over(self) -> bool:
         state = self._state
@@ -103,7 +85,7 @@ class Run:
 
     # --- Claim ---
 
-    async def _postpone_lost_job(self) -> None:
+    def _postpone_lost_job(self) -> None:
         """A lost job has to run alone, and nothing is claimed while it waits. So a busy worker gives it back."""
         claimer = self._claimer
         attempt = next((each for each in claimer.waiting if each.runs_alone), None) if claimer.waiting else None
@@ -113,7 +95,6 @@ class Run:
             self._kept = attempt
             if not attempt.is_lost():  # The engine releases it if a running job hangs.
                 return
-        await self._scope.wait_until_free()
         try:
             claimer.postpone(self._scope.db, attempt)
         except sqlite3.OperationalError as error:
@@ -121,7 +102,7 @@ class Run:
                 raise
             _log.warning("Postponing job %s failed and will be repeated: %s", attempt.job.id, error)
 
-    async def _claim(self) -> None:
+    def _claim(self) -> None:
         """Ask for a job for each free slot, and wait a short while for that or for a running job to finish."""
         state, claimer, longest_s = self._state, self._claimer, WAIT_MS / 1000
         # A claim costs about the same for one job as for many, so it waits for a settlement that frees more slots.
@@ -136,20 +117,19 @@ class Run:
                 claimer.pending_room = room, kind
                 claimer.pending.add_done_callback(state.wake)
             elif self._may_block:
-                return await self._receive(lambda: claimer.claim(self._scope.db, room, wait_ms))
+                return self._receive(lambda: claimer.claim(self._scope.db, room, wait_ms))
             else:  # Without a second connection, this claim also renews the leases of the running jobs.
-                is_free = self._scope.is_free()
-                await self._receive(lambda: claimer.claim(self._scope.db, room, 0, kind) if is_free else [])
+                self._receive(lambda: claimer.claim(self._scope.db, room, 0, kind))
                 longest_s = POLL_S
         if not (state.finished or self._is_idle or self._next() or (claimer.pending and claimer.pending.done())):
-            await state.wait(longest_s)
+            state.wait(longest_s)
             for executor in self._executors:
                 executor.check()
         if (pending := claimer.pending) and pending.done():
             claimer.pending = None
-            await self._receive(pending.result)
+            self._receive(pending.result)
 
-    async def _receive(self, claim: Callable[[], list[Attempt]]) -> None:
+    def _receive(self, claim: Callable[[], list[Attempt]]) -> None:
         """Take the jobs of a claim, and outlast a locked file or an outage."""
         try:
             attempts = claim()
@@ -157,7 +137,7 @@ class Run:
             if not self._scope.reset_cursors() and not is_temporary(error):
                 raise
             _log.warning("A claim on %r failed and will be repeated: %s", self._state.worker.topic, error)
-            await self._scope.pause_for_lock(WAIT_MS / 1000)
+            self._scope.pause_for_lock(WAIT_MS / 1000)
         else:
             self._claimer.waiting.extend(attempts)
             if attempts:
@@ -171,16 +151,15 @@ class Run:
 
     # --- Execute and commit ---
 
-    async def _execute(self) -> None:
+    def _execute(self) -> None:
         while attempt := self._next():
             self._claimer.waiting.remove(attempt)
             if attempt.is_obsolete():
-                await self._scope.wait_until_free()
                 self._claimer.release(self._scope.db, [attempt])  # The engine remembers a claim until it is settled.
                 attempt.leave_hooks(None)
             else:
                 self._last_runs_alone = bool(attempt.runs_alone)
-                await self._executors[self._has_kinds and attempt.is_async].start(attempt)
+                self._executors[self._has_kinds and attempt.is_async].start(attempt)
 
     def _next(self) -> Attempt | None:
         """Return the first waiting job that may start now."""
@@ -202,11 +181,10 @@ class Run:
     def _conclude(self, attempt: Attempt) -> None:
         self._executors[self._has_kinds and attempt.is_async].conclude(attempt)
 
-    async def _yield_write_lock(self) -> None:
-        """Let other connections write, and other tasks run, although the worker has a backlog."""
-        pause_s = 0 if self._state.stopped else self._claimer.pause_s(self._scope.db)
-        if pause_s or self._state.task:
-            await self._state.pause(pause_s)
+    def _yield_write_lock(self) -> None:
+        """Let other connections write, although the worker has a backlog."""
+        if not self._state.stopped and (pause_s := self._claimer.pause_s(self._scope.db)):
+            time.sleep(pause_s)
 
     def _close(self) -> None:
         """Give back the jobs that were not started, or were interrupted."""
@@ -223,4 +201,4 @@ class Run:
         if claimer.pending or claimer.held():  # The claim of an interrupted worker may still succeed.
             released = state.background.submit(lambda db: claimer.release(db, claimer.held()))
             released.add_done_callback(lambda _: claimer.abandon(claimer.held(), released.exception()))
-        state.background.close(wait_s=0 if state.task else CLOSE_S)
+        state.background.close(wait_s=CLOSE_S)

@@ -38,10 +38,10 @@ class Settler:
         self._timeout_s = self._timed_out_at = 0.0  # The last group that timed out took so long, and ended then.
         self.idle_since = time.monotonic()
 
-    async def settle(self, conclude: Callable[[Attempt], None]) -> None:
+    def settle(self, conclude: Callable[[Attempt], None]) -> None:
         """Settle jobs that have finished by now. Those that finish meanwhile form the next group.
 
-        Jobs that need a commit each have a turn of their own, so that the claim for a group's slots need not wait.
+        Failed jobs need a commit each. They have a turn of their own, so that the claim for a group need not wait.
         """
         finished = list(self._state.finished)
         if len(finished) > 1:
@@ -50,7 +50,7 @@ class Settler:
             group = [] if are_single else [each for each in finished if not each.ending]
             if len(group) > 1 and self._state.exit is None and not self._given_up:
                 with suppress(Exception):  # Each job meets the error again, where it is waited out or reported.
-                    await self._acknowledge_in_groups(group)
+                    self._acknowledge_in_groups(group)
         for attempt in finished:
             del self._state.finished[attempt]
             try:
@@ -59,9 +59,9 @@ class Settler:
                     attempt.end(Ending("lost", attempt.error or failure))
                     continue
                 if not attempt.ending:
-                    await (attempt.scope if attempt.callbacks else self._scope).commit(attempt)
+                    self._scope.commit(attempt)
                 if attempt.ending and attempt.ending is not DONE:
-                    await self._give_back(attempt, attempt.ending)
+                    self._give_back(attempt, attempt.ending)
                 if attempt.ending is DONE:
                     self.done += 1
                     self._claimer.forget(attempt)
@@ -73,7 +73,7 @@ class Settler:
                 if attempt.ending is DONE or self._state.is_original_process():
                     conclude(attempt)
 
-    async def _acknowledge_in_groups(self, attempts: list[Attempt]) -> None:
+    def _acknowledge_in_groups(self, attempts: list[Attempt]) -> None:
         """A group that times out may be too large for the link to the server, so the next ones are half its size.
 
         The limit shrinks and grows like that of the outbox's deliveries (src/engine/outbox/retry.c).
@@ -82,7 +82,7 @@ class Settler:
             group, attempts = attempts[: self._group_limit], attempts[self._group_limit :]
             began = time.monotonic()
             try:
-                await self._acknowledge_together(group)
+                self._acknowledge_together(group)
             except sqlite3.Error as error:
                 now = time.monotonic()
                 if is_outage(error) and len(group) > 1 and self._is_timeout(now - began):
@@ -99,9 +99,9 @@ class Settler:
         [(timeout_ms,)] = query(self._scope.db, "SELECT msg_config('write_timeout_ms')")
         return seconds >= min(int(timeout_ms) / 2000, _SLOW_S)
 
-    async def _acknowledge_together(self, attempts: list[Attempt]) -> None:
+    def _acknowledge_together(self, attempts: list[Attempt]) -> None:
         """Acknowledge all these jobs in one commit, or none of them."""
-        db = await self._begin()
+        db = self._begin()
         try:
             parts = (attempts[start : start + _MOST_RESULTS] for start in range(0, len(attempts), _MOST_RESULTS))
             if all(_acknowledge_all(db, part) for part in parts):
@@ -111,11 +111,10 @@ class Settler:
         finally:
             rollback(db)
 
-    async def _begin(self) -> sqlite3.Connection:
+    def _begin(self) -> sqlite3.Connection:
         """A local store needs the write lock. Give it back if it came during a pause, which a group could fill."""
         db = self._scope.db
         for tries_left in reversed(range(_BEGIN_TRIES)):
-            await self._scope.wait_until_free()
             query(db, "BEGIN")
             if not self._claimer.is_local:
                 break  # Without the lock, the commit goes straight to the server.
@@ -127,29 +126,28 @@ class Settler:
             if not tries_left or not (pause_s := self._claimer.pause_s(db)):
                 break
             rollback(db)
-            await self._state.pause(pause_s)
+            time.sleep(pause_s)
         return db
 
-    async def _give_back(self, attempt: Attempt, failure: Ending) -> None:
+    def _give_back(self, attempt: Attempt, failure: Ending) -> None:
         """Settle a job whose writes are undone. The end of the run gives back one that was interrupted."""
         self._scope.reset_cursors()
         if failure.stops_worker or (error := failure.error) is None:
             return
-        await self._scope.wait_until_free()
         is_final = failure.is_final or self._state.worker._is_final(attempt.job, error)
         ending = ending_of(self._scope.db, error, is_final, was_full=attempt in self._met_full_disk)
-        attempt.end(settled := await self._write_ending(attempt, ending))
+        attempt.end(settled := self._write_ending(attempt, ending))
         if ending.stops_worker:
             self._state.end_with(error)
         if attempt.completion and settled.outcome in ("lost", "cancelled"):
             # A thread that outlived the handler may have committed, and the engine learns that a moment later.
             until = time.monotonic() + _LATE_COMMIT_S
             while attempt.completion.state() == "pending" and time.monotonic() < until:
-                await self._state.pause(LOCKED_S)
+                time.sleep(LOCKED_S)
             if attempt.is_completed():
                 attempt.end(DONE)
 
-    async def _write_ending(self, attempt: Attempt, ending: Ending) -> Ending:
+    def _write_ending(self, attempt: Attempt, ending: Ending) -> Ending:
         """Outlast a locked file, an outage or a full disk, unless the worker is stopped. Return what has happened."""
         job = attempt.job
         while True:
@@ -157,7 +155,7 @@ class Settler:
                 was_ours = ending.settle(self._scope.db, job.id, job.token)
                 break
             except sqlite3.Error as error:
-                if not is_temporary(error) and await self._waited_for_space(error):
+                if not is_temporary(error) and self._waited_for_space(error):
                     continue
                 if self._state.stopped or not is_temporary(error):
                     self._claimer.abandon([attempt], error)
@@ -168,8 +166,7 @@ class Settler:
                 _log.warning("The release of job %s failed and will be repeated: %s", job.id, error)
             if ending.error is not None:  # The handler's variables may hold the lock.
                 traceback.clear_frames(ending.error.__traceback__)
-            await self._scope.pause_for_lock(LOCKED_S)
-            await self._scope.wait_until_free()
+            self._scope.pause_for_lock(LOCKED_S)
         self._claimer.forget(attempt)
         was_ours = was_ours or attempt.timed_out()  # The engine fails the job of a handler that hangs.
         if was_ours and ending.outcome != "failed":
@@ -180,7 +177,7 @@ class Settler:
         is_gone = job_state in ("cancelled", None)  # Without a history, a cancelled job is just gone.
         return Ending("failed" if was_ours else "cancelled" if is_gone else "lost", ending.error, job_state == "dead")
 
-    async def _waited_for_space(self, error: sqlite3.Error) -> bool:
+    def _waited_for_space(self, error: sqlite3.Error) -> bool:
         """Wait while the disk is full, and tell whether it was. A job that is not given back loses an attempt."""
         has_waited = False
         with suppress(sqlite3.Error):
@@ -188,13 +185,12 @@ class Settler:
                 if not has_waited:
                     _log.error("The disk is full, so the worker waits for space to give back its jobs: %s", error)
                 has_waited, self._met_full_disk = True, set(self._claimer.held())
-                await self._state.pause(_FULL_DISK_S)
-        await self._scope.wait_until_free()
+                time.sleep(_FULL_DISK_S)
         return has_waited
 
 
 def _needs_own_commit(attempt: Attempt) -> bool:
-    return attempt.ending is not DONE and bool(attempt.ending or attempt.callbacks)
+    return attempt.ending is not None and attempt.ending is not DONE
 
 
 def _acknowledge_all(db: sqlite3.Connection, attempts: list[Attempt]) -> bool:

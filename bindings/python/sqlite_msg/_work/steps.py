@@ -1,6 +1,6 @@
 """The steps and the progress of one attempt. docs/jobs/steps.md has the rules.
 
-As in run.py, the protocol is written once, as coroutines that never suspend for a sync caller.
+The protocol is written once, as coroutines that never suspend for a sync caller.
 Tasks and Django subclass Steps, because they reach their connection and its transaction in other ways.
 """
 
@@ -8,6 +8,7 @@ import asyncio
 import gc
 import inspect
 import json
+import logging
 import os
 import sqlite3
 import threading
@@ -15,8 +16,9 @@ import time
 from collections.abc import Awaitable, Callable, Coroutine, Iterator
 from contextlib import AbstractContextManager, contextmanager, suppress
 from contextvars import ContextVar
-from dataclasses import dataclass, field
+from dataclasses import dataclass
 from datetime import date, timedelta
+from functools import partial
 from itertools import takewhile
 from typing import Any, NoReturn, TypeVar, cast
 
@@ -25,28 +27,23 @@ from .._client.connection import ask_engine, is_temporary, query, query_messages
 from .._client.errors import BUSY, driver_error, engine_code, is_json_too_deep, result_code
 from .._client.json_values import bind_exactly, json_copy
 from .._client.options import Duration, duration_ms, milliseconds
-from .attempt import Attempt, call_callbacks, is_write_cursor, refuse_awaitable
+from .attempt import Attempt, is_write_cursor, refuse_awaitable
+from .completion import Completion, RecordStep, not_committed
 from .endings import NamedSnooze, Reject, Snooze, decision_in
-from .transaction import (
-    LOCKED_S,
-    TAKE_WRITE_LOCK,
-    ImplicitTransactions,
-    commit,
-    has_open_cursor,
-    rollback,
-    run_blocking,
-)
+from .transaction import LOCKED_S, ImplicitTransactions, commit, has_open_cursor, is_same_file, rollback, run_blocking
 from .write_locks import BlockedStep
 
 T = TypeVar("T")
+OpenCompletion = Callable[[Attempt, RecordStep], Completion]
+
+_log = logging.getLogger("sqlite_msg")
 
 _NAME_BYTES = 255
 _SIGNAL_NAME_BYTES = 200
 _NO_TIMEOUT = "36000d"  # This is close to the longest delay of a job.
-_OTHER_TRANSACTION_S = 10  # An async step waits this long for another task's transaction on its connection.
 _LOOK_UP = "SELECT result, result_type FROM msg_steps WHERE id = ? AND name = ?"
 _LOOK_UP_SIGNAL = "SELECT value, value_type FROM msg_signals WHERE id = ? AND name = ?"
-_RECORD = "INSERT INTO msg_steps(id, token, allow_lapsed, name, result) VALUES (?, ?, 1, ?, {})"
+_RECORD = "INSERT INTO msg_steps(id, token, name, result) VALUES (?, ?, ?, {})"
 _PROGRESS = "SELECT msg_progress(?, ?, json(?))"
 _LOST = "The job was cancelled, timed out or lost its lease before its step {!r} was recorded."
 _AWAIT = "In an async handler, write `await job.step(...)` and `await job.sleep(...)`. Await job.wait() too."
@@ -73,11 +70,11 @@ class _Step:
     is_async: bool  # A coroutine has called it, so the function runs on an event loop.
     is_sleep: bool  # This is also true for a wait. The function is then ours, and returns the deadline.
     signal: str | None = None  # The step waits for this signal.
-    callbacks: list[Callable[[], object]] | None = field(default_factory=list)  # This is None after the step.
+    completion: Completion | None = None  # Only a step whose function has called job.complete() has this.
     yield_s: float = 0  # The step first leaves the write lock to other connections for this long.
     pauses_timeout: bool = False
     data_version: object = None  # The file had this version before the step last waited for the write lock.
-    own_error: Exception | None = None  # The function or a callback has raised this, so the handler may go on.
+    own_error: Exception | None = None  # The function has raised this, so the handler may go on.
     refusal: Exception | None = None  # The function has called a step, and fails even if it catches this error.
 
     @contextmanager
@@ -99,14 +96,12 @@ _current: ContextVar[_Step | None] = ContextVar("step", default=None)
 
 
 class Steps:
-    """Runs the steps of one call of a handler. A `refusal` says why its worker cannot have any."""
+    """Runs the steps of one call of a handler."""
 
-    # This says that an open transaction may belong to another asyncio task of the application.
-    _shares_connection = True
     _json_advice = ""  # This ends the error about a result that JSON cannot hold.
 
-    def __init__(self, attempt: Attempt, refusal: str | None = None) -> None:
-        self._attempt, self._job, self._refusal = attempt, attempt.job, refusal
+    def __init__(self, attempt: Attempt, new_completion: OpenCompletion) -> None:
+        self._attempt, self._job, self._new_completion = attempt, attempt.job, new_completion
         self._runs: dict[str, Coroutine[Any, Any, Any]] = {}  # The key is the step's name.
         self._unstarted: dict[_Step, object] = {}  # The value is the asyncio task that has yet to await the step.
         self._running: set[_Step] = set()
@@ -145,23 +140,22 @@ class Steps:
                 return
         ask_engine(_PROGRESS, self._job.id, self._job.token, text)
 
-    def take_callback(self, callback: Callable[[], object]) -> bool:
-        """Add a commit callback to the calling step, and tell whether a step is calling."""
-        if not (step := self._calling_step()):
-            return False
-        if step.callbacks is None:
-            raise RuntimeError(f"before_commit() was called by code that the step {step.name!r} has left running.")
-        step.callbacks.append(callback)
-        return True
+    def open_completion(self) -> Completion | None:
+        """Return the completion of the step in whose context the caller runs, if there is one."""
+        if not (step := _current.get()) or step.owner is not self:
+            return None
+        step.completion = step.completion or self._new_completion(self._attempt, partial(self._complete, step))
+        return step.completion
 
     def require_none_running(self) -> None:
         """Raise unless job.complete() may end the job now."""
-        if self._refusal:
-            raise RuntimeError("job.complete() cannot be used with transaction=, which commits with the job anyway.")
         if self._attempt.scope.is_shared or self._attempt.ending:
             self._end_attempt(self._attempt.error or RunAlone())
         if running := [step.name for step in self._running.copy()]:
-            raise RuntimeError(f"job.complete() cannot run inside or beside the step {running[0]!r}. Call it last.")
+            raise RuntimeError(
+                f"job.complete() cannot run beside the step {running[0]!r}. To finish the job, call it last. To finish "
+                "the step, call it in the step's function, or in a thread that has its context, as to_thread() does."
+            )
         if waits := [step.signal for step in self._unstarted.copy() if step.signal]:
             self._end_attempt(RuntimeError(f"job.complete() came before the wait for {waits[0]!r}. {_AWAIT}"))
 
@@ -201,13 +195,11 @@ class Steps:
             raise
 
     def _create(self, name: str, function: Callable[[], object], is_sleep: bool, signal: str | None = None) -> _Step:
-        if self._refusal:
-            raise RuntimeError(self._refusal)
         _check_name("step", name, _NAME_BYTES)
         self._require_attempt(name)
         if self._attempt.scope.is_shared:
             self._end_attempt(RunAlone())
-        if (outer := self._calling_step()) and outer.callbacks is not None:
+        if (outer := self._calling_step()) and outer in self._running:
             outer.refusal = RuntimeError(
                 f"The step {name!r} cannot run inside the step {outer.name!r}, or beside it in another thread. "
                 "Call one after the other."
@@ -312,7 +304,6 @@ class Steps:
                 )
             yield
         finally:
-            step.callbacks = None
             _current.set(outer)
             self._running.discard(step)
             self._pause_timeout(step, False)
@@ -335,6 +326,17 @@ class Steps:
         yield
         self._pause_timeout(step, False)
 
+    @contextmanager
+    def _trying_server(self, step: _Step) -> Iterator[None]:
+        """Enclose a read that _use_connection() may repeat."""
+        try:
+            with self._waiting_for_server(step):
+                yield
+        except Exception as error:
+            if is_temporary(error):
+                raise _TryAgain from error
+            raise
+
     def _pause_timeout(self, step: _Step, is_paused: bool) -> None:
         if step.pauses_timeout != is_paused:
             step.pauses_timeout = is_paused
@@ -346,14 +348,9 @@ class Steps:
 
     def _begin(self, step: _Step, signal: str | None = None) -> list[Any]:
         """Return a list with the step's stored result, or with the value of `signal`. It is empty without one."""
-        try:
-            with self._waiting_for_server(step):
-                has_writes = self._has_writes()  # This may open the connection.
-                found = [] if has_writes else self._look_up(step, signal)
-        except Exception as error:
-            if is_temporary(error):
-                raise _TryAgain from error
-            raise
+        with self._trying_server(step):
+            has_writes = self._has_writes()  # This may open the connection.
+            found = [] if has_writes else self._look_up(step, signal)
         if has_writes:
             raise RuntimeError(
                 f"The step {step.name!r} cannot begin, because the handler has uncommitted writes or an open "
@@ -374,31 +371,76 @@ class Steps:
         if step.yield_s:
             await step.pause(step.yield_s)
         if step.is_async:
-            try:
-                with step.calling():
-                    if inspect.isawaitable(returned := step.function()):
-                        returned = await returned
-                result = self._stored_form(step, returned)
-            except Exception:
-                await self._use_connection(step, self._refuse_direct_writes)
-                raise
-            if self._attempt.timed_out():  # The timeout has cancelled the function, which may have caught that.
-                self._attempt.tell_if_cancelled()
-            return await self._use_connection(step, lambda _: self._commit(step, result))
+            return await self._call_and_commit(step)
         with self._around_function():
             try:
-                with step.calling():
-                    returned = step.function()
-                if inspect.isawaitable(returned):
-                    refuse_awaitable(returned, f"The step {step.name!r} is async, so it needs an async handler.")
-                result = self._stored_form(step, returned)
-                return await self._use_connection(step, lambda _: self._commit(step, result))
+                return await self._call_and_commit(step)
             except BaseException:
                 with self._lock:
                     # The transaction belongs neither to a thread that outlives its handler, nor to a forked child.
                     if not self._is_closed and os.getpid() == self._pid:
                         self._undo()
                 raise
+
+    async def _call_and_commit(self, step: _Step) -> Any:
+        try:
+            with step.calling():
+                returned = step.function()
+                if step.is_async and inspect.isawaitable(returned):
+                    returned = await returned
+        except Exception as error:
+            if step.completion:
+                return await self._completed_result(step, step.completion, error)
+            if step.is_async:
+                await self._use_connection(step, self._refuse_direct_writes)
+            raise
+        if not step.is_async and inspect.isawaitable(returned):
+            refuse_awaitable(returned, f"The step {step.name!r} is async, so it needs an async handler.")
+        if step.completion:
+            return await self._completed_result(step, step.completion, None)
+        result = self._stored_form(step, returned)
+        if step.is_async and self._attempt.timed_out():  # The function may have caught its cancellation.
+            self._attempt.tell_if_cancelled()
+        return await self._use_connection(step, lambda _: self._commit(step, result))
+
+    def _complete(self, step: _Step, db: sqlite3.Connection, result: object) -> None:
+        """Record the step in a transaction of its function."""
+        if step not in self._running:
+            raise RuntimeError(f"job.complete() was called by code that the step {step.name!r} has left running.")
+        file = self._attempt.claimer.outbox_file
+        if file is not None and not is_same_file(file, query(db, "PRAGMA database_list")[0][2]):
+            raise sqlite3.ProgrammingError(
+                f"job.complete() in the step {step.name!r} needs a connection to the worker's file {file!r}, because "
+                "a retry would not find the step in the outbox of another file."
+            )
+        self._record(db, step, self._stored_form(step, result))
+
+    async def _completed_result(self, step: _Step, completion: Completion, error: Exception | None) -> Any:
+        """Return what a function has committed with job.complete() before it has returned, or raised `error`."""
+        found = []
+        try:
+            found = await self._use_connection(step, self._look_up_completed)
+        finally:
+            if not found and step.is_async:
+                await completion.roll_back_async()
+            elif not found:
+                completion.roll_back()
+        if not found:
+            raise error or not_committed(f"The step {step.name!r}")
+        if error:
+            line = "The step %r of job %s is done, but its function has failed after that."
+            _log.error(line, step.name, self._job.id, exc_info=error)
+        return found[0]
+
+    def _look_up_completed(self, step: _Step) -> list[Any]:
+        """An open transaction may have writes that no step can commit, or a record that has not committed."""
+        if self._has_writes():
+            raise RuntimeError(
+                f"The step {step.name!r} has called job.complete(), and has left a transaction open on the worker's "
+                "connection. Make all its writes in the transaction of that call, and commit it in the function."
+            )
+        with self._trying_server(step):
+            return self._look_up(step)
 
     def _stored_form(self, step: _Step, result: object) -> Any:
         """Return a function's result as a replay will read it. A retry would only repeat the function's effect."""
@@ -419,19 +461,15 @@ class Steps:
             raise step.refusal
         if self._attempt.told:  # The function has seen job.cancelled, so its work may be incomplete.
             self._end_attempt(sqlite3.IntegrityError(_LOST.format(step.name)))
-        has_writes, callbacks = self._has_writes(), step.callbacks or []
         can_repeat = not self._connection().in_transaction
         try:
             if can_repeat and not self._attempt.claimer.is_local:
-                with self._waiting_for_server(step):  # This happens before the step takes the lock or runs a callback.
+                with self._waiting_for_server(step):  # This happens before the step takes the lock.
                     require_server(self._connection())
             if can_repeat:
                 step.data_version = query(self._connection(), "PRAGMA data_version")
             with self._transaction():
-                can_repeat = can_repeat and not has_writes and not callbacks
-                with step.calling():
-                    self._write(callbacks)
-                self._record(step, result)
+                self._record(self._connection(), step, result)
         except Exception as error:
             if can_repeat and is_temporary(error):
                 self._refuse_open_cursor(step)
@@ -445,10 +483,10 @@ class Steps:
             raise
         return result
 
-    def _record(self, step: _Step, result: Any) -> None:
+    def _record(self, db: sqlite3.Connection, step: _Step, result: Any) -> None:
         placeholder, result = bind_exactly(result)
         try:
-            query(self._connection(), _RECORD.format(placeholder), self._job.id, self._job.token, step.name, result)
+            query(db, _RECORD.format(placeholder), self._job.id, self._job.token, step.name, result)
         except sqlite3.Error as error:
             if is_json_too_deep(error, placeholder) or isinstance(error, sqlite3.DataError):
                 self._attempt.decide(error, is_final=True)
@@ -465,7 +503,8 @@ class Steps:
                 except _TryAgain as failure:
                     if _is_busy(failure.__cause__):
                         self._refuse_own_lock(blocked)
-                        blocked.refuse_unknown_lock(self._connection(), step.data_version)
+                        if db := self._attempt.scope.opened:
+                            blocked.refuse_unknown_lock(db, step.data_version)
                     raise
 
         is_first, blocked = True, BlockedStep(self._attempt, step.name, step.is_async)
@@ -482,9 +521,6 @@ class Steps:
     async def _call_from_loop(self, function: Callable[[], T]) -> T:
         if (call := self._in_thread(function)) is None:
             await asyncio.sleep(0)  # The steps of one gather() all begin before a sleep among them ends the attempt.
-            until, scope = time.monotonic() + _OTHER_TRANSACTION_S * self._shares_connection, self._attempt.scope
-            while self._connection().in_transaction and not scope.has_awaited_writes() and time.monotonic() < until:
-                await asyncio.sleep(POLL_S)
             return function()
         running = asyncio.ensure_future(call)
         running.add_done_callback(lambda _: running.cancelled() or running.exception())  # Otherwise asyncio may log it.
@@ -524,7 +560,7 @@ class Steps:
             self._end_attempt(
                 RuntimeError(
                     f"The connection has uncommitted writes at the end of the async step {step.name!r}. "
-                    "In an async step, pass a function with the writes to job.before_commit()."
+                    "In an async step, write in a transaction of your own, and call job.complete() in it."
                 )
             )
 
@@ -568,21 +604,15 @@ class Steps:
 
     @contextmanager
     def _transaction(self) -> Iterator[None]:
-        """Take the write lock, in the function's transaction if it has one, and commit after the body."""
+        """Join the function's transaction if it has one, and commit after the body."""
         db = self._connection()
         try:
             if not db.in_transaction:
                 query(db, "BEGIN")
-            query(db, TAKE_WRITE_LOCK)  # A callback that reads first could no longer wait for it.
             yield
             commit(db)
         finally:
             rollback(db)
-
-    def _write(self, callbacks: list[Callable[[], object]]) -> None:
-        call_callbacks(callbacks)
-        if not (db := self._connection()).in_transaction:  # A callback has committed.
-            query(db, "BEGIN")
 
     def _undo(self) -> None:
         rollback(self._connection())

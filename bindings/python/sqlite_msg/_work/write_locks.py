@@ -25,9 +25,8 @@ _LOOK_S = 0.2
 _WARN_AFTER_S = 1.0
 _SUSPECT_S = 20.0
 _REMEDY = (
-    "Commit before slow work, or do that work before the first write. If the job writes on the worker's own "
-    "connection, as tasks.db and tasks.session() do, it keeps the lock until its end, even after session.commit(). "
-    "In that case, write on a connection or engine of your own, and end with job.complete()."
+    "Commit before slow work, or do that work before the first write. A write on the connection of a Worker "
+    "keeps the lock until the job ends. To commit earlier, use a step, or a connection of your own with job.complete()."
 )
 
 
@@ -96,7 +95,7 @@ class LockWatcher:
             earlier, self._locks = self._locks, {}
             for attempt in self._held():
                 self.wake()
-                if attempt.phase in ("running", "committing") and attempt not in self._warned:
+                if attempt.is_in_handler() and attempt not in self._warned:
                     self._look(attempt, earlier)
 
     def _look(self, attempt: Attempt, earlier: dict[tuple[Attempt, object], tuple[int, float]]) -> None:

@@ -271,7 +271,7 @@ class Broker:
             # A local send that fails has stored nothing, and so needs no key.
             self._sends_with_keys = not os.path.isfile(store) and query(db, _SENDS_ARE_DURABLE) == [(1,)]
             for batch in _batches(list(self._claims)):
-                query(db, "SELECT msg_extend(?, ?, NULL, 1, 1)", self._as_json(batch), self._lease_ms)
+                query(db, "SELECT msg_extend(?, ?, NULL, ?)", self._as_json(batch), self._lease_ms, '{"renew": true}')
         except BaseException:
             db.close()
             raise

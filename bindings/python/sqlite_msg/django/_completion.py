@@ -6,7 +6,7 @@ from django.db import connections, transaction
 
 from .._client.hosts import is_django
 from .._work.attempt import Attempt
-from .._work.completion import Completion
+from .._work.completion import Completion, RecordStep
 from . import _api
 from ._database import in_transaction_of_task, queue_connection
 from ._private_names import atomic_depth, set_return_value
@@ -17,9 +17,14 @@ class DjangoCompletion(Completion):
     """`test_depths` has the number of atomic blocks that enclose drain(), for each database alias."""
 
     def __init__(
-        self, attempt: Attempt, alias: str, test_depths: dict[str, int], task_result: _api.TaskResult | None
+        self,
+        attempt: Attempt,
+        record_step: RecordStep | None,
+        alias: str,
+        test_depths: dict[str, int],
+        task_result: _api.TaskResult | None,
     ) -> None:
-        super().__init__(attempt)
+        super().__init__(attempt, record_step)
         self._alias, self._test_depth, self._task_result = alias, test_depths.get(alias, 0), task_result
 
     def complete(self, host: Any, result: object) -> None:
@@ -34,7 +39,7 @@ class DjangoCompletion(Completion):
                     "job.complete() needs the transaction that writes the task's rows. "
                     f"Call it inside `with transaction.atomic(using={self._alias!r}):`."
                 )
-            self._check(host)
+            self._check()
             with queue_connection(self._alias) as db:
                 self._acknowledge(db, result)
         except BaseException:
@@ -51,12 +56,6 @@ class DjangoCompletion(Completion):
         if state == "pending" and self._test_depth and not self._attempt.is_in_handler():
             return "committed"  # The test's transaction never commits.
         return state
-
-    def _is_own(self, host: object) -> bool:
-        return False
-
-    def _connection_to_protect(self) -> None:
-        """The task's later writes commit by themselves, as all its others do."""
 
     def _stored_form(self, result: object) -> object:
         stored = storable_result(result)

@@ -12,12 +12,13 @@ from weakref import WeakSet
 from django.core.exceptions import ImproperlyConfigured
 from django.db import connections
 
-from .._client.connection import load, target_of
+from .._client.connection import load, query, target_of
 from ._private_names import atomic_depth, is_in_test_case, is_testing
 
 Connection = Any  # This is Django's DatabaseWrapper, whose `connection` is the sqlite3.Connection.
 
 _real_files: dict[str, str] = {}  # The key is the alias.
+_DEFAULT_BUSY_MS = 5000  # This is the busy timeout of sqlite3.connect().
 
 
 def note_real_files() -> None:
@@ -121,6 +122,24 @@ def closing_cursors(connection: Connection) -> Iterator[None]:
         for cursor in cursors:
             with suppress(sqlite3.ProgrammingError):  # The body has closed the connection.
                 cursor.close()
+
+
+@contextmanager
+def waiting_half_a_lease(db: sqlite3.Connection) -> Iterator[None]:
+    """Let a task's writes wait longer for a busy file, unless the application has chosen a busy timeout.
+
+    A failed write would repeat what the task has done. The worker's own calls keep the short wait, and try again.
+    """
+    if query(db, "PRAGMA busy_timeout") != [(_DEFAULT_BUSY_MS,)]:
+        yield
+        return
+    half_ms = int(query(db, "SELECT msg_config('lease_ms')")[0][0]) // 2
+    query(db, f"PRAGMA busy_timeout = {min(max(half_ms, _DEFAULT_BUSY_MS), 2**31 - 1)}")
+    try:
+        yield
+    finally:
+        with suppress(sqlite3.ProgrammingError):  # The task has closed the connection.
+            query(db, f"PRAGMA busy_timeout = {_DEFAULT_BUSY_MS}")
 
 
 def forget_closed() -> None:

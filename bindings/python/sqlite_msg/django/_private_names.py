@@ -1,7 +1,7 @@
 """All uses of names that Django and its tasks do not document. Each fails clearly if its name is gone."""
 
 import sys
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from contextlib import contextmanager
 from typing import Any
 
@@ -43,29 +43,6 @@ def atomic_depth(connection: Any) -> int:
 def is_in_test_case(connection: Any) -> bool:
     """Tell whether a TestCase holds the connection in a transaction that never commits."""
     return any(require(_DJANGO, block, "_from_testcase") for block in require(_DJANGO, connection, "atomic_blocks"))
-
-
-def follow_block(connection: Any, is_test: bool) -> Callable[[], bool]:
-    """Return a function that tells whether the current atomic block has escaped a rollback.
-
-    A test's transaction never commits, so there the only sign is that Django still lists the block's hook.
-    """
-    has_committed = False
-
-    def hook() -> None:
-        nonlocal has_committed
-        has_committed = True
-
-    def has_survived() -> bool:
-        hooks = require(_DJANGO, connection, "run_on_commit")
-        count, hooks[:] = len(hooks), [entry for entry in hooks if hook not in entry]
-        return has_committed or len(hooks) < count
-
-    connection.on_commit(hook)
-    if not is_test:  # Django skips the hooks behind one that raises.
-        hooks = require(_DJANGO, connection, "run_on_commit")
-        hooks.insert(0, hooks.pop())
-    return has_survived
 
 
 def return_value_of(result: Any) -> Any:

@@ -1,9 +1,7 @@
-"""The transaction scopes of Django's tasks, whose commit callbacks and acknowledgement share an atomic block."""
+"""The scopes of Django's tasks. A task commits its own writes, so none of them waits for the job's end."""
 
 import sqlite3
-from collections.abc import Callable
 from contextlib import suppress
-from functools import partial
 from typing import cast
 
 from django.core.cache import caches
@@ -11,38 +9,16 @@ from django.db import connections, transaction
 
 from .._work.attempt import Attempt
 from .._work.endings import DONE
-from .._work.handler import run_callbacks
-from .._work.scopes import FrameworkScope, Scope
+from .._work.scopes import Scope
 from .._work.state import RunState
-from ._private_names import atomic_depth, follow_block
 
 
-class _InBlocks(Scope):
-    """A task runs in autocommit mode or in its own atomic blocks, so no write of it waits for the job's end."""
-
-    test_depths: dict[str, int]  # This counts the atomic blocks around drain(), for each alias.
-
-    def has_writes(self) -> bool:
-        return False
-
-    def adopt(self, callback: Callable[[], object]) -> Callable[[], object]:
-        """Drop the callback if an atomic block around its registration rolls back, as on_commit() does."""
-        survivals = [
-            follow_block(each, is_test=each.alias in self.test_depths)
-            for each in connections.all(initialized_only=True)
-            if each.in_atomic_block and atomic_depth(each) > self.test_depths.get(each.alias, 0)
-        ]
-        if not survivals:
-            return callback
-        return lambda: callback() if all([has_survived() for has_survived in survivals]) else None
-
-
-class DjangoScope(_InBlocks, FrameworkScope):
+class DjangoScope(Scope):
     """Django's connection in the thread that creates this scope."""
 
     def __init__(self, state: RunState, alias: str) -> None:
-        self._alias, self._wrapper, self.test_depths = alias, connections[alias], {}
-        super().__init__(state, partial(transaction.atomic, using=alias))
+        self._alias, self._wrapper = alias, connections[alias]
+        super().__init__(state)
         # Django keeps its cache clients in the context, so one that a job created would end with that job.
         for name in caches:
             with suppress(Exception):  # Only a task that uses a misconfigured cache should fail.
@@ -60,23 +36,22 @@ class DjangoScope(_InBlocks, FrameworkScope):
         connections.close_all()
 
 
-class DrainScope(_InBlocks):
+class DrainScope(Scope):
     """The connection of a test, whose own transaction must neither commit nor roll back."""
 
     watched = None
 
-    def __init__(self, state: RunState, alias: str, test_depths: dict[str, int]) -> None:
+    def __init__(self, state: RunState, alias: str) -> None:
         super().__init__(state)
-        self._alias, self._owns_cursors, self.test_depths = alias, False, test_depths
+        self._alias, self._owns_cursors = alias, False
 
     def is_free(self) -> bool:
         return True
 
-    async def _execute(self, attempt: Attempt) -> None:
-        await self._call(attempt)
+    def _execute(self, attempt: Attempt) -> None:
+        self._call(attempt)
         if not attempt.ending:
             with transaction.atomic(using=self._alias):
-                run_callbacks(self.state, attempt)
                 attempt.acknowledge(self.db)
             attempt.end(DONE)
 

@@ -1,4 +1,4 @@
-"""The steps of a Django task, whose commit callbacks run in an atomic block."""
+"""The steps of a Django task, which are recorded on Django's connection."""
 
 import sqlite3
 from collections.abc import Awaitable, Callable, Iterator
@@ -8,10 +8,8 @@ from typing import TypeVar, cast
 from asgiref.sync import sync_to_async
 from django.db import connections, transaction
 
-from .._client.connection import query
 from .._work.attempt import Attempt
-from .._work.steps import Steps
-from .._work.transaction import TAKE_WRITE_LOCK
+from .._work.steps import OpenCompletion, Steps
 from ._database import in_transaction_of_task, queue_connection
 
 T = TypeVar("T")
@@ -20,8 +18,10 @@ T = TypeVar("T")
 class DjangoSteps(Steps):
     """`test_depths` has the number of atomic blocks that enclose drain(), for each database alias."""
 
-    def __init__(self, attempt: Attempt, alias: str, test_depths: dict[str, int]) -> None:
-        super().__init__(attempt)
+    def __init__(
+        self, attempt: Attempt, new_completion: OpenCompletion, alias: str, test_depths: dict[str, int]
+    ) -> None:
+        super().__init__(attempt, new_completion)
         self._alias, self._test_depths = alias, test_depths
 
     def _connection(self) -> sqlite3.Connection:
@@ -46,7 +46,6 @@ class DjangoSteps(Steps):
     def _transaction(self) -> Iterator[None]:
         connection = connections[self._alias]
         with transaction.atomic(using=self._alias):
-            query(self._connection(), TAKE_WRITE_LOCK)
             yield
         if not connection.in_atomic_block:
             connection.commit()  # The project may have turned AUTOCOMMIT off.

@@ -26,18 +26,18 @@ from .._client.results import status
 from .._supervise.child import Child, SupervisedWorker
 from .._tasks.calls import UnknownTasks, keep_history
 from .._work.attempt import Attempt, Job
-from .._work.completion import NotCommittedError
+from .._work.completion import NotCommittedError, RecordStep
 from .._work.endings import Outcome
 from .._work.loops import HandlerLoop, outcome_of
 from .._work.scopes import Scope
 from .._work.state import RunState
-from .._work.transaction import commit, waiting_half_a_lease
+from .._work.transaction import commit
 from . import _api
 from ._admins import configure_worker_logging
 from ._asgiref import awaiting_on
 from ._backend import Backend
 from ._completion import DjangoCompletion
-from ._database import closing_cursors, forget_closed, in_transaction, queue_connection
+from ._database import closing_cursors, forget_closed, in_transaction, queue_connection, waiting_half_a_lease
 from ._private_names import atomic_depth, keep_open, never_obsolete, set_return_value
 from ._results import PREFIX, parse_call, result_of, storable_result, update
 from ._scopes import DjangoScope, DrainScope
@@ -52,7 +52,7 @@ _running: ContextVar[Job] = ContextVar("running")
 
 
 def current_job() -> Job:
-    """Return the job of the running task, for example for its `step`, `cancelled` and `before_commit`."""
+    """Return the job of the running task, for example for its `step`, `cancelled` and `complete`."""
     if job := _running.get(None):
         return job
     raise RuntimeError("current_job() works only while a worker runs a task. In a test, call drain().")
@@ -61,7 +61,7 @@ def current_job() -> Job:
 class TaskWorker(SupervisedWorker):
     """Runs each task outside a transaction, as Django runs a view, and acknowledges it afterwards."""
 
-    _handler_in_transaction = False
+    _keeps_connection = False
 
     def __init__(self, backend: Backend, queues: Sequence[str], **options: Any) -> None:
         self._backend = backend
@@ -155,7 +155,7 @@ class TaskWorker(SupervisedWorker):
 
     @contextmanager
     def _around(self, job: Job) -> Iterator[None]:
-        """Note an error of the task or of its commit callbacks, as opposed to one of the worker."""
+        """Note an error of the task, as opposed to one of the worker."""
         try:
             with super()._around(job):
                 yield
@@ -165,10 +165,11 @@ class TaskWorker(SupervisedWorker):
             raise
 
     def _open_steps(self, attempt: Attempt) -> DjangoSteps:
-        return DjangoSteps(attempt, self._backend.database, self._test_depths)
+        return DjangoSteps(attempt, self._open_completion, self._backend.database, self._test_depths)
 
-    def _open_completion(self, attempt: Attempt) -> DjangoCompletion:
-        return DjangoCompletion(attempt, self._backend.database, self._test_depths, self._results.get(attempt))
+    def _open_completion(self, attempt: Attempt, record_step: RecordStep | None = None) -> DjangoCompletion:
+        result = self._results.get(attempt)
+        return DjangoCompletion(attempt, record_step, self._backend.database, self._test_depths, result)
 
     def _is_final(self, job: Job, error: BaseException) -> bool:
         """Django's tasks need not be repeatable, so one that raises is retried only on request."""
@@ -208,7 +209,7 @@ class TaskWorker(SupervisedWorker):
 class DrainWorker(TaskWorker):
     """Runs the ready tasks in the thread and the transaction of a test, without timeouts."""
 
-    _handler_in_transaction = True
+    _keeps_connection = True
     _renews_leases = False  # No other connection could see the claims of the test's transaction.
 
     def _handle(self, job: Job) -> object:
@@ -218,7 +219,7 @@ class DrainWorker(TaskWorker):
         """The test's transaction may be open."""
 
     def _new_scope(self, state: RunState) -> Scope:
-        return DrainScope(state, self._backend.database, self._test_depths)
+        return DrainScope(state, self._backend.database)
 
     def _timeout_of(self, job: Job) -> None:
         return None
