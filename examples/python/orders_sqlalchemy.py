@@ -5,6 +5,7 @@ import sqlite_msg
 
 engine = sa.create_engine("sqlite:///shop.db")
 sqlite_msg.load(engine)
+tasks = sqlite_msg.Tasks("shop.db")
 
 metadata = sa.MetaData()
 orders = sa.Table("orders", metadata, sa.Column("item", sa.Text))
@@ -17,6 +18,14 @@ def place_orders(connection: sa.Connection, *items: str) -> None:
     connection.execute(orders.insert(), [{"item": item} for item in items])
 
 
+@tasks.handler("orders.new")
+def ship(order: sqlite_msg.Message) -> None:
+    with engine.begin() as connection:
+        connection.execute(shipments.insert(), {"item": order.value})
+        tasks.current_job.complete(connection)  # The row and the job's end commit together.
+    print("shipped", order.value)
+
+
 with engine.begin() as connection:
     place_orders(connection, "tea", "milk")
 
@@ -24,15 +33,5 @@ with engine.connect() as connection:
     place_orders(connection, "coffee")
     connection.rollback()  # This undoes the order and its job.
 
-with engine.connect() as connection:
-
-    def ship(job: sqlite_msg.Job) -> None:
-        connection.execute(shipments.insert(), {"item": job.value})
-        print("shipped", job.value)
-
-    # Without idle_ms the worker runs until SIGINT or SIGTERM.
-    db = connection.connection.driver_connection
-    assert db is not None
-    sqlite_msg.Worker(db, "orders.new", ship, transaction=connection.begin, idle_ms=0).run()
-
+tasks.drain()  # In production, the command `sqlite-msg worker` runs the handler.
 engine.dispose()

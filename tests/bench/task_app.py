@@ -34,12 +34,6 @@ async def awaiting(number: int) -> int:
     return note_end(number)
 
 
-def writing(number: int) -> int:
-    time.sleep(WAIT_S)
-    tasks.db.execute("INSERT INTO sent VALUES (?)", [number])
-    return note_end(number)
-
-
 def completing(number: int) -> None:
     time.sleep(WAIT_S)
     if not hasattr(_thread, "db"):
@@ -65,5 +59,5 @@ tasks = sqlite_msg.Tasks("tasks.db", os.environ.get("BENCH_TARGET"), on_connect=
 our_task = tasks.task(now)
 huey = SqliteHuey(filename=os.path.abspath("huey.db"))
 huey_task = huey.task()(now)
-our_waiting = {function.__name__: tasks.task(function) for function in (blocking, awaiting, writing, completing)}
+our_waiting = {function.__name__: tasks.task(function) for function in (blocking, awaiting, completing)}
 huey_blocking = huey.task()(blocking)

@@ -214,7 +214,7 @@ def waiting(task: str, on_mongodb: bool) -> Waiting:
 
 
 def bench_waiting(on_mongodb: bool = False) -> None:
-    tasks = "huey", "blocking", "completing", *(("awaiting", "writing") if VARIANTS else ())
+    tasks = "huey", "blocking", "completing", *(("awaiting",) if VARIANTS else ())
     rounds = [[waiting(task, on_mongodb) for task in tasks] for _ in range(ROUNDS)]
     medians = (Waiting(*map(median, zip(*turns, strict=True))) for turns in zip(*rounds, strict=True))
     huey, blocking, completing, *others = medians
@@ -222,12 +222,8 @@ def bench_waiting(on_mongodb: bool = False) -> None:
     report("Resident memory of the whole command : huey", blocking.megabytes, huey.megabytes, "MB")
     report("Tasks that commit a row with job.complete : huey without", completing.rate, huey.rate, "/s")
     report("The slowest of those transactions", completing.slowest_commit_s, 0, "s")
-    if not VARIANTS:
-        return
-    awaiting, writing = others
-    report("Async tasks with --concurrency 50 : huey", awaiting.rate, huey.rate, "/s")
-    report("Tasks that write a row on tasks.db : huey without", writing.rate, huey.rate, "/s")
-    report("Resident memory with those tasks : huey", writing.megabytes, huey.megabytes, "MB")
+    for awaiting in others:
+        report("Async tasks with --concurrency 50 : huey", awaiting.rate, huey.rate, "/s")
 
 
 def bench_mongo_waiting() -> None:

@@ -7,22 +7,30 @@ from installed import column
 
 # Both workers note each call in a file. One job in twenty writes a row, and another fails once.
 PYTHON = """
-import asyncio, sqlite3
+import asyncio, contextlib
 import sqlite_msg
+from sqlite_msg._tasks.worker import TaskWorker
 
-async def handle(job):
+tasks = sqlite_msg.Tasks("shop.db")
+
+def write(job):
+    with contextlib.closing(tasks.connect()) as db, db:
+        db.execute("INSERT INTO orders VALUES (?)", [job.value])
+        job.complete(db, -job.value)
+
+@tasks.handler("work")
+async def handle(_):
+    job = tasks.current_job
     calls.write(f"{job.value}\\n")
     await asyncio.sleep(job.value % 7 / 10)
     if job.value % 20 == 0:
-        job.before_commit(lambda: db.execute("INSERT INTO orders VALUES (?)", [job.value]))
+        return await asyncio.to_thread(write, job)
     if job.value % 20 == 1 and job.attempts == 1:
         raise ValueError("The first attempt fails.")
     return -job.value
 
-db = sqlite3.connect("shop.db", timeout=30)
-sqlite_msg.load(db)
 with open("calls", "w") as calls:
-    asyncio.run(sqlite_msg.Worker(db, "work", handle, concurrency=100, idle_ms="10s").run_async())
+    TaskWorker(tasks, tasks._connect_worker(), concurrency=100, idle_ms="10s").run()
 """
 NODE = """
 const { load, Worker } = require("sqlite-msg");

@@ -1,6 +1,5 @@
 """A worker on an offline node. Usage: offline_worker.py SPEC, which test_offline_workers.py describes."""
 
-import asyncio
 import json
 import logging
 import sqlite3
@@ -10,6 +9,7 @@ from contextlib import closing
 from pathlib import Path
 
 import sqlite_msg as msg
+from sqlite_msg._tasks.worker import TaskWorker
 from sqlite_msg._work import batch
 
 batch._QUICK_NEEDED = 0  # Jobs that write share a transaction from the start.
@@ -49,31 +49,37 @@ def write(db: sqlite3.Connection, job: msg.Job) -> None:
 
 
 def handle(job: msg.Job) -> None:
-    if way.startswith("step"):
-        job.step("write", lambda: reach("handler") or write(db, job))
-        return
+    if "step" in way:
+        job.step("write", work, job)
+    else:
+        work(job)
+
+
+def work(job: msg.Job) -> None:
     reach("handler")
-    if way.startswith("complete"):
+    if "complete" in way:
         with closing(connect()) as own, own:
             if way == "complete first":
                 job.complete(own)
             write(own, job)
             if way != "complete first":
                 job.complete(own)
-    elif way.endswith("callback"):
-        job.before_commit(lambda: write(db, job))
     else:
         write(db, job)
 
 
-async def handle_async(job: msg.Job) -> None:
-    handle(job)
+tasks = msg.Tasks(f"{topic}.db", spec["target"], offline=True)
+
+
+@tasks.handler(topic)
+async def handle_async(_: msg.Message) -> None:
+    handle(tasks.current_job)
 
 
 logging.basicConfig()
 with closing(connect()) as db:
     options = {"batch": 10 if way == "batch" else 1, **spec["options"]}
     if way.startswith("async"):
-        asyncio.run(msg.Worker(db, topic, handle_async, concurrency=2, **options).run_async())
+        TaskWorker(tasks, db, concurrency=2, **options).run()
     else:
         msg.Worker(db, topic, handle, **options).run()

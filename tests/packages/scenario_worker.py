@@ -1,7 +1,7 @@
 """Runs one scenario of worker_scenarios.json with one kind of worker, and prints the number of jobs done.
 
 Usage: scenario_worker.py KIND SPEC. The kinds are c (msg_work), sql (a loop of the protocol's statements),
-python (Worker.run), asyncio (Worker.run_async), django and celery.
+python (Worker), asyncio (an async function of Tasks), django and celery.
 test_scenarios.py describes SPEC and the steps.
 """
 
@@ -15,11 +15,12 @@ import sqlite3
 import sys
 import time
 import traceback
-from contextlib import closing, suppress
+from contextlib import closing, nullcontext, suppress
 from dataclasses import dataclass
 from pathlib import Path
 
 import sqlite_msg as msg
+from sqlite_msg._tasks.worker import TaskWorker
 from sqlite_msg._work import batch as _batch
 
 _batch._QUICK_NEEDED = 0  # Jobs that write share a transaction from the start.
@@ -111,7 +112,7 @@ def noted(result):
     return later() if inspect.isawaitable(result) else note(result)
 
 
-def record_late(job, db, step, result, before="INSERT"):
+def record_late(job, connections, step, result, before="INSERT"):
     """Stores a step from another file, after the worker has found no such step. `before` is the worker's statement."""
 
     def trace(sql):
@@ -125,7 +126,8 @@ def record_late(job, db, step, result, before="INSERT"):
                 other.execute(insert, [job.id, job.token, step, result])
 
     is_inserting = False
-    db.set_trace_callback(trace)
+    for db in connections:
+        db.set_trace_callback(trace)
 
 
 def wrap(action):
@@ -157,19 +159,36 @@ def complete(job, real, end):
         end(own)
 
 
+def commit_with(steps, job, real, db, result=None):
+    """Takes steps whose writes have to commit with the job or its running step. A task needs job.complete for that."""
+    if kind == "django":
+        from django.db.transaction import atomic
+    with atomic() if kind == "django" else db if kind == "asyncio" else nullcontext():
+        for step in steps:
+            take_step(step, job, db)
+        if kind != "python":
+            real.complete(db if kind == "asyncio" else None, result)
+
+
+def is_for_the_commit(step, steps):
+    """A task takes these steps in its last transaction. Lingering there holds the write lock."""
+    writes = step in ("write", "send", "send_taken", "wrapped_send", "violate", "cancel_c", "linger")
+    return writes or (step == "fail" and "linger" in steps)
+
+
 def use_job(step, job, real, db):
     """Takes a step that needs the package's Job, which is `real`. An async handler awaits what this returns."""
 
     def charge():
         effect(job)
-        real.before_commit(lambda: take_step("write", job, db))
+        commit_with(["write"], job, real, db)
 
     def send_taken():
-        real.before_commit(lambda: take_step("send_taken", job, db))
+        commit_with(["send_taken"], job, real, db)
 
     def stop_early():
         await_signal(real)
-        real.before_commit(lambda: take_step("write", job, db))
+        commit_with(["write"], job, real, db)
 
     async def fail_beside_step():
         async def slowly():
@@ -213,7 +232,7 @@ def use_job(step, job, real, db):
         "undone_complete": lambda: complete(job, real, sqlite3.Connection.rollback),
     }
     if spec["late"]:
-        record_late(job, db, **spec["late"])
+        record_late(job, {db, worker.db}, **spec["late"])
     returned = actions[step]()
     return returned if inspect.isawaitable(returned) else None
 
@@ -268,19 +287,39 @@ def handle(job):
 
 
 async def handle_async(job):
-    for step in steps_of(job):
+    steps = steps_of(job)
+    for step in steps:
         await asyncio.sleep(0)
         while step == "await_signal" and not job.cancelled:
             await asyncio.sleep(0.01)
-        if inspect.isawaitable(result := take_step(step, job, db)):
+        result = None if is_for_the_commit(step, steps) else take_step(step, job, db)
+        if inspect.isawaitable(result):
             result = await result and None
-    return result
+    return finish_task(steps, job, job, db, result)
+
+
+def finish_task(steps, job, real, db, result):
+    last = [step for step in steps if is_for_the_commit(step, steps)]
+    return commit_with(last, job, real, db, result) if last else result
 
 
 def work_with_worker():
     global worker
-    worker = msg.Worker(db, topic, handle_async if kind == "asyncio" else handle, **spec["options"])
-    return asyncio.run(worker.run_async()) if kind == "asyncio" else worker.run()
+    worker = msg.Worker(db, topic, handle, **spec["options"])
+    return worker.run()
+
+
+def work_with_tasks():
+    global worker
+    tasks, options = msg.Tasks(spec["file"], spec["target"], **spec["settings"]), spec["options"]
+
+    @tasks.handler(topic, timeout_ms=options.pop("timeout_ms", None))
+    async def handle(_):
+        return await handle_async(tasks.current_job)
+
+    with closing(tasks._connect_worker()) as own:
+        worker = TaskWorker(tasks, own, **options)
+        return worker.run()
 
 
 @dataclass
@@ -328,23 +367,19 @@ def work_with_the_protocol():
 
 
 def django_task(name):
-    """A task runs in autocommit mode, so it writes in before_commit. Lingering there holds the write lock."""
     from django.db import connection
     from sqlite_msg.django import current_job
 
     job = current_job()
     plain = PlainJob(name, job.id, job.token)
     steps = steps_of(plain)
-    in_transaction = {"write", "send", "send_taken", "violate", "linger"} | ({"fail"} if "linger" in steps else set())
     for step in steps:
         result = None
         if step == "await_signal":
             await_signal(job)
-        elif step in in_transaction:
-            job.before_commit(lambda step=step: take_step(step, plain, connection.connection))
-        else:
+        elif not is_for_the_commit(step, steps):
             result = take_step(step, plain, connection.connection, job)
-    return result
+    return finish_task(steps, plain, job, connection.connection, result)
 
 
 def work_with_django():
@@ -405,7 +440,7 @@ KINDS = {
     "c": work_with_msg_work,
     "sql": work_with_the_protocol,
     "python": work_with_worker,
-    "asyncio": work_with_worker,
+    "asyncio": work_with_tasks,
     "django": work_with_django,
     "celery": work_with_celery,
 }

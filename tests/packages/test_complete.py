@@ -1,10 +1,12 @@
-"""job.complete(), which makes a job done in the task's own transaction."""
+"""job.complete(), which makes a job or a step done in the task's own transaction."""
 
 import asyncio
+import contextvars
 import logging
 import sqlite3
 import threading
 import time
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing, suppress
 from decimal import Decimal
 from unittest import mock
@@ -78,7 +80,9 @@ class WithEngine(test_threads.Threaded):
 
 
 class Local(WithEngine):
-    def test_each_host_commits_its_rows_with_the_job_in_each_kind_of_worker(self):
+    def hosts(self):
+        """Returns functions that each commit the row 1 with the result 1 in another way."""
+
         def session(job):
             self.complete(job)
 
@@ -112,7 +116,10 @@ class Local(WithEngine):
         async def in_thread(job):
             await asyncio.to_thread(self.complete, job)
 
-        for function in session, scoped, connection, driver, async_session, async_driver, in_thread:
+        return session, scoped, connection, driver, async_session, async_driver, in_thread
+
+    def test_each_host_commits_its_rows_with_the_job_in_each_kind_of_worker(self):
+        for function in self.hosts():
             for options in {}, {"threads": 2}, {"concurrency": 2}, {"batch": 5}:
                 with self.subTest(function=function.__name__, **options):
                     self.assertDone(self.run_task(function, **options))
@@ -174,7 +181,8 @@ class Local(WithEngine):
         self.assertEqual((msg.status(self.db, id), self.done(), self.logs), (None, [1], []))
         self.assertEqual(column(self.db, "PRAGMA query_only"), [0])
 
-    def test_the_attempt_fails_unless_a_transaction_commits(self):
+    def uncommitted(self):
+        """Returns functions that each call job.complete() without a commit."""
         kept = []
 
         def rolls_back(job):
@@ -193,9 +201,8 @@ class Local(WithEngine):
             await job.complete_async(session)
 
         def catches_the_refusal(job):
-            with suppress(sqlite3.ProgrammingError):
-                job.complete(self.tasks.db)
-            self.record(1)
+            with suppress(TypeError):
+                job.complete(self.engine)
 
         def rolls_a_savepoint_back(job):
             with closing(self.tasks.connect()) as db, db:
@@ -203,7 +210,10 @@ class Local(WithEngine):
                 job.complete(db)
                 db.execute("ROLLBACK TO inner")
 
-        for function in rolls_back, leaves_open, leaves_open_async, catches_the_refusal, rolls_a_savepoint_back:
+        return rolls_back, leaves_open, leaves_open_async, catches_the_refusal, rolls_a_savepoint_back
+
+    def test_the_attempt_fails_unless_a_transaction_commits(self):
+        for function in self.uncommitted():
             for options in {}, {"threads": 2, "concurrency": 2}:
                 with self.subTest(function=function.__name__, **options):
                     self.assertFailed(self.run_task(function, **options), "no transaction with that call has committed")
@@ -236,16 +246,9 @@ class Local(WithEngine):
         def time_out(job, _):
             job._attempt.expire()
 
-        def write_in_session(*_):
-            self.tasks.session().add(Row(value=2))
-
         for pattern, prepare in (
             ("begin_nested", lambda _, session: (session.execute(insert(3)), session.begin_nested())),
-            ("before_commit", lambda job, _: job.before_commit(print)),
-            ("tasks.db", lambda *_: self.record(2)),
-            ("tasks.db", write_in_session),
             ("timeout", time_out),
-            ("inside or beside the step 'a'", lambda job, session: job.step("a", job.complete, session)),
         ):
             with self.subTest(pattern):
                 self.assertFailed(self.run_task(after(prepare), timeout_ms="1h"), pattern)
@@ -275,8 +278,6 @@ class Local(WithEngine):
             ("autocommit", on(lambda: sqlite3.connect(self.tasks.path, isolation_level=None))),
             ("autocommit", on(lambda: Session(autocommit))),
             ("the queue 'other'", on(other_queue)),
-            ("of your own", lambda job: job.complete(self.tasks.db)),
-            ("of your own", lambda job: job.complete(self.tasks.session())),
             ("An engine has no transaction", lambda job: job.complete(self.engine)),
             ("needs a sqlite3.Connection", lambda job: job.complete()),
             ("Await job.complete_async", without_await),
@@ -303,40 +304,33 @@ class Local(WithEngine):
         def raises(error):
             raise error
 
-        def early_cursor(job):
-            cursor = self.tasks.db.cursor()
-            self.complete(job)
-            cursor.execute("INSERT INTO done VALUES (2)")
-
         for pattern, later in (
             ("mail", lambda job: raises(OSError("mail"))),
             ("Snooze", lambda job: raises(msg.Snooze(0))),
             ("Reject", lambda job: raises(msg.Reject())),
             ("The step 'a' cannot run", lambda job: job.step("a", self.fail)),
             ("The step 'a' cannot run", lambda job: job.sleep("a", 1)),
-            ("before_commit.. cannot add", lambda job: job.before_commit(self.fail)),
-            ("cannot write on tasks.db", lambda job: self.record(2)),
-            ("cannot write on tasks.db", lambda job: self.tasks.session().execute(insert(2))),
-            ("were undone", lambda job: self.tasks.session().add(Row(value=2))),
-            ("readonly", None),
         ):
             for options in {}, {"threads": 2}:
                 with self.subTest(pattern, **options):
-                    task = (lambda job, later=later: self.complete(job) or later(job)) if later else early_cursor
-                    self.assertDone(self.run_task(task, **options))
+                    self.assertDone(self.run_task(lambda job, later=later: self.complete(job) or later(job), **options))
                     [record] = [each for each in self.logs if each.levelno > logging.INFO]
                     self.assertRegex(repr(record.exc_info[1]), pattern)
                 with self.db:
                     self.db.execute("DELETE FROM done")
 
-    def test_the_next_task_writes_on_tasks_db_again(self):
-        def first():
-            self.complete(self.tasks.current_job)
-            self.tasks.db.execute("SELECT 1").fetchall()
+    def test_a_plain_worker_loses_no_write_on_its_own_connection_silently(self):
+        def handler(job):
+            if job.value == "before":
+                self.db.execute("INSERT INTO done VALUES (2)")
+            with closing(self.tasks.connect()) as own, own:
+                job.complete(self.db if job.value == "same" else own)
 
-        self.enqueue(self.task(first))
-        self.enqueue(self.task(lambda: self.record(2)))
-        self.assertEqual((self.drain(), self.done()), (2, [1, 2]))
+        with self.db:
+            msg.enqueue_many(self.db, "plain", ["before", "same"])
+        self.assertEqual((msg.Worker(self.db, "plain", handler, idle_ms=0).run(), self.done()), (0, []))
+        reasons = column(self.db, "SELECT reason FROM msg_jobs ORDER BY value")
+        self.assertRegex("|".join(reasons), "would be lost.*\\|.*of your own")
 
     def test_a_completed_job_is_never_cancelled(self):
         async def task(job):
@@ -404,12 +398,166 @@ class Local(WithEngine):
         calls = []
         self.assertEqual((self.run_task(task).status()["state"], calls), ("dead", [1]))
 
+    # --- In a step ---
+
+    def in_step(self, function):
+        """Returns a task that runs function(job) as a step, and returns the step's result."""
+
+        async def task(job):
+            return await job.step("book", function, job)
+
+        return task if asyncio.iscoroutinefunction(function) else lambda job: job.step("book", function, job)
+
+    def steps_of(self, job):
+        return self.db.execute("SELECT name, result FROM msg_steps WHERE id = ? ORDER BY 1", [job.id]).fetchall()
+
+    def test_each_host_commits_its_rows_with_a_step_in_each_kind_of_worker(self):
+        for function in self.hosts():
+            for options in {}, {"threads": 2}, {"concurrency": 2}, {"batch": 5}:
+                with self.subTest(function=function.__name__, **options):
+                    self.assertDone(self.run_task(self.in_step(function), **options))
+                    self.assertEqual(self.messages(logging.WARNING) + self.messages(logging.ERROR), [])
+                with self.db:
+                    self.db.execute("DELETE FROM done")
+
+    def test_a_completed_step_is_not_repeated_and_leaves_the_job_unfinished(self):
+        def task(job):
+            results.append(job.step("book", lambda: self.complete(job) or "ignored"))
+            self.complete(job, 2 // (job.attempts - 1))
+
+        results = []
+        job = self.run_task(task)
+        self.assertFailed(job, "ZeroDivisionError", rows=[1])
+        self.assertEqual(self.steps_of(job), [("book", 1)])
+        with self.db:
+            self.db.execute("UPDATE msg_jobs SET state = 'ready'")
+        self.assertEqual((self.drain(), job.result("60s"), results, self.done()), (1, 2, [1, 1], [1, 2]))
+
+    def test_the_attempt_fails_unless_the_transaction_of_a_step_commits(self):
+        def catches(job):
+            with suppress(RuntimeError):
+                job.step("book", self.uncommitted()[0], job)
+
+        for task in *map(self.in_step, self.uncommitted()), catches:
+            for options in {}, {"threads": 2, "concurrency": 2}:
+                with self.subTest(**options):
+                    job = self.run_task(task, **options)
+                    self.assertFailed(job, "The step 'book' called job.complete.*no transaction with that call")
+                    self.assertEqual(self.steps_of(job), [])
+
+    def test_an_error_before_the_commit_of_a_step_reaches_the_handler(self):
+        def fails(job):
+            kept.append(session := Session(self.engine))
+            session.add(Row(value=5))
+            job.complete(session, result=5)
+            raise OSError("mail")
+
+        def task(job):
+            self.assertRaisesRegex(OSError, "mail", job.step, "fails", fails, job)
+            self.assertEqual(job.step("book", self.complete, job), 1)
+            self.assertEqual(self.steps_of(job), [("book", 1)])
+            return 1
+
+        kept = []
+        self.assertDone(self.run_task(task))
+
+    def test_an_error_after_the_commit_of_a_step_is_only_logged(self):
+        def fails(job):
+            self.complete(job)
+            raise OSError("mail")
+
+        async def snoozes(job):
+            await asyncio.to_thread(self.complete, job)
+            raise msg.Snooze("1h")
+
+        def completes_again(job):
+            self.complete(job)
+            self.complete(job, 2)
+
+        for pattern, function in ("mail", fails), ("Snooze", snoozes), ("EXISTS", completes_again):
+            with self.subTest(pattern):
+                self.assertDone(self.run_task(self.in_step(function)))
+                [record] = [each for each in self.logs if each.levelno > logging.INFO]
+                self.assertRegex(f"{record.getMessage()} {record.exc_info[1]!r}", f"'book' .* is done.*{pattern}")
+            with self.db:
+                self.db.execute("DELETE FROM done")
+
+    def test_parallel_steps_each_complete_their_own_record(self):
+        async def book(job, value):
+            async with AsyncSession(self.async_engine) as session, session.begin():
+                session.add(Row(value=value))
+                await job.complete_async(session, result=value)
+                await asyncio.sleep(0.05)
+
+        async def task(job):
+            steps = [job.step(f"book {value}", book, job, value) for value in (1, 2)]
+            return await asyncio.gather(*steps, job.step("plain", asyncio.sleep, 0.02, 3))
+
+        self.assertDone(self.run_task(task), result=[1, 2, 3], rows=[1, 2])
+
+    def test_a_refusal_in_a_step_commits_neither_a_row_nor_the_step(self):
+        def in_autocommit(job):
+            with closing(sqlite3.connect(self.tasks.path, isolation_level=None)) as db:
+                job.complete(db)
+
+        def in_other_thread(job):
+            with ThreadPoolExecutor() as pool:
+                pool.submit(self.complete, job).result()
+
+        def after_the_step(job):
+            contexts = []
+            job.step("first", lambda: contexts.append(contextvars.copy_context()))
+            contexts[0].run(self.complete, job)
+
+        for pattern, task, steps in (
+            ("autocommit", self.in_step(in_autocommit), []),
+            ("beside the step 'book'", self.in_step(in_other_thread), []),
+            ("timeout", self.in_step(lambda job: job._attempt.expire() or self.complete(job)), []),
+            ("'first' has left running", after_the_step, [("first", None)]),
+        ):
+            with self.subTest(pattern):
+                self.assertFailed(job := self.run_task(task, timeout_ms="1h"), pattern)
+                self.assertEqual(self.steps_of(job), steps)
+
+    def test_a_step_of_a_job_that_is_no_longer_ours_commits_no_row(self):
+        job = self.run_task(self.in_step(lambda job: self.tasks.job(job.id).cancel() and self.complete(job)))
+        self.assertEqual((job.status()["state"], self.done()), ("cancelled", []))
+
+    def test_the_result_of_a_completed_step_is_converted_like_any_other(self):
+        def price() -> Decimal:
+            with self.engine.begin() as connection:
+                connection.execute(insert(1))
+                self.tasks.current_job.complete(connection, result=Decimal("9.90"))
+
+        plain = self.enqueue(self.task(lambda: self.tasks.current_job.step("price", price)))
+        typed = self.enqueue(self.task(lambda: repr(self.tasks.current_job.step("price", price)), pydantic=True))
+        self.drain()
+        self.assertEqual((plain.status()["state"], typed.result("60s"), self.done()), ("dead", "Decimal('9.90')", [1]))
+
 
 class MongoDB(Local):
     target = MONGODB
 
     def test_a_thread_that_commits_after_its_handler_has_failed_makes_the_job_done(self):
         self.skipTest("On MongoDB the worker's retry needs no write lock, so either side may win.")
+
+    def test_a_step_refuses_a_connection_to_another_file(self):
+        def book(job):
+            with closing(sqlite3.connect(self.folder / "other.db")) as db, db:
+                job.complete(db)
+
+        self.assertFailed(self.run_task(self.in_step(book)), "needs a connection to the worker's file")
+
+    def test_a_step_that_has_committed_outlasts_an_outage(self):
+        def book(job):
+            self.complete(job)
+            proxy.down.set()
+            recovery.start()
+
+        proxy = Proxy(self)
+        self.tasks.target, recovery = proxy.target, threading.Timer(2, proxy.down.clear)
+        self.assertDone(self.run_task(self.in_step(book)))
+        recovery.join()
 
     def test_an_outage_commits_no_row(self):
         def task(job):
@@ -424,8 +572,8 @@ class MongoDB(Local):
             self.complete(job)
 
         def is_up():
-            with suppress(sqlite3.OperationalError):
-                return self.tasks.db.execute("SELECT msg_ping()").fetchall()
+            with suppress(sqlite3.OperationalError), closing(self.tasks.connect()) as db:
+                return db.execute("SELECT msg_ping()").fetchall()
 
         proxy = Proxy(self)
         self.tasks.target = proxy.target
@@ -437,13 +585,6 @@ class Locks(WithEngine):
         return [line for line in self.messages(logging.WARNING) if "write lock" in line]
 
     def test_a_job_that_keeps_the_write_lock_is_named_while_it_does(self):
-        def on_tasks_db(job):
-            self.record(1)
-            until(self.warnings)
-
-        def in_callback(job):
-            job.before_commit(lambda: until(self.warnings))
-
         def on_engine(job):
             with self.new_engine().begin() as connection:
                 connection.execute(insert(1))
@@ -459,7 +600,7 @@ class Locks(WithEngine):
                 await connection.execute(insert(1))
                 await asyncio.to_thread(until, self.warnings)
 
-        for function in on_tasks_db, in_callback, on_engine, without_a_write, on_async_engine:
+        for function in on_engine, without_a_write, on_async_engine:
             with self.subTest(function.__name__):
                 job = self.run_task(function)
                 [warning] = self.warnings()
@@ -468,10 +609,11 @@ class Locks(WithEngine):
 
     def test_jobs_that_wait_for_the_lock_or_only_read_are_not_named(self):
         def holds():
-            self.record(0)
-            is_locked.set()
-            until(self.warnings)
-            time.sleep(1)  # This leaves the time for a wrong warning.
+            with closing(self.tasks.connect()) as db, db:
+                db.execute("INSERT INTO done VALUES (0)")
+                is_locked.set()
+                until(self.warnings)
+                time.sleep(1)  # This leaves the time for a wrong warning.
             is_over.set()
 
         def waits(write):
@@ -479,8 +621,9 @@ class Locks(WithEngine):
             write()
 
         def reads():
-            self.tasks.db.executescript("BEGIN; SELECT * FROM done")
-            is_over.wait(PATIENCE_S)
+            with closing(self.tasks.connect()) as db:
+                db.executescript("BEGIN; SELECT * FROM done")
+                is_over.wait(PATIENCE_S)
 
         is_locked, is_over = threading.Event(), threading.Event()
         others = lambda: waits(lambda: self.record(1)), lambda: waits(lambda: self.complete(self.tasks.current_job, 2))
@@ -489,25 +632,21 @@ class Locks(WithEngine):
         self.assertEqual([holder.id in warning for warning in self.warnings()], [True])
 
     def test_a_step_that_its_own_task_blocks_fails_with_the_remedy(self):
-        def on_engine(job, function):
+        def on_engine(job):
             with self.engine.begin() as connection:
                 connection.execute(insert(1))
-                job.step("charge", function)
+                job.step("charge", int)
 
-        def on_driver(job, function):
+        def on_driver(job):
             with closing(sqlite3.connect(self.tasks.path)) as db:
                 db.execute("INSERT INTO done VALUES (1)")
-                job.step("charge", function)
+                job.step("charge", int)
 
         self.tasks._on_connect = lambda db: db.execute("PRAGMA busy_timeout = 50")
         self.enterContext(mock.patch("sqlite_msg._work.write_locks._SUSPECT_S", 0.2))
-        for block, function, state in (
-            (on_engine, int, "dead"),
-            (on_engine, lambda: self.record(2), "dead"),
-            (on_driver, int, "delayed"),
-        ):
+        for block, state in (on_engine, "dead"), (on_driver, "delayed"):
             for options in {}, {"threads": 2}:
-                status = self.run_task(lambda job, b=block, f=function: b(job, f), **options).status()
+                status = self.run_task(block, **options).status()
                 self.assertEqual((status["state"], self.done()), (state, []))
                 self.assertRegex(status["error"], "'charge' cannot commit.*Commit that transaction before")
 
@@ -585,20 +724,29 @@ class Locks(WithEngine):
                 self.assertRegex(warning, f"{job.id} has left .* was rolled back")
         self.assertDone(self.run_task(commits))
 
-    def test_discarded_writes_are_reported_once_for_each_task(self):
-        def ending(write, error):
-            write()
+    def test_a_plain_worker_names_a_handler_that_keeps_the_lock(self):
+        def handler(job):
+            self.db.execute("INSERT INTO done VALUES (1)")
+            until(self.warnings)
+
+        with self.db:
+            id = msg.enqueue(self.db, "plain", 1)
+        self.assertEqual(msg.Worker(self.db, "plain", handler, idle_ms=0).run(), 1)
+        self.assertEqual([id in warning for warning in self.warnings()], [True])
+
+    def test_a_plain_worker_reports_discarded_writes_once(self):
+        def handler(job):
+            if job.value:
+                self.db.execute("INSERT INTO done VALUES (1)")
             raise error
 
-        writes = lambda: self.record(1), lambda: self.tasks.session().add(Row(value=1))
-        for options in {}, {"threads": 2}, {"batch": 9}:
+        for batch in 1, 9:
             for error in msg.Snooze("1h"), msg.Reject():
-                for write, count in (writes[0], 1), (writes[1], 1), (int, 0):
-                    task = self.task(lambda write=write, error=error: ending(write, error))
-                    for _ in range(3):
-                        self.enqueue(task)
+                for count in 1, 0:
+                    with self.db:
+                        msg.enqueue_many(self.db, "plain", [count] * 3)
                     self.logs.clear()
-                    self.drain(**options)
+                    msg.Worker(self.db, "plain", handler, idle_ms=0, batch=batch).run()
                     expected = f"raised {type(error).__name__}, which discards"
                     self.assertEqual([expected in line for line in self.messages(logging.WARNING)], [True] * count)
 
@@ -621,6 +769,10 @@ def ends(when):
         os._exit(9)
     if when == "hangs":
         time.sleep(9999)
+
+@tasks.task(max_attempts=3)
+def in_step(when):
+    return [tasks.current_job.step("book", ends, when), tasks.current_job.attempts]
 """
 
 
@@ -634,6 +786,13 @@ class Kills(test_supervisor.Command):
         self.assertEqual(column(self.db, "SELECT value FROM done ORDER BY 1"), ["after", "before", "hangs"])
         for job in jobs[1:]:
             self.assertRegex(self.log(), f"{job.id} .* done: The job was completed, but its handler did not return")
+
+    def test_the_rows_of_a_step_commit_once_whenever_the_process_ends(self):
+        (self.folder / "shop.py").write_text(APPLICATION)
+        jobs = [self.enqueue("in_step", "before"), self.enqueue("in_step", "after")]
+        self.burst()
+        self.assertEqual([job.result("60s") for job in jobs], [[2, 2], [1, 2]])
+        self.assertEqual(column(self.db, "SELECT value FROM done ORDER BY 1"), ["after", "before"])
 
 
 class KillsOnMongoDB(Kills):

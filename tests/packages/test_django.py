@@ -101,17 +101,13 @@ class Local(Project):
         wal = "DATABASES['default']['OPTIONS']['init_command'] = 'PRAGMA journal_mode = wal'"
         self.python("-m", "in_production", "Steps", CHANGE_SETTINGS=wal)
 
-    def test_a_plain_worker_in_djangos_transaction(self):
-        wal = "DATABASES['default']['OPTIONS']['init_command'] = 'PRAGMA journal_mode = wal'"
-        self.python("-m", "in_production", "PlainWorker", CHANGE_SETTINGS=wal)
-
     def test_tests_never_touch_the_real_queue(self):
         with self.connect() as db:
             sqlite_msg.enqueue(db, "django.default", "real")
         in_files = "for alias in DATABASES: DATABASES[alias]['TEST'] = {'NAME': f'test_{alias}.db'}"
         for flags, change in (([], ""), (["--parallel=2"], ""), (["--parallel=2"], in_files)):
             with self.subTest(flags=flags, change=change):
-                self.assertIn("Ran 12 tests", self.manage("test", "in_tests", *flags, CHANGE_SETTINGS=change))
+                self.assertIn("Ran 14 tests", self.manage("test", "in_tests", *flags, CHANGE_SETTINGS=change))
         self.assertEqual(column(db, "SELECT value || attempts FROM msg_jobs"), ["real0"])
         self.assertFalse((self.folder / "other.db").exists())
 

@@ -141,7 +141,9 @@ class Local(Case):
             if n < 2:
                 with closing(self.tasks.connect()) as other, other:
                     step.after([self.note.call("duplicate")]).enqueue(other, 9)
-                step.after([self.note.call("member")]).enqueue(self.tasks.db, n + 1)
+                with closing(self.tasks.connect()) as db, db:
+                    step.after([self.note.call("member")]).enqueue(db, n + 1)
+                    self.tasks.current_job.complete(db)
 
         with self.db:
             step.enqueue(self.db, 1)

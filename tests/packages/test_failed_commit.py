@@ -43,8 +43,14 @@ from sqlite_msg.django import current_job, task
 @task
 def send(is_taken):
     job = current_job()
-    enqueue = lambda: sqlite_msg.enqueue(django.db.connection, "sent", 1, id=job.id if is_taken else None)
-    job.step("send", lambda: bool(job.before_commit(enqueue)))
+
+    def enqueue():
+        with django.db.transaction.atomic():
+            sqlite_msg.enqueue(django.db.connection, "sent", 1, id=job.id if is_taken else None)
+            job.complete()
+        django.db.transaction.commit()
+
+    job.step("send", enqueue)
 """
 
 

@@ -1,8 +1,6 @@
 """A hung handler or a lost job holds up no healthy jobs of a Python worker."""
 
-import asyncio
 import itertools
-import sqlite3
 import threading
 import time
 import unittest
@@ -116,9 +114,7 @@ class Workers(LostJobs, Queue):
         async def handler(job):
             await until_async(self.begin(job.value))
 
-        with closing(sqlite3.connect(self.folder / "shop.db")) as db:
-            msg.load(db, self.target)
-            return asyncio.run(msg.Worker(db, self.topic, handler, concurrency=4, idle_ms=0).run_async())
+        return self.async_worker(handler, concurrency=4).run()
 
     def hang(self, job):
         """Blocks until the other jobs are back in the queue."""
@@ -126,7 +122,7 @@ class Workers(LostJobs, Queue):
         clock.skip(LEASE_MS // 2)
         until(lambda: self.left()[1:] == [(2, "ready", 0), (3, "ready", 0)])
 
-    def check_hang(self, run, is_async, **options):
+    def check_hang(self, is_async, **options):
         def handler(job):
             calls.append((job.value, job.attempts, job.token == first.setdefault("token", job.token)))
             if job.value == 1:
@@ -137,43 +133,23 @@ class Workers(LostJobs, Queue):
 
         calls, first = [], {}
         self.enqueue(1, 2, 3)
-        worker = self.worker(async_handler if is_async else handler, timeout_ms=1000, lease_ms=LEASE_MS, **options)
-        self.assertEqual(run(worker), 2)
+        options |= {"timeout_ms": 1000, "lease_ms": LEASE_MS}
+        worker = self.async_worker(async_handler, **options) if is_async else self.worker(handler, **options)
+        self.assertEqual(worker.run(), 2)
         self.assertEqual(calls, [(1, 1, True), (2, 1, False), (3, 1, False)])
         self.assert_failed({1: "exceeded its timeout"})
 
     @needs("clock")
     def test_a_blocked_event_loop_gives_back_the_jobs_that_have_not_started(self):
-        self.check_hang(lambda worker: asyncio.run(worker.run_async()), is_async=True, concurrency=3)
+        self.check_hang(is_async=True, concurrency=3)
 
     @needs("clock")
     def test_a_blocked_batch_gives_back_the_jobs_that_have_not_started(self):
-        self.check_hang(msg.Worker.run, is_async=False, batch=3)
+        self.check_hang(is_async=False, batch=3)
 
     @needs("clock")
     def test_a_blocked_async_batch_gives_back_the_jobs_that_have_not_started(self):
-        self.check_hang(lambda worker: asyncio.run(worker.run_async()), is_async=True, batch=3)
-
-    @needs("clock")
-    def test_a_commit_callback_keeps_its_job_beside_a_hung_one(self):
-        def callback():
-            clock.skip(LEASE_MS // 2)
-            until(lambda: column(self.other, "SELECT msg_claim_state(?, ?)", *witness) == ["lost"])
-            time.sleep(1.2)  # The job's own node looks at its claims once a second.
-            states.extend(column(self.other, "SELECT msg_claim_state(?, ?)", *claims))
-
-        def handler(job):
-            claims.extend([job.id, job.token])
-            job.before_commit(callback)
-
-        claims, states = [], []
-        msg.enqueue_many(self.other, f"{self.topic}.other", [1, 2])
-        sql = "SELECT id, token FROM msg_claim(?, 2, ?) WHERE renew = 1 AND release_on_hang = 1"
-        hung, witness = self.other.execute(sql, [f"{self.topic}.other", LEASE_MS]).fetchall()
-        column(self.other, "SELECT msg_claim_timeout(?, ?, 1)", *hung)
-        self.enqueue(1)
-        self.assertEqual(self.worker(handler, batch=2, timeout_ms="1h", lease_ms=LEASE_MS).run(), 1)
-        self.assertEqual(states, ["held"])
+        self.check_hang(is_async=True, batch=3)
 
 
 class WorkersOnMongoDB(Workers):

@@ -88,8 +88,6 @@ class Local(WithTasks):
         def act(how):
             before = USER.get()
             USER.set(how)
-            job = self.tasks.current_job
-            job.before_commit(lambda: 1 / (how != "callback") and seen.append(("commit", USER.get())))
             if how in errors:
                 raise errors[how]
             return before
@@ -115,29 +113,26 @@ class Local(WithTasks):
             for mode in MODES:
                 with self.subTest(task=task.name, **mode):
                     seen = []
-                    jobs = [self.enqueue(task, how) for how in ("a", "fails", "snoozes", "callback", "b")]
+                    jobs = [self.enqueue(task, how) for how in ("a", "fails", "snoozes", "b")]
                     self.work_on(jobs, **mode)
                     states = [job.status()["state"] for job in jobs]
-                    self.assertEqual(states, ["done", "dead", "delayed", "dead", "done"])
-                    self.assertEqual([jobs[0].result(), jobs[4].result()], ["worker in a", "worker in b"])
-                    expected = [("commit", "a"), ("commit", "b"), ("a", "done"), ("b", "done")]
+                    self.assertEqual(states, ["done", "dead", "delayed", "done"])
+                    self.assertEqual([jobs[0].result(), jobs[3].result()], ["worker in a", "worker in b"])
+                    expected = [("a", "done"), ("b", "done")]
                     expected += [("fails", "ValueError", True), ("snoozes", "Snooze", True)]
-                    self.assertCountEqual(seen, [*expected, ("callback", "ZeroDivisionError", True)])
+                    self.assertCountEqual(seen, expected)
         self.assertEqual(USER.get(), "worker")
 
-    def test_a_plain_async_worker_gives_each_job_its_own_context(self):
-        async def handler(job):
-            await asyncio.sleep(0)
+    def test_a_plain_worker_gives_each_job_its_own_context(self):
+        def handler(job):
             seen.append(USER.get())
             USER.set(job.value)
-            await asyncio.sleep(0)
-            job.before_commit(lambda: seen.append(USER.get()))
 
         seen = []
         with self.db:
             msg.enqueue_many(self.db, "t", ["a", "b"])
-        asyncio.run(msg.Worker(self.db, "t", handler, idle_ms=0).run_async())
-        self.assertEqual(seen, ["nobody", "a", "nobody", "b"])
+        msg.Worker(self.db, "t", handler, idle_ms=0).run()
+        self.assertEqual((seen, USER.get()), (["nobody", "nobody"], "nobody"))
 
     def test_a_broken_run_hook_fails_the_attempt_only_before_its_yield(self):
         def broken(job):

@@ -1,11 +1,10 @@
 """The packages' workers with the setting intake."""
 
-import asyncio
 import json
 import sqlite3
 
 import sqlite_msg
-from installed import MONGODB, Case, column, needs
+from installed import MONGODB, Case, column, needs, until
 from test_django import Project
 
 TABLE = "CREATE TABLE outgoing(id INTEGER PRIMARY KEY, topic TEXT NOT NULL, value JSON, options TEXT, error TEXT)"
@@ -59,13 +58,11 @@ class Local(Case):
         self.assert_urgent_row_overtook(seen)
 
     def test_a_python_worker_that_claims_on_a_second_connection(self):
-        db, seen = self.connect_with_intake(), []
-
-        async def handle(job):
-            seen.append(job.value)
-
+        tasks, seen = sqlite_msg.Tasks(self.folder / "shop.db", self.target, intake="outgoing"), []
+        tasks.handler("concurrent")(lambda message: seen.append(message.value))
         self.insert("concurrent", 1, 2, 3)
-        asyncio.run(sqlite_msg.Worker(db, "concurrent", handle, concurrency=2, idle_ms=0).run_async())
+        with tasks.worker(threads=2):
+            until(lambda: len(seen) == 3)
         self.assertEqual(sorted(seen), [1, 2, 3])
 
     @needs("node")

@@ -83,7 +83,7 @@ class Local(Queue):
         for signals in [], enumerate(values), [("end", 1)]:
             for name, value in signals:
                 msg.signal(self.other, id, str(name), value)
-            asyncio.run(self.worker(handler).run_async())
+            self.async_worker(handler).run()
         self.assertEqual((repr(seen), self.left("state")), (repr([values] * 2), []))
 
     def test_mistakes_are_refused(self):
@@ -102,7 +102,7 @@ class Local(Queue):
                 [lambda: job.wait("b"), lambda: job.sleep("b", 1), lambda: job.complete(self.db)][job.value]()
 
         self.enqueue(0, 1, 2)
-        asyncio.run(self.worker(handler).run_async())
+        self.async_worker(handler).run()
         self.assert_failed({0: "beside another wait", 1: "beside another wait", 2: "came before the wait"})
 
     def test_a_task_gets_a_signal_from_an_async_session(self):

@@ -22,7 +22,6 @@ from proxy import Proxy
 HERE = SOURCE / "tests/packages"
 WAYS = (
     "transaction",
-    "callback",
     "complete first",
     "complete last",
     "step",
@@ -112,7 +111,7 @@ class Queue:
 @needs("clock")
 class Python(Case):
     target = MONGODB
-    ways = (*WAYS, "async callback")
+    ways = (*WAYS, "async complete", "complete in a step")
     locked_ways: tuple[str, ...] = ()  # Their handlers begin with the write lock.
 
     def command(self) -> list[object]:
@@ -161,7 +160,7 @@ class Python(Case):
 
     @needs("slow")
     def test_a_worker_that_starts_in_an_outage_waits(self) -> None:
-        proxy, queue = Proxy(self), Queue(self, "callback")
+        proxy, queue = Proxy(self), Queue(self, "transaction")
         proxy.down.set()
         worker = Worker(queue, "commit", target=proxy.target, options={})
         until(lambda: "UNAVAILABLE" in worker.log() or worker.process.poll() is not None)
@@ -208,7 +207,7 @@ class Commands(Case):
 
 @needs("node")
 class Node(Python):
-    ways = WAYS
+    ways = (*WAYS, "callback")
     locked_ways = "transaction", "batch", "follow-up"
 
     def setUp(self) -> None:

@@ -149,8 +149,9 @@ class Local(Case):
     def test_a_task_that_has_written_cancels_another_job(self):
         @self.tasks.task
         def stop(id):
-            self.tasks.db.execute("INSERT INTO done VALUES (1)")
-            return self.tasks.job(id).cancel()
+            with closing(self.tasks.connect()) as db, db:
+                db.execute("INSERT INTO done VALUES (1)")
+                self.tasks.current_job.complete(db, self.tasks.job(id).cancel(db))
 
         later = self.enqueue(self.echo.using(delay_ms="1h"))
         job = self.enqueue(stop, later.id)

@@ -1,4 +1,4 @@
-"""call(), call_async(), and the responders and subscribers of Tasks."""
+"""call(), call_async(), and the handlers, responders and subscribers of Tasks."""
 
 import asyncio
 import pickle
@@ -10,12 +10,15 @@ import threading
 import time
 import uuid
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import closing, contextmanager
+from contextlib import closing, contextmanager, suppress
 
+import aiosqlite
 import pydantic
 import sqlite_msg as msg
 from installed import MONGODB, PATIENCE_S, Case, column, until
 from proxy import Proxy
+from sqlalchemy import NullPool, create_engine
+from sqlalchemy.orm import Session
 
 LONG = PATIENCE_S * 1000
 
@@ -92,46 +95,103 @@ class Calls(Bus):
         self.assertEqual(len(replies), 20)
         self.assertLess(statements[replies[0] : replies[-1]].count("COMMIT"), 10)
 
-    def test_a_failure_reaches_its_caller_and_undoes_its_writes(self):
-        def fail():
-            raise ValueError("late")
-
+    def test_rows_and_answer_commit_together_and_a_failure_reaches_its_caller(self):
         @self.tasks.responder("t", timeout_ms=LONG)
         def respond(request):
-            self.tasks.db.execute("INSERT INTO done VALUES (?)", [request.value])
-            if request.value == "raises":
-                raise msg.Reject("sold out")
-            if request.value == "callback":
-                self.tasks.current_job.before_commit(fail)
-            if request.value == "commit":
-                self.tasks.db.execute("INSERT INTO child VALUES (1)")
-            if request.value == "completes":
-                self.tasks.current_job.complete(self.tasks.db)
-            return {"object": object(), "huge": 2**70, "nan": [float("nan")]}.get(request.value, True)
+            how = request.value
+            with closing(self.tasks.connect()) as db, db:
+                db.isolation_level = None if how == "autocommit" else ""
+                if how != "autocommit":
+                    db.execute("INSERT INTO done VALUES (?)", [how])
+                if how == "commit":
+                    db.execute("INSERT INTO child VALUES (1)")
+                self.tasks.current_job.complete(db, unsendable.get(how, True))
+                if how == "raises":
+                    raise msg.Reject("sold out")
+                if how == "rolls back":
+                    db.rollback()
+            if how == "fails later":
+                raise ValueError("late")
 
         self.db.executescript(
             "CREATE TABLE parent(id PRIMARY KEY);"
             "CREATE TABLE child(id REFERENCES parent DEFERRABLE INITIALLY DEFERRED)"
         )
         self.tasks._on_connect = lambda db: db.execute("PRAGMA foreign_keys = 1")
+        unsendable = {"object": object(), "huge": 2**70, "nan": [float("nan")]}
         reasons = {
             "raises": "sold out",
-            "callback": "ValueError: late",
+            "rolls back": "no transaction with that call has committed",
+            "autocommit": "autocommit",
             "commit": "FOREIGN KEY",
-            "completes": "cannot use job.complete",
             "object": "neither a value nor JSON",
             "huge": "too large",
             "nan": "not JSON compliant",
         }
         for options in {}, {"threads": 4}, {"batch": 10}:
             with self.subTest(options), self.assertLogs("sqlite_msg"), self.tasks.worker(**options):
-                *errors, answer = self.gather(*(("t", value) for value in (*reasons, "ok")))
+                *errors, first, second = self.gather(*(("t", value) for value in (*reasons, "ok", "fails later")))
                 for error, reason in zip(errors, reasons.values(), strict=True):
                     self.assertIn(reason, pickle.loads(pickle.dumps(error)).reason)
                     self.assertIn("The handler of 't' failed", str(error))
-                self.assertEqual(answer, "true")
-        self.assertEqual(self.done(), ["ok"] * 3)
+                self.assertEqual((first, second), ("true", "true"))
+        self.assertEqual(self.done(), ["fails later"] * 3 + ["ok"] * 3)
         until(lambda: not column(self.db, "SELECT 1 FROM msg_jobs"))
+
+    def test_a_returned_answer_that_cannot_be_sent_fails_the_call(self):
+        values = {"neither a value nor JSON": object(), "too large": 2**70, "not JSON compliant": [float("nan")]}
+        self.tasks.responder("t")(lambda request: values[request.value])
+        with self.assertLogs("sqlite_msg"), self.tasks.worker():
+            for reason, error in zip(values, self.gather(*(("t", reason) for reason in values)), strict=True):
+                self.assertIn(reason, error.reason)
+
+    def test_each_host_commits_its_rows_with_one_answer(self):
+        @self.tasks.responder("session")
+        def in_session(request):
+            with Session(engine) as session:
+                self.tasks.current_job.complete(session, "rolled back")
+            with Session(engine) as session, session.begin():
+                session.connection().exec_driver_sql("INSERT INTO done VALUES ('session')")
+                self.tasks.current_job.complete(session, {"id": 1})
+            with suppress(sqlite3.Error), Session(engine) as session, session.begin():
+                self.tasks.current_job.complete(session, "a second answer")
+
+        @self.tasks.responder("async")
+        async def in_aiosqlite(request):
+            async with aiosqlite.connect(self.tasks.path, timeout=PATIENCE_S) as db:
+                await self.tasks.current_job.complete_async(db, b"\0")
+                await db.execute("INSERT INTO done VALUES ('async')")
+                await db.commit()
+
+        engine = create_engine(f"sqlite:///{self.tasks.path}", poolclass=NullPool, connect_args={"timeout": PATIENCE_S})
+        with self.db:
+            ids = [msg.enqueue(self.db, topic, 1, call_timeout_ms=LONG) for topic in ("session", "async")]
+        with self.assertNoLogs("sqlite_msg", "WARNING"), self.tasks.worker(threads=2, concurrency=2):
+            answers = [column(self.db, "SELECT msg_answers(?, ?)", id, LONG) for id in ids]
+        self.assertEqual((answers, self.done()), ([['{"id":1}'], [b"\0"]], ["async", "session"]))
+        self.assertEqual([column(self.db, "SELECT msg_answers(?, 100)", id) for id in ids], [[None], [None]])
+
+    def test_a_kill_keeps_rows_answer_and_acknowledgement_together(self):
+        program = f"""if True:
+            import os, sqlite_msg
+            tasks = sqlite_msg.Tasks("shop.db", {self.target!r}, queue={self.queue!r})
+            @tasks.responder("t")
+            def respond(request):
+                with tasks.connect() as db:
+                    db.execute("INSERT INTO done VALUES (?)", [request.value])
+                    tasks.current_job.complete(db, request.value)
+                    if request.value == "before":
+                        os._exit(9)
+                os._exit(9)
+            tasks.drain()"""
+        for when, answer, jobs in ("after", "after", []), ("before", None, ["before"]):
+            with self.db:
+                id = msg.enqueue(self.db, "t", when, call_timeout_ms=LONG)
+            self.assertEqual(column(self.db, "SELECT msg_flush(?)", LONG), [0])
+            self.run_program(sys.executable, "-c", program, fails=True)
+            self.assertEqual(column(self.db, "SELECT msg_flush(?)", LONG), [0])
+            self.assertEqual(column(self.db, "SELECT msg_answers(?, ?)", id, LONG if answer else 100), [answer])
+            self.assertEqual((self.done(), column(self.db, "SELECT value FROM msg_jobs")), (["after"], jobs))
 
     def test_an_unsendable_answer_fails_no_other_of_its_group(self):
         @self.tasks.responder("t")
@@ -148,12 +208,15 @@ class Calls(Bus):
 
         @self.tasks.responder("t", pydantic=True)
         def respond(request) -> Price:
+            if request.value > 1:
+                with closing(self.tasks.connect()) as db, db:
+                    self.tasks.current_job.complete(db, Price(cents=2) if request.value == 2 else "free")
             return Price(cents=1) if request.value else "free"
 
         with self.assertLogs("sqlite_msg"), self.tasks.worker():
-            answer, error = self.gather(("t", 1), ("t", 0))
-        self.assertEqual(answer, '{"cents":1}')
-        self.assertIn("does not fit", error.reason)
+            returned, completed, *errors = self.gather(("t", 1), ("t", 2), ("t", 0), ("t", 3))
+        self.assertEqual((returned, completed), ('{"cents":1}', '{"cents":2}'))
+        self.assertEqual(["does not fit" in error.reason for error in errors], [True, True])
 
     def test_unanswered_and_refused_calls_delay_no_others(self):
         async def main():
@@ -222,7 +285,8 @@ class Calls(Bus):
         with self.db:
             self.db.execute("INSERT INTO msg_policies(topic, backoff_ms, keep_ms) VALUES ('t', 1, '1h')")
         with self.assertLogs("sqlite_msg"), self.tasks.worker():
-            self.assertEqual(msg.request(self.db, "t", "", LONG, exclusive=True, map={"n": 3}), 3)
+            options = '{"exclusive": true, "map": {"n": 3}}'
+            self.assertEqual(column(self.db, "SELECT msg_request('t', '', ?, ?)", LONG, options), [3])
         until(lambda: column(self.db, "SELECT result FROM msg_runs WHERE outcome = 'done'") == [3])
 
     def test_a_call_goes_ahead_of_a_backlog(self):
@@ -275,6 +339,52 @@ class Calls(Bus):
         self.tasks.responder("t")(lambda request: request.map["trace"])
         with self.tasks.worker():
             self.assertEqual(self.gather(("t", 1)), ["t1"])
+
+
+class Handlers(Bus):
+    def test_a_function_gets_each_job_of_its_topic_as_a_message(self):
+        @self.tasks.handler("invoices")
+        def invoice(message):
+            seen.append(message)
+            return message.map.get("number")
+
+        @self.tasks.handler("mails")
+        async def mail(message):
+            return await asyncio.sleep(0, message.json()["args"])
+
+        seen = []
+        with self.db:
+            ids = [msg.enqueue(self.db, "invoices", b"\xff", msg="m", map={"number": 7})]
+            ids.append(msg.enqueue(self.db, "mails", {"args": 1, "timeout_ms": "no"}))
+            for topic in "invoices.old", "tasks.mail":
+                msg.enqueue(self.db, topic, 1)
+        self.assertEqual(self.tasks.drain(), 2)
+        [message] = seen
+        self.assertEqual((message.id, message.topic, message.value, message.msg), (ids[0], "invoices", b"\xff", "m"))
+        self.assertEqual([self.tasks.job(id).result(LONG) for id in ids], [7, 1])
+        self.assertEqual(column(self.db, "SELECT attempts FROM msg_jobs"), [0, 0])
+        self.assertEqual(column(self.db, "SELECT name FROM msg_subscriptions"), [])
+
+    def test_a_handler_has_retries_timeouts_steps_and_complete(self):
+        @self.tasks.handler("invoices", timeout_ms="2s")
+        async def invoice(message):
+            job = self.tasks.current_job
+            await job.step("charge", charged.append, message.value)
+            async with aiosqlite.connect(self.tasks.path, timeout=PATIENCE_S) as db:
+                await db.execute("INSERT INTO done VALUES (?)", [job.attempts])
+                await job.complete_async(db)
+                if job.attempts == 1:
+                    await asyncio.sleep(PATIENCE_S)
+                await db.commit()
+
+        charged = []
+        with self.db:
+            self.db.execute("INSERT INTO msg_policies(topic, backoff_ms) VALUES ('invoices', 1)")
+            msg.enqueue(self.db, "invoices", "tea")
+        with self.assertLogs("sqlite_msg", "ERROR") as logs, self.tasks.worker(concurrency=2):
+            until(self.done)
+        self.assertEqual((charged, len(self.done()), 1 in self.done()), (["tea"], 1, False))
+        self.assertIn("timeout of 2000 ms", logs.output[0])
 
 
 class Subscribers(Bus):
@@ -343,14 +453,16 @@ class Subscribers(Bus):
         self.assertEqual((self.tasks.drain(), sorted(ran)), (1, ["a.b", "mail", names[0], names[-1]]))
         until(lambda: sorted(column(self.db, "SELECT topic FROM msg_jobs")) == ["aXb", names[-1] + "x"])
 
-    def test_the_worker_command_serves_both(self):
+    def test_the_worker_command_serves_each_kind(self):
         (self.folder / "shop.py").write_text(
             "import sqlite_msg\n"
             f"tasks = sqlite_msg.Tasks('shop.db', {self.target!r}, queue={self.queue!r})\n"
             "@tasks.responder('price')\n"
             "async def price(request): return 120\n"
             "@tasks.subscriber('order.*', name='billing')\n"
-            "def bill(event): tasks.db.execute('INSERT INTO done VALUES (?)', [event.topic])\n"
+            "@tasks.handler('invoices')\n"
+            "def bill(event):\n"
+            "    with tasks.connect() as db: db.execute('INSERT INTO done VALUES (?)', [event.topic])\n"
         )
         command = [sys.executable, "-m", "sqlite_msg", "worker", "shop:tasks", "--threads=2", "--concurrency=2"]
         with subprocess.Popen(command, cwd=self.folder, stderr=subprocess.PIPE, text=True) as worker:
@@ -359,9 +471,12 @@ class Subscribers(Bus):
                 time.sleep(1.1 * (self.target != "local"))  # Another process takes a second to notice a subscription.
                 self.send("order.placed", 1)
                 self.assertEqual(until(self.done), ["order.placed"])
+                with self.db:
+                    msg.enqueue(self.db, "invoices", 1)
+                until(lambda: self.done() == ["invoices", "order.placed"])
             finally:
                 worker.send_signal(signal.SIGTERM)
-            self.assertIn("these tasks: price, billing", worker.communicate()[1])
+            self.assertIn("these tasks: price, invoices, billing", worker.communicate()[1])
 
 
 class OnlyLocal(Bus):
@@ -404,6 +519,9 @@ class OnlyLocal(Bus):
             (ValueError, "cannot be the topic", lambda: self.tasks.responder("price.*")(handler)),
             (ValueError, "cannot be the topic", lambda: self.tasks.subscriber("e", name="tasks.bill")(handler)),
             (TypeError, "needs its topic", lambda: self.tasks.responder(handler)),
+            (TypeError, r"tasks.handler\(", lambda: self.tasks.handler(handler)),
+            (ValueError, "exists", lambda: self.tasks.handler("t")(handler)),
+            (ValueError, "topic of a handler's jobs", lambda: self.tasks.handler("invoices.*")(handler)),
             (TypeError, "one argument", lambda: self.tasks.responder("u")(lambda: None)),
             (TypeError, "needs a topic", lambda: self.tasks.subscriber([], name="s")),
             (ValueError, "timeout_ms", lambda: msg.call(self.db, "t", 1, None)),
@@ -438,4 +556,8 @@ class CallsOnMongoDB(Calls):
 
 
 class SubscribersOnMongoDB(Subscribers):
+    target = MONGODB
+
+
+class HandlersOnMongoDB(Handlers):
     target = MONGODB

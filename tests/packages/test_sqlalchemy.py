@@ -1,4 +1,4 @@
-"""SQLAlchemy and aiosqlite: enqueueing in their transactions, tasks.session(), and the FastAPI example."""
+"""SQLAlchemy and aiosqlite: enqueueing in their transactions, and the FastAPI example."""
 
 import asyncio
 import contextvars
@@ -11,7 +11,7 @@ import sys
 import threading
 import unittest
 import uuid
-from contextlib import closing, contextmanager, suppress
+from contextlib import closing, suppress
 from http.client import HTTPConnection
 
 import aiosqlite
@@ -36,16 +36,7 @@ def insert(name):
     return sa.insert(Row).values(name=name)
 
 
-@contextmanager
-def listening(target, name, listener):
-    sa.event.listen(target, name, listener)
-    try:
-        yield
-    finally:
-        sa.event.remove(target, name, listener)
-
-
-# The first run enqueues through each host, and is killed in its first task, which has committed its session.
+# The first run enqueues through each host, and is killed in its first task, just before its commit.
 KILLED = """
 import asyncio, os, sys, aiosqlite, sqlalchemy as sa, sqlite_msg
 from sqlalchemy.ext.asyncio import AsyncSession, create_async_engine
@@ -55,10 +46,11 @@ tasks = sqlite_msg.Tasks("shop.db", queue=sys.argv[1], lease_ms=300)
 
 @tasks.task
 def write(name):
-    tasks.session().execute(sa.text("INSERT INTO rows VALUES (:name, 'killed')"), {"name": name})
-    tasks.session().commit()
-    print("committed", flush=True)
-    os.kill(os.getpid(), 9)
+    with Session(engine) as session, session.begin():
+        session.execute(sa.text("INSERT INTO rows VALUES (:name, 'killed')"), {"name": name})
+        tasks.current_job.complete(session)
+        print("completed", flush=True)
+        os.kill(os.getpid(), 9)
 
 async def enqueue():
     engine = create_async_engine("sqlite+aiosqlite:///shop.db")
@@ -119,19 +111,6 @@ class Local(Case):
         until(lambda: self.tasks.drain() >= 0 and len(self.calls) >= len(values))
         self.assertCountEqual(self.calls, values)
         self.calls.clear()
-
-    def attempt(self, function, **options):
-        """Run `function` as a task with one attempt. Return its error, or None if the job is done."""
-        task = self.tasks.task(name=uuid.uuid4().hex, max_attempts=1, **options)(function)
-        with closing(self.tasks.connect()) as db:
-            db.isolation_level = None
-            task.enqueue(db)
-        with self.assertLogs("sqlite_msg", "INFO") as logs:
-            self.tasks.drain()
-        [record] = [each for each in logs.records if getattr(each, "job_task", None) == task.name]
-        return None if record.job_outcome == "done" else repr(record.exc_info[1])
-
-    # --- Enqueueing ---
 
     def test_a_job_commits_and_rolls_back_with_each_sync_host(self):
         expected = []
@@ -197,7 +176,7 @@ class Local(Case):
             session.rollback()
             msg.reply(session, asked, "kept")
             session.commit()
-            self.assertEqual(msg.answers(db, asked, PATIENCE_S * 1000), ["kept"])
+            self.assertEqual(column(db, "SELECT msg_answers(?, ?)", asked, PATIENCE_S * 1000), ["kept"])
             self.assertEqual(column(db, "SELECT value FROM msg_messages WHERE topic = 'news'"), [])
 
     def test_a_session_with_several_binds_names_its_connection(self):
@@ -264,340 +243,19 @@ class Local(Case):
         self.assert_jobs("session", "scoped", "connection", "aiosqlite", "run_sync")
 
     def test_a_killed_worker_leaves_no_row_and_loses_no_job(self):
-        self.assertEqual(self.run_program(sys.executable, "-c", KILLED, self.queue, fails=True), "committed\n")
+        self.assertEqual(self.run_program(sys.executable, "-c", KILLED, self.queue, fails=True), "completed\n")
         self.assertEqual(self.rows(), [])
 
         @self.tasks.task
         def write(name):
-            self.tasks.session().add(Row(name=name))
+            with orm.Session(self.engine()) as session, session.begin():
+                session.add(Row(name=name))
+                self.tasks.current_job.complete(session)
             self.calls.append(name)
 
         hosts = ["AsyncSession", "Connection", "Session", "aiosqlite"]
         self.assert_jobs(*hosts)
         self.assertEqual(self.rows(), hosts)
-
-    # --- tasks.session() ---
-
-    def writers(self):
-        """Return functions that each write the row "a" in another way."""
-
-        def pending(session):
-            session.add(Row(name="a"))
-
-        def flushed_and_closed(session):
-            pending(session)
-            session.flush()
-            session.close()
-
-        def in_with(session):
-            with session:
-                pending(session)
-
-        def committed(session):
-            pending(session)
-            session.commit()
-
-        def begun(session):
-            with session, session.begin():
-                pending(session)
-
-        def nested(session):
-            with session.begin_nested():
-                pending(session)
-            with suppress(sa.exc.IntegrityError), session.begin_nested():
-                session.add_all([Row(name="b")])
-                session.execute(insert("a"))
-
-        def left_nested(session):
-            session.begin_nested()
-            session.execute(insert("a"))
-
-        def after_rollback(session):
-            session.execute(insert("b"))
-            session.rollback()
-            committed(session)
-
-        def rollback_of_a_read(session):
-            committed(session)
-            session.get(Row, "a").name = "b"
-            session.rollback()
-
-        def with_cte(session):
-            session.execute(sa.text("/* a */ WITH n AS (SELECT 'a') INSERT INTO rows(name) SELECT * FROM n"))
-
-        def on_connection(session):
-            session.bind.execute(insert("a"))
-            session.bind.commit()
-
-        def in_callback(session):
-            self.tasks.current_job.before_commit(lambda: pending(session))
-
-        def after_tasks_db(session):
-            self.tasks.db.execute("INSERT INTO rows VALUES ('b', NULL)")
-            row = session.get(Row, "b")
-            with self.tasks.session():
-                pass
-            row.name = "a"
-
-        return [value for value in locals().values() if value is not self]
-
-    def test_the_rows_of_a_session_commit_only_with_the_job(self):
-        for write in self.writers():
-
-            def fail(write=write):
-                write(self.tasks.session())
-                self.tasks.current_job.before_commit(lambda: 1 / 0)
-
-            with self.subTest(write.__name__):
-                self.assertIn("ZeroDivisionError", self.attempt(fail))
-                self.assertEqual(self.rows(), [])
-                self.assertIsNone(self.attempt(lambda write=write: write(self.tasks.session())))
-                self.assertEqual(self.rows(), ["a"])
-
-    def test_a_job_fails_if_writes_that_it_relies_on_are_undone(self):
-        def commit_rollback_commit(session):
-            session.execute(insert("a"))
-            session.commit()
-            session.execute(insert("b"))
-            session.rollback()
-
-        def rollback_after_tasks_db(session):
-            self.tasks.db.execute("INSERT INTO rows VALUES ('a', NULL)")
-            session.execute(insert("b"))
-            session.rollback()
-
-        def rollback_of_an_enqueue(session):
-            session.execute(insert("a"))
-            session.commit()
-            self.note.enqueue(session, "rolled back")
-            session.rollback()
-
-        def rollback_by_sqlite(session):
-            session.execute(insert("a"))
-            with suppress(sa.exc.IntegrityError):
-                session.execute(insert("a").prefix_with("OR ROLLBACK"))
-
-        def error_in_inner_block(session):
-            session.add(Row(name="a"))
-            with suppress(KeyError), self.tasks.session():
-                raise KeyError
-
-        rollbacks = (commit_rollback_commit, rollback_after_tasks_db, rollback_of_an_enqueue, rollback_by_sqlite)
-        for undo in (*rollbacks, error_in_inner_block):
-
-            def task(undo=undo):
-                undo(session := self.tasks.session())
-                session.add(Row(name="c"))
-                session.commit()
-
-            with self.subTest(undo.__name__):
-                self.assertIn("A rollback has undone", self.attempt(task))
-                self.assertEqual(self.rows(), [])
-
-    def test_a_caught_flush_error_needs_a_rollback(self):
-        def task(rolls_back):
-            session = self.tasks.session()
-            session.execute(insert("a"))
-            session.add(Row(name="a"))
-            with suppress(sa.exc.IntegrityError):
-                session.flush()
-            if rolls_back:
-                session.rollback()
-                session.add(Row(name="b"))
-
-        self.assertIn("Call session.rollback()", self.attempt(lambda: task(False)))
-        self.assertIsNone(self.attempt(lambda: task(True)))
-        self.assertEqual(self.rows(), ["b"])
-
-    def test_reads_open_no_transaction(self):
-        def task():
-            for _ in self.tasks.db.execute("VALUES (1), (2), (3)"):
-                self.tasks.session().get(Row, "a")
-            self.tasks.session().execute(sa.select(sa.select(Row).cte())).all()
-            self.tasks.session().commit()
-            self.assertFalse(self.tasks.db.in_transaction)
-
-        self.assertIsNone(self.attempt(task))
-
-    def test_a_read_for_update_takes_the_write_lock(self):
-        def task(read):
-            read(self.tasks.session())
-            with closing(sqlite3.connect(self.tasks.path, timeout=0)) as other:
-                self.assertRaisesRegex(sqlite3.OperationalError, "locked", other.execute, "BEGIN IMMEDIATE")
-
-        reads = (
-            lambda session: session.get(Row, "a", with_for_update=True),
-            lambda session: session.scalars(sa.select(Row).limit(1).with_for_update()).all(),
-            lambda session: session.execute(sa.text("BEGIN IMMEDIATE")),
-        )
-        for read in reads:
-            self.assertIsNone(self.attempt(lambda read=read: task(read)))
-
-    def test_a_commit_in_sql_is_refused(self):
-        def task():
-            self.tasks.session().execute(insert("a"))
-            self.tasks.session().execute(sa.text(" commit"))
-
-        self.assertIn("Only the worker may commit", self.attempt(task))
-        self.assertEqual(self.rows(), [])
-
-    def test_an_enqueue_through_the_session_commits_with_the_job(self):
-        def task(divisor):
-            session = self.tasks.session()
-            self.note.enqueue(session, "rolled back")
-            session.rollback()
-            self.note.enqueue(session, divisor)
-            session.commit()
-            return 1 / divisor
-
-        self.assertIn("ZeroDivisionError", self.attempt(lambda: task(0)))
-        self.assertIsNone(self.attempt(lambda: task(1)))
-        self.assert_jobs(1)
-
-    def test_an_async_task_has_a_session_until_its_timeout(self):
-        async def task(name, seconds):
-            self.tasks.session().execute(insert(name))
-            await asyncio.sleep(seconds)
-            self.tasks.session().add(Row(name=name.upper()))
-
-        self.assertIn("TimeoutError", self.attempt(lambda: task("a", PATIENCE_S), timeout_ms=50))
-        self.assertIsNone(self.attempt(lambda: task("b", 0)))
-        self.assertEqual(self.rows(), ["B", "b"])
-
-    def test_each_job_of_a_batch_has_its_own_session(self):
-        sessions = []
-
-        @self.tasks.task(max_attempts=1)
-        def write(number):
-            session = self.tasks.session()
-            self.assertEqual(len(session.identity_map), 0)
-            for earlier in sessions[-1:]:
-                self.assertRaisesRegex(RuntimeError, "has ended", earlier.add, Row(name="late"))
-                self.assertRaisesRegex(RuntimeError, "has ended", earlier.execute, insert("late"))
-            sessions.append(session)
-            if number == 125:
-                session.execute(insert("undone"))
-                session.rollback()
-            session.add_all([Row(name=str(number)), *([Row(name="0")] if number in (110, 115) else [])])
-
-        with closing(self.tasks.connect()) as db:
-            msg.enqueue_many(db, write.topic, [{"args": [n]} for n in range(130)], max_attempts=1)
-            db.commit()
-            with self.assertLogs("sqlite_msg", "INFO") as logs, self.tasks.worker(batch=50):
-                until(lambda: sum(hasattr(record, "job_outcome") for record in logs.records) == 130)
-        self.assertCountEqual(self.rows(), [str(n) for n in range(130) if n not in (110, 115)])
-
-    def assert_atomic(self):
-        """Check that a task's writes before, in and after its session commit only with its job."""
-
-        def task(divisor):
-            self.tasks.db.execute("INSERT INTO rows VALUES ('a', NULL)")
-            self.tasks.session().execute(insert("b"))
-            self.tasks.session().commit()
-            self.tasks.session().execute(insert("c"))
-            self.tasks.db.execute("INSERT INTO rows VALUES ('d', NULL)")
-            return 1 / divisor
-
-        self.assertIn("ZeroDivisionError", self.attempt(lambda: task(0)))
-        self.assertEqual(self.rows(), [])
-        self.assertIsNone(self.attempt(lambda: task(1)))
-        self.assertEqual(self.rows(), ["a", "b", "c", "d"])
-
-    def test_a_listener_on_all_engines_cannot_end_the_transaction(self):
-        def in_with(db):
-            with db:
-                pass
-
-        actions = {
-            "isolation_level": lambda db: setattr(db, "isolation_level", None),
-            "autocommit": lambda db: setattr(db, "autocommit", True),
-            "no autocommit": lambda db: setattr(db, "autocommit", False),
-            "commit": lambda db: db.commit(),
-            "cursor's connection": lambda db: db.cursor().connection.commit(),
-            "SQL": lambda db: db.cursor().execute("/* a */ commit"),
-            "script": lambda db: db.executescript("SELECT ';'; END; SELECT 2 -- b"),
-            "with": in_with,
-        }
-        rollbacks = {"rollback": lambda db: db.rollback(), "ROLLBACK": lambda db: db.execute("ROLLBACK")}
-        for target, name in ((sa.Engine, "connect"), (sa.Pool, "checkout")):
-            for what, action in (actions | rollbacks).items():
-                with self.subTest(name, what=what), listening(target, name, lambda db, *_, act=action: act(db)):
-                    self.assert_atomic()
-        for name in ("engine_connect", "begin", "commit"):
-            for what, action in actions.items():
-
-                def listener(connection, *, action=action):
-                    action(connection.connection.dbapi_connection)
-
-                with self.subTest(name, what=what), listening(sa.Engine, name, listener):
-                    self.assert_atomic()
-
-    def test_the_recipe_that_begins_in_a_listener_works(self):
-        with (
-            listening(sa.Engine, "connect", lambda db, _: setattr(db, "isolation_level", None)),
-            listening(sa.Engine, "begin", lambda connection: connection.exec_driver_sql("BEGIN")),
-        ):
-            self.assert_atomic()
-
-    def test_a_listener_on_all_engines_still_prepares_the_connection(self):
-        def prepare(db, _):
-            if isinstance(db, sqlite3.Connection):
-                db.executescript("PRAGMA synchronous = normal; PRAGMA foreign_keys = on")
-                db.create_function("answer", 0, lambda: 42)
-                msg.load(db)
-
-        @self.tasks.task(max_attempts=1)
-        def read(writes_first):
-            if writes_first:
-                self.tasks.db.execute("INSERT INTO rows VALUES (random(), NULL)")
-            self.note.enqueue(self.tasks.session(), 1)
-            return list(self.tasks.session().execute(sa.text("SELECT answer(), * FROM pragma_foreign_keys")).one())
-
-        # SQLite ignores this pragma inside a transaction, so there it takes effect only for the next job.
-        for writes_first, expected in ((False, [[42, 1], [42, 1]]), (True, [[42, 0], [42, 1]])):
-            for threads in (None, 1):
-                with self.subTest(writes_first=writes_first, threads=threads), listening(sa.Engine, "connect", prepare):
-                    with self.db:
-                        jobs = [read.enqueue(self.db, writes_first) for _ in range(2)]
-                    with self.tasks.worker(threads=threads):
-                        self.assertCountEqual([job.result(PATIENCE_S * 1000) for job in jobs], expected)
-
-    def test_a_listener_commits_a_transaction_of_its_own(self):
-        def task():
-            self.tasks.session().execute(insert("undone"))
-            raise ZeroDivisionError
-
-        def prepare(db, _):
-            with db:
-                db.execute("INSERT INTO rows VALUES ('a', NULL)")
-            db.executescript("BEGIN; INSERT INTO rows VALUES ('b', NULL); COMMIT")
-
-        with listening(sa.Engine, "connect", prepare):
-            self.assertIn("ZeroDivisionError", self.attempt(task))
-        self.assertEqual(self.rows(), ["a", "b"])
-
-    def test_a_session_replaces_no_sql_function(self):
-        def task():
-            self.tasks.db.create_function("regexp", -1, lambda *_: "own")
-            self.tasks.db.create_function("FLOOR", 1, lambda _: "own")
-            self.assertEqual(self.tasks.session().scalar(sa.text("SELECT 'a' REGEXP 'b'")), "own")
-            self.assertEqual(self.tasks.db.execute("SELECT 'a' REGEXP 'b', floor(1)").fetchall(), [("own", "own")])
-
-        self.assertIsNone(self.attempt(task))
-
-    def test_a_session_adds_the_sql_functions_that_are_missing(self):
-        def task():
-            query = sa.select(sa.literal("milk").regexp_match("^m"), sa.func.floor(7.5))
-            self.assertEqual(tuple(self.tasks.session().execute(query).one()), (True, 7))
-
-        self.assertIsNone(self.attempt(task))
-
-    def test_concurrency_refuses_a_session(self):
-        task = self.tasks.task(name="refused", max_attempts=1)(lambda: self.tasks.session())
-        with self.db:
-            job = task.enqueue(self.db)
-        with self.assertLogs("sqlite_msg", "ERROR"), self.tasks.worker(concurrency=2):
-            self.assertRaisesRegex(msg.JobFailed, "--concurrency", job.result, PATIENCE_S * 1000)
 
     def test_the_fastapi_example_ships_an_order(self):
         command = [sys.executable, "-Bm", "uvicorn", "--app-dir", SOURCE / "examples/python", "--port", "0"]

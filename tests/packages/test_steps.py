@@ -7,7 +7,7 @@ import sqlite3
 import threading
 import time
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import closing, nullcontext, suppress
+from contextlib import closing, suppress
 from datetime import datetime, timedelta, timezone
 from unittest import mock
 
@@ -44,8 +44,7 @@ class OnBothStores:
         self.other.execute("UPDATE msg_jobs SET state = 'ready' WHERE topic = ? AND state = 'delayed'", [self.topic])
 
     def work(self, handler, **options):
-        worker = self.worker(handler, **options)
-        return asyncio.run(worker.run_async()) if asyncio.iscoroutinefunction(handler) else worker.run()
+        return (self.async_worker if asyncio.iscoroutinefunction(handler) else self.worker)(handler, **options).run()
 
     def succeed(self, handler, **options):
         self.assertEqual(self.work(handler, **options), 1, self.left("reason"))
@@ -91,15 +90,8 @@ class OnBothStores:
         self.assertEqual(self.calls, [repr([expected for _, expected in cases])] * 2)
 
     def test_a_step_that_fails_is_undone_although_the_handler_goes_on(self):
-        def fail(job, result):
-            self.write("undone")
-            job.before_commit(lambda: self.write("undone"))
-            return result()
-
         def handler(job):
-            self.assertRaises(ZeroDivisionError, job.step, "raises", fail, job, lambda: 1 / 0)
-            with self.assertRaises(ZeroDivisionError):
-                job.step("callback", fail, job, lambda: job.before_commit(lambda: 1 / 0) and None)
+            self.assertRaises(ZeroDivisionError, job.step, "raises", lambda: (self.write("undone"), 1 / 0))
             self.assertIsNone(job.step("cursor", lambda: self.db.execute("INSERT INTO done VALUES ('kept')")))
             self.assertEqual(self.steps_of(job.id), ["cursor"])
 
@@ -154,34 +146,29 @@ class OnBothStores:
             self.work(handler)
         self.assert_failed({0: "a name of its own"})
 
-    def test_steps_need_a_running_handler_without_a_transaction(self):
-        def handler(job):
-            self.job = job
-            job.before_commit(lambda: self.assertRaisesRegex(RuntimeError, "only while", job.step, "late", int))
-
+    def test_steps_need_a_running_handler(self):
         self.enqueue(0)
-        self.succeed(handler)
-        for job in (self.job, pickle.loads(pickle.dumps(self.job))):
+        self.succeed(self.calls.append)
+        for job in (self.calls[0], pickle.loads(pickle.dumps(self.calls[0]))):
             self.assertRaisesRegex(RuntimeError, "only while", job.sleep, "late", 1)
             self.assertIsNone(job.progress(1))
-        self.enqueue(0)
-        self.work(lambda job: (job.progress(1), job.step("a", self.write, 1)), transaction=nullcontext)
-        self.assert_failed({0: "cannot be used with transaction="})
 
-    def test_a_callback_belongs_to_the_step_that_adds_it(self):
-        def function(job):
-            job.before_commit(lambda: self.write("step"))
-            with ThreadPoolExecutor() as pool:
-                pool.submit(job.before_commit, lambda: self.write("thread")).result()
-
+    def test_a_step_commits_on_either_connection_but_not_on_both(self):
         def handler(job):
-            job.before_commit(lambda: self.write("job"))
-            job.step("a", function, job)
-            self.assertEqual(self.written(), ["step", "thread"])
+            self.assertEqual(job.step("own", self.complete, job, f"own {job.value}", 1), 1)
+            job.step("worker's", self.write, f"worker's {job.value}")
+            job.step("both", cases[job.value], job)
 
-        self.enqueue(0)
-        self.succeed(handler)
-        self.assertEqual(self.calls, ["step", "thread", "job"])
+        cases = {
+            "before": lambda job: (self.write("undone"), job.complete(self.connect())),
+            "after": lambda job: (self.complete(job, "kept"), self.write("undone")),
+            "same": lambda job: job.complete(self.db),
+        }
+        ids = self.enqueue(*cases)
+        self.assertEqual(self.work(handler), 0)
+        self.assert_failed({"before": "would be lost", "after": "left a transaction open", "same": "of your own"})
+        self.assertEqual(self.written(), sorted(["kept", *(f"{a} {b}" for a in ("own", "worker's") for b in cases)]))
+        self.assertEqual(["both" in self.steps_of(id) for id in ids], [False, True, False])
 
     def test_a_function_that_commits_by_itself_is_still_recorded(self):
         def function():
@@ -204,7 +191,7 @@ class OnBothStores:
 
     def test_a_step_outlasts_a_locked_file(self):
         def function(job):
-            job.before_commit(lambda: self.write(1))
+            self.calls.append(1)
             self.other.execute("BEGIN IMMEDIATE")
 
         self.db.execute("PRAGMA busy_timeout = 0")
@@ -212,8 +199,8 @@ class OnBothStores:
         self.enqueue(0)
         with mock.patch.object(steps, "time", wraps=time) as clock:
             clock.sleep = lambda _: (self.other.commit(), self.db.execute("PRAGMA busy_timeout = 60000").fetchall())
-            self.succeed(lambda job: job.step("a", function, job))
-        self.assertEqual((self.calls, self.written()), ([1], [1]))
+            self.succeed(lambda job: (job.step("a", function, job), self.calls.extend(self.steps_of(job.id))))
+        self.assertEqual(self.calls, [1, "a"])
 
     def test_a_lost_claim_ends_the_attempt_and_commits_nothing(self):
         def function(job):
@@ -301,9 +288,9 @@ class OnBothStores:
         entered, go = threading.Event(), threading.Event()
 
         def slow(job):
-            job.before_commit(lambda: self.write("late"))
             entered.set()
             go.wait(PATIENCE_S)
+            self.complete(job, "late")
 
         def handler(job):
             self.assertEqual(pool.submit(job.step, "thread", self.write, 1).result(), 1)
@@ -353,22 +340,13 @@ class OnBothStores:
         self.succeed(handler)
         self.assertEqual(counts[5], counts[-1])
 
-    def test_a_sync_handler_has_sync_steps_under_run_async(self):
-        self.enqueue(1, 2)
-        for concurrency in (1, 2):
-            worker = self.worker(lambda job: [job.step("a", self.write, job.value) + 1], concurrency=concurrency)
-            self.assertEqual(asyncio.run(worker.run_async()), 2)
-            self.enqueue(3, 4)
-        self.assertEqual(self.written(), [1, 2, 3, 4])
-
-    def test_parallel_steps_have_their_own_callbacks_and_finish_although_one_fails(self):
+    def test_parallel_steps_commit_their_own_rows_and_finish_although_one_fails(self):
         async def function(job, name, turns):
-            job.before_commit(lambda: self.write(f"{job.value} {name}"))
             for _ in range(turns):
                 await asyncio.sleep(0)
             if name == "fails" and job.attempts == 1:
                 raise OSError
-            return name
+            self.complete(job, f"{job.value} {name}", name)
 
         async def handler(job):
             parallel = [job.step(name, function, job, name, turns) for name, turns in (("fails", 1), ("slow", 50))]
@@ -403,7 +381,7 @@ class OnBothStores:
             self.write("undone")
             assert not fails
 
-        async def handler(job):
+        async def in_own_loop(job):
             with suppress(Exception):
                 if job.value == "forgot":
                     self.forgotten = job.sleep("a", "1h")
@@ -411,9 +389,9 @@ class OnBothStores:
                     await job.step("a", direct, job.value == "raised")
 
         ids = self.enqueue("forgot", "wrote", "raised")
-        self.assertEqual(self.work(handler), 0)
+        self.assertEqual(self.work(lambda job: asyncio.run(in_own_loop(job))), 0)
         self.forgotten.close()
-        self.assert_failed({"forgot": "await job.sleep", "wrote": "before_commit", "raised": "before_commit"})
+        self.assert_failed({"forgot": "await job.sleep", "wrote": "job.complete", "raised": "job.complete"})
         self.assertEqual((self.written(), [self.steps_of(id) for id in ids]), ([], [[]] * 3))
 
     def test_no_step_runs_after_one_that_was_not_awaited(self):
@@ -432,24 +410,6 @@ class OnBothStores:
         self.assert_failed({0: "'ship' was awaited before the step 'cooling-off'"})
         self.assertEqual((self.calls, self.steps_of(id)), ([], ["beside it", "listed", "listed too", "started"]))
 
-    def test_an_async_step_waits_for_the_transaction_of_another_task(self):
-        async def application():
-            self.write("undone")
-            await asyncio.sleep(0.05)
-            self.db.rollback()
-
-        async def function(job):
-            job.before_commit(lambda: self.write("step"))
-            self.application = asyncio.create_task(application())
-            await asyncio.sleep(0)
-
-        async def handler(job):
-            await job.step("a", function, job)
-
-        self.enqueue(0)
-        self.succeed(handler, concurrency=2)
-        self.assertEqual(self.written(), ["step"])
-
     def test_the_status_shows_the_progress_of_a_running_job(self):
         def handler(job):
             self.assertIsNone(msg.status(self.other, job.id)["progress"])
@@ -467,18 +427,6 @@ class OnBothStores:
 
 
 class Local(OnBothStores, Queue):
-    def test_progress_from_a_thread_does_not_outdate_an_async_handlers_snapshot(self):
-        async def handler(job):
-            rows = self.db.execute("SELECT * FROM done")
-            await asyncio.to_thread(job.progress, 1)
-            await asyncio.sleep(0.2)
-            self.write(next(rows)[0])
-            rows.close()
-
-        self.other.execute("INSERT INTO done VALUES (7), (8), (9)")
-        self.enqueue(0)
-        self.succeed(handler)
-
     def test_a_job_of_many_steps_leaves_the_write_lock_to_others(self):
         def handler(job):
             for number in range(3):

@@ -14,12 +14,12 @@ STEPS = 5
 
 # Each step writes the result of the one before it, so a replay that returned another value would show.
 WORKER = f"""
-import asyncio, random, sqlite3, sys
-import sqlite_msg
+import random, sys, time
+import aiosqlite, sqlite_msg
 
 target, queue, kind = sys.argv[1:]
-db = sqlite3.connect("shop.db", timeout=60)
-sqlite_msg.load(db, target, queue=queue, lease_ms=500)
+tasks = sqlite_msg.Tasks("shop.db", target, queue=queue, lease_ms=500)
+db = tasks.connect()
 
 def write(job, step, previous, result):
     db.execute("INSERT INTO done VALUES (?, ?, ?, ?)", (job.value, step, previous, result))
@@ -30,18 +30,21 @@ def handler(job):
     for step in range({STEPS}):
         result = job.step(f"step {{step}}", write, job, step, result, random.getrandbits(62))
 
-async def write_at_commit(job, *row):
-    job.before_commit(lambda: write(job, *row))
-    await asyncio.sleep(0)
-    return row[-1]
+async def complete(job, *row):
+    async with aiosqlite.connect("shop.db", timeout=60) as own:
+        await own.execute("INSERT INTO done VALUES (?, ?, ?, ?)", (job.value, *row))
+        await job.complete_async(own, row[-1])
+        await own.commit()
 
-async def async_handler(job):
-    result = 0
+@tasks.handler("orders")
+async def async_handler(_):
+    job, result = tasks.current_job, 0
     for step in range({STEPS}):
-        result = await job.step(f"step {{step}}", write_at_commit, job, step, result, random.getrandbits(62))
+        result = await job.step(f"step {{step}}", complete, job, step, result, random.getrandbits(62))
 
 if kind == "async":
-    asyncio.run(sqlite_msg.Worker(db, "orders", async_handler, concurrency=4).run_async())
+    with tasks.worker(concurrency=4):
+        time.sleep(9999)
 else:
     sqlite_msg.Worker(db, "orders", handler, batch=8 if kind == "batch" else 1).run()
 """

@@ -1,4 +1,4 @@
-"""Steps and progress in each way that a task can run, and with tasks.session()."""
+"""Steps and progress in each way that a task can run."""
 
 import asyncio
 import logging
@@ -11,7 +11,6 @@ import sqlite_msg as msg
 from installed import MONGODB, Case, column, until
 from sqlite_msg._tasks.embedded import EmbeddedWorker
 from sqlite_msg._tasks.worker import TaskWorker
-from test_sqlalchemy import Row
 
 CRASHING = """
 import os, sqlite_msg
@@ -19,9 +18,11 @@ import os, sqlite_msg
 tasks = sqlite_msg.Tasks("shop.db", queue=os.environ["QUEUE"])
 
 def write(name, crashes):
-    tasks.db.execute("INSERT INTO rows(name) VALUES (?)", [name])
-    if crashes:
-        os._exit(1)
+    with tasks.connect() as db:
+        db.execute("INSERT INTO rows(name) VALUES (?)", [name])
+        tasks.current_job.complete(db)
+        if crashes:
+            os._exit(1)
 
 @tasks.task
 def crashes():
@@ -50,8 +51,9 @@ class Local(Case):
             return task.enqueue(self.db, *args)
 
     def write(self, name):
-        self.tasks.db.execute("INSERT INTO rows(name) VALUES (?)", [name])
-        return name
+        with closing(self.tasks.connect()) as db, db:
+            db.execute("INSERT INTO rows(name) VALUES (?)", [name])
+            self.tasks.current_job.complete(db, name)
 
     def written(self):
         return column(self.db, "SELECT name FROM rows ORDER BY name")
@@ -80,9 +82,8 @@ class Local(Case):
             return job.attempts > 1 and result or 1 / 0
 
         async def function(name):
-            self.tasks.current_job.before_commit(lambda: self.write(name))
             await asyncio.sleep(0)
-            return name
+            self.write(name)
 
         @self.tasks.task
         async def parallel(name):
@@ -115,75 +116,21 @@ class Local(Case):
         self.run_program(sys.executable, "-m", "sqlite_msg", "worker", "shop:tasks", "--burst", QUEUE=self.queue)
         self.assertEqual((job.result("60s"), self.written()), (2, ["a", "b"]))
 
-    def test_an_async_step_cannot_write_directly(self):
-        async def function():
-            self.write("undone")
-
-        @self.tasks.task(max_attempts=1)
-        async def direct():
-            await self.tasks.current_job.step("first", int)
-            await self.tasks.current_job.step("a", function)
-
-        for how in ({}, {"concurrency": 2}, {"on_application_loop": True}):
-            job = self.enqueue(direct)
-            self.assert_done(0, **how)
-            self.assertIn("before_commit()", job.status()["error"])
-        self.assertEqual(self.written(), [])
-
     def test_a_step_waits_for_the_write_lock_outside_the_loop_of_the_application(self):
         application = self.enterContext(closing(sqlite3.connect(self.tasks.path, timeout=60)))
 
         async def function():
-            self.tasks.current_job.before_commit(lambda: self.write("step"))
             application.execute("BEGIN IMMEDIATE")
             asyncio.get_running_loop().call_later(0.05, application.commit)
+            return "step"
 
         @self.tasks.task
         async def waits():
-            await self.tasks.current_job.step("a", function)
+            return await self.tasks.current_job.step("a", function)
 
-        self.enqueue(waits)
+        job = self.enqueue(waits)
         self.assert_done(1, on_application_loop=True)
-        self.assertEqual(self.written(), ["step"])
-
-    def test_the_changes_of_the_session_commit_and_roll_back_with_their_step(self):
-        def add(name, then=int):
-            self.tasks.session().add(Row(name=name))
-            then()
-
-        @self.tasks.task
-        def orm():
-            job, session = self.tasks.current_job, self.tasks.session()
-            job.step("a", add, "a")
-            row = session.get(Row, "a")
-            for name, then in (("pending", int), ("flushed", session.flush), ("committed", session.commit)):
-                with self.assertRaises(ZeroDivisionError):
-                    job.step(name, add, name, lambda then=then: (then(), 1 / 0))
-            with self.assertRaisesRegex(Exception, "UNIQUE"):
-                job.step("duplicate", lambda: (self.write("b"), add("b")))
-            job.step("b", add, "b", session.commit)
-            job.step("change", setattr, row, "note", "changed")
-            job.step("callback", lambda: job.before_commit(lambda: add("c")) and None)
-            add("discarded", session.flush)
-            session.rollback()
-            if job.attempts == 1:
-                with session.begin():
-                    job.step("in a block", int)
-            add("last")
-            if job.attempts == 2:
-                job.step("unflushed", int)
-
-        for how in {}, {"threads": 2, "concurrency": 2}:
-            self.db.execute("DELETE FROM rows")
-            job = self.enqueue(orm)
-            for name in "in a block", "unflushed":
-                self.assert_done(0, **how)
-                self.assertRegex(job.status()["error"], f"'{name}' cannot begin.*uncommitted", job.status()["detail"])
-                rows = self.db.execute("SELECT * FROM rows").fetchall()
-                self.assertEqual(rows, [("a", "changed"), ("b", None), ("c", None)])
-                self.make_ready()
-            self.assert_done(1, **how)
-            self.assertEqual(self.written(), ["a", "b", "c", "last"])
+        self.assertEqual(job.result("60s"), "step")
 
     def test_the_status_shows_the_progress_of_concurrent_tasks(self):
         def shows(job):

@@ -14,11 +14,13 @@ import sqlite_msg as msg
 from installed import MONGODB, PATIENCE_S, Case, column, until
 
 APPLICATION = """
-import os, re, subprocess, sys, time
+import contextlib, os, re, subprocess, sys, time
 from pathlib import Path
 import sqlite_msg
 
 tasks = sqlite_msg.Tasks("shop.db", os.environ["TARGET"], queue=os.environ["QUEUE"], lease_ms="1h")
+first = {}
+tasks._on_connect = lambda db: first.setdefault("db", db)  # This is the worker's own connection.
 if Path("broken").exists() and os.getpid() == os.getsid(0):
     sys.exit(3)
 if Path("stuck").exists() and os.getpid() == os.getsid(0):
@@ -36,8 +38,10 @@ def announce(name, pid):
     Path(name + ".tmp").write_text(str(pid))
     os.rename(name + ".tmp", name)
 
-def write():
-    tasks.db.execute("INSERT INTO done VALUES (1)")
+def write(result=None):
+    with contextlib.closing(tasks.connect()) as db, db:
+        db.execute("INSERT INTO done VALUES (1)")
+        tasks.current_job.complete(db, result)
 
 @tasks.task
 def waits(name):
@@ -47,10 +51,9 @@ def waits(name):
 
 @tasks.task(max_attempts=1)
 def hangs(how):
-    if how == "callback":
-        return tasks.current_job.before_commit(lambda: time.sleep(9999))
     if "lock" in how:
-        write()
+        db = tasks.connect()
+        db.execute("INSERT INTO done VALUES (1)")
     announce("program", subprocess.Popen(["sleep", "9999"]).pid)
     announce("hung", os.getpid())
     if "gil" in how:
@@ -62,8 +65,7 @@ def mails(how=None):
     with open("sent", "a") as sent:
         print("mail", file=sent)
     if how == "read-only":
-        tasks.db.execute("PRAGMA query_only = 1")
-        write()
+        first["db"].executescript("PRAGMA query_only = 1; INSERT INTO done VALUES (1)")
 
 @tasks.task(max_attempts=2)
 def ends(how):
@@ -146,7 +148,7 @@ class Local(Command):
             self.assertEqual(re.findall(rf"ends {job.id} \(attempt (\d)\)", self.log()), ["1", "2"])
 
     def test_a_hung_job_is_killed_and_its_error_names_the_timeout(self):
-        jobs = [self.enqueue("hangs", how, timeout_ms=200, max_attempts=1) for how in ("gil", "callback")]
+        jobs = [self.enqueue("hangs", how, timeout_ms=200, max_attempts=1) for how in ("gil", "sleep")]
         self.burst("--processes", "2")
         for job in jobs:
             self.assertRaisesRegex(msg.JobFailed, "timeout of 200 ms", job.result, 0)

@@ -37,10 +37,10 @@ async def naps(how):
 def until_stopping(name):
     announce(name, os.getpid())
     late_runs = "SELECT 1 FROM msg_jobs WHERE topic = 'tasks.late' AND state = 'claimed'"
-    while not tasks.current_job.stopping or tasks.db.execute(late_runs).fetchall():
-        time.sleep(0.01)
-    write()
-    return os.getpid()
+    with contextlib.closing(tasks.connect()) as db:
+        while not tasks.current_job.stopping or db.execute(late_runs).fetchall():
+            time.sleep(0.01)
+    write(os.getpid())
 
 @tasks.task(max_attempts=1)
 def late():

@@ -95,7 +95,6 @@ class Local(Case):
     def test_a_rejected_job_is_dead_at_once(self):
         @self.tasks.task
         def charge():
-            self.tasks.db.execute("INSERT INTO done VALUES (1)")
             raise msg.Reject("card declined") from KeyError("cause")
 
         job = self.enqueue(charge)
@@ -104,7 +103,6 @@ class Local(Case):
         self.assertRaisesRegex(msg.JobFailed, "card declined", job.result, 0)
         self.assertEqual(job.status()["attempts"], 1)
         self.assertIn("KeyError: 'cause'", job.status()["detail"])
-        self.assertEqual(column(self.db, "SELECT value FROM done"), [])
 
     def test_a_task_may_have_arguments_that_are_named_like_ours(self):
         task = self.tasks.task(name="any")(lambda **kwargs: kwargs)
@@ -209,11 +207,11 @@ class Local(Case):
 
         @tasks.task(max_attempts=1)
         def write(n):
-            db = tasks.db
-            tasks.current_job.before_commit(lambda: tasks.db.execute("INSERT INTO done VALUES (twice(?))", (n,)))
-            db.execute("INSERT INTO done VALUES (?)", (n,))
-            self.echo.using(delay_ms="1h").enqueue(db, n)
-            return 1 / n
+            job = tasks.current_job
+            with closing(tasks.connect()) as db, db:
+                db.execute("INSERT INTO done VALUES (?1), (twice(?1))", (n,))
+                self.echo.using(delay_ms="1h").enqueue(db, n)
+                job.complete(db, 1 / n)
 
         good, bad = self.enqueue(write, 4), self.enqueue(write, 0)
         with self.assertLogs("sqlite_msg", "INFO") as logs:

@@ -24,7 +24,8 @@ class Local(test_hooks.WithTasks):
         self.db.execute("CREATE TABLE done(value)")
 
     def record(self, value):
-        self.tasks.db.execute("INSERT INTO done VALUES (?)", [value])
+        with closing(self.tasks.connect()) as db, db:
+            db.execute("INSERT INTO done VALUES (?)", [value])
 
     def done(self):
         return column(self.db, "SELECT value FROM done ORDER BY 1")
@@ -45,16 +46,14 @@ class Local(test_hooks.WithTasks):
         self.assertEqual(loops, [loops[0]] * 10)
         self.assertEqual(self.done(), ["own"] * 5)
 
-    def test_concurrent_tasks_overlap_beside_a_slow_sync_task_and_write_at_their_commit(self):
+    def test_concurrent_tasks_overlap_beside_a_slow_sync_task(self):
         @self.tasks.task
         async def meet(n):
-            db = self.tasks.db if n % 2 else None
             running.append(n)
             most.append(len(running))
             while len(most) < 3:
                 await asyncio.sleep(0.01)
-            write = partial(db.execute, "INSERT INTO done VALUES (?)", [n]) if db else partial(self.record, n)
-            self.tasks.current_job.before_commit(write)
+            self.record(n)
             running.remove(n)
 
         @self.tasks.task
@@ -72,28 +71,6 @@ class Local(test_hooks.WithTasks):
             finally:
                 may_end.set()
         self.assertEqual((max(most), self.done()), (3, [*range(8), 9]))
-
-    def test_a_concurrent_task_that_writes_early_fails_alone(self):
-        @self.tasks.task(max_attempts=1)
-        async def write(how):
-            async def child():
-                self.record(how)
-
-            if how == "with":
-                with self.tasks.db:
-                    self.record(how)
-            elif how == "enqueue":
-                write.enqueue(self.tasks.db, "commit")
-            elif how == "commit":
-                self.tasks.current_job.before_commit(partial(self.record, how))
-            else:
-                await (asyncio.create_task(child()) if how == "child" else child())
-
-        jobs = [self.enqueue(write, how) for how in ("itself", "child", "with", "enqueue", "commit")]
-        self.work_on(jobs, concurrency=3)
-        for job in jobs[:4]:
-            self.assertRaisesRegex(msg.JobFailed, "before_commit", job.result)
-        self.assertEqual(self.done(), ["commit"])
 
     def test_a_timeout_or_cancellation_cancels_a_task_once(self):
         @self.tasks.task(max_attempts=1)
@@ -117,7 +94,6 @@ class Local(test_hooks.WithTasks):
     def test_only_async_tasks_run_on_the_applications_loop_even_while_the_file_is_locked(self):
         @self.tasks.task
         async def on_loop():
-            self.tasks.current_job.before_commit(lambda: threads.append(threading.current_thread()))
             writer.execute("BEGIN IMMEDIATE")
             asyncio.get_running_loop().call_later(0.1, writer.rollback)  # A blocked loop would never do this.
             return id(asyncio.get_running_loop())
@@ -138,7 +114,7 @@ class Local(test_hooks.WithTasks):
         writer = self.enterContext(closing(sqlite3.connect(self.tasks.path, timeout=PATIENCE_S)))
         for concurrency in (1, 2):
             asyncio.run(application(concurrency))
-        self.assertEqual([thread is threading.current_thread() for thread in threads], [False] * 4)
+        self.assertEqual([thread is threading.current_thread() for thread in threads], [False] * 2)
         self.assertEqual([record.levelname for record in self.logs], ["INFO"] * 4)
 
     def test_leaving_waits_for_the_running_jobs_only(self):
@@ -219,23 +195,22 @@ class Local(test_hooks.WithTasks):
 
         asyncio.run(test())
 
-    def test_what_outlives_a_task_cannot_use_its_connection(self):
-        async def straggle(write):
-            write("INSERT INTO done VALUES ('straggler')")
+    def test_what_outlives_a_task_cannot_use_its_job(self):
+        async def straggle(use):
+            await may_go_on.wait()
+            use()
 
         @self.tasks.task
         async def start():
-            db = self.tasks.db
-            for write in (db.execute, db.executescript, lambda sql: self.tasks.db.execute(sql)):
-                stragglers.append(asyncio.create_task(straggle(write)))
-            self.tasks.current_job.before_commit(partial(db.execute, "INSERT INTO done VALUES ('commit')"))
+            nonlocal may_go_on
+            job, may_go_on = self.tasks.current_job, asyncio.Event()
+            for use in (lambda: self.tasks.current_job, lambda: job.step("late", int), lambda: job.complete(None)):
+                stragglers.append(asyncio.create_task(straggle(use)))
 
         @self.tasks.task(max_attempts=1)
         async def wait():
+            may_go_on.set()
             await asyncio.wait(stragglers)
-            await asyncio.to_thread(lambda: self.tasks.db.execute("SELECT 1").fetchall())
-            with self.assertRaisesRegex(sqlite3.ProgrammingError, "another thread"):
-                await asyncio.get_running_loop().run_in_executor(None, self.tasks.db.execute, "SELECT 1")
 
         async def application(jobs):
             async with self.tasks.worker():
@@ -244,11 +219,12 @@ class Local(test_hooks.WithTasks):
         runs = [partial(self.work_on, **mode) for mode in test_hooks.MODES]
         runs += [lambda jobs: self.tasks.drain(), lambda jobs: asyncio.run(application(jobs))]
         for run in runs:
-            stragglers, jobs = [], [self.enqueue(start), self.enqueue(wait)]
+            stragglers, may_go_on = [], None
+            last = self.enqueue(wait.after([start.call()]))
+            jobs = [*last.dependencies, last]
             run(jobs)
             self.assertEqual([job.status()["state"] for job in jobs], ["done"] * 2)
             self.assertEqual([type(each.exception()) for each in stragglers], [RuntimeError] * 3)
-        self.assertEqual(self.done(), ["commit"] * len(runs))
 
     def test_only_chooses_tasks_by_name(self):
         names = ("mail.now", "mail.later", "mailxnow", "sms")

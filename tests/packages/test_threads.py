@@ -32,7 +32,10 @@ class Threaded(test_hooks.WithTasks):
         return self.tasks.task(name=f"t{uuid.uuid4().hex}", **options)(function)
 
     def record(self, value):
-        self.tasks.db.execute("INSERT INTO done VALUES (?)", [value])
+        """Commits a row together with the running job or step, whose result it is."""
+        with closing(sqlite3.connect(self.tasks.path, timeout=PATIENCE_S)) as db, db:
+            db.execute("INSERT INTO done VALUES (?)", [value])
+            self.tasks.current_job.complete(db, value)
 
     def done(self):
         return column(self.db, "SELECT value FROM done ORDER BY 1")
@@ -59,24 +62,18 @@ class Threaded(test_hooks.WithTasks):
 
 
 class Local(Threaded):
-    def test_each_thread_has_a_connection_whose_writes_commit_with_its_job(self):
-        def write(number):
-            connections.add(self.tasks.db)
+    def test_each_thread_records_its_steps_on_a_connection_of_its_own(self):
+        def meet(number):
             meeting.wait()
-            self.record(number)
-            self.tasks.current_job.before_commit(lambda: self.record(number + 10))
             return 1 / number
 
-        for isolation_level in "", None:
-            self.tasks._on_connect = lambda db, level=isolation_level: setattr(db, "isolation_level", level)
-            connections, meeting, task = set(), threading.Barrier(3, timeout=PATIENCE_S), self.task(write)
-            self.db.execute("DELETE FROM done")
-            jobs = [self.enqueue(task, number) for number in range(6)]
-            self.assertEqual(self.drain(threads=3), 5)
-            self.assertEqual((self.done(), jobs[2].result(0)), ([1, 2, 3, 4, 5, 11, 12, 13, 14, 15], 0.5))
-            self.assertEqual(len(connections), 3)
-            for db in connections:
-                self.assertRaisesRegex(sqlite3.ProgrammingError, "closed", db.execute, "SELECT 1")
+        meeting = threading.Barrier(3, timeout=PATIENCE_S)
+        task = self.task(lambda number: self.tasks.current_job.step("meet", meet, number))
+        jobs = [self.enqueue(task, number) for number in range(6)]
+        self.assertEqual((self.drain(threads=3), len(self.connections)), (5, 3))
+        for db in self.connections:
+            self.assertRaisesRegex(sqlite3.ProgrammingError, "closed", db.execute, "SELECT 1")
+        self.assertEqual(jobs[2].result(0), 0.5)
 
     def run_behind_one_commit(self, count, end):
         """Job 0 finishes first. The others call `end` and finish while the worker acknowledges it."""
@@ -159,12 +156,11 @@ class Local(Threaded):
         self.assertEqual(self.drain(threads=2, concurrency=concurrency), 16)
         self.assertEqual((max(most["sync"]), max(most["async"])), (2, 3))
 
-    def test_without_concurrency_async_tasks_run_one_at_a_time_and_may_write(self):
+    def test_without_concurrency_async_tasks_run_one_at_a_time(self):
         async def write(number):
             running.append(number)
-            self.record(number)
             await asyncio.sleep(0.01)
-            return running.pop() + len(running)
+            self.record(running.pop() + len(running))
 
         running, task = [], self.task(write)
         jobs = [self.enqueue(task, number) for number in range(4)]
@@ -188,37 +184,6 @@ class Local(Threaded):
         for number in range(6):
             self.enqueue(task, number)
         self.assertEqual((self.drain(threads=3), [len(each) for each in threads]), (5, [1] * 6))
-
-    def test_a_kept_connection_is_refused_in_another_thread(self):
-        def keep():
-            db = kept.setdefault("db", self.tasks.db)
-            meeting.wait()
-            db.execute("INSERT INTO done VALUES (1)")
-
-        kept, meeting, task = {}, threading.Barrier(2, timeout=PATIENCE_S), self.task(keep)
-        jobs = [self.enqueue(task) for _ in range(2)]
-        self.assertEqual((self.drain(threads=2), self.done()), (1, [1]))
-        self.assertIn("tasks.db of another thread", "".join(job.status()["error"] or "" for job in jobs))
-
-    def test_a_task_cannot_break_the_connection_for_the_later_ones(self):
-        def act(how):
-            if how == "close":
-                self.tasks.db.close()
-            if how == "query_only":
-                self.tasks.db.execute("PRAGMA query_only = 1")
-            self.record(how)
-
-        async def closes_at_commit():
-            self.tasks.current_job.before_commit(lambda: self.tasks.db.close())
-
-        task = self.task(act)
-        for options, careless in ({}, ["close"]), ({"concurrency": 2}, ["close", "query_only"]):
-            jobs = [self.enqueue(self.task(closes_at_commit)), *(self.enqueue(task, how) for how in careless)]
-            self.enqueue(task, "healthy")
-            self.assertEqual(self.drain(**options), 1)
-            for job in jobs[:2]:
-                self.assertIn("cannot close tasks.db", job.status()["error"])
-        self.assertEqual(self.done(), ["healthy"] * 2)
 
     def test_a_stopping_worker_waits_for_a_failing_store_once_and_not_for_each_job(self):
         def fail(*_):
@@ -256,22 +221,6 @@ class Local(Threaded):
         job = self.enqueue(self.task(forks))
         self.assertEqual((self.drain(threads=2), job.result(0)), (1, 7))
 
-    def test_only_the_writes_of_a_sync_task_wait_for_half_a_lease(self):
-        def timeout_ms():
-            return column(self.tasks.db, "PRAGMA busy_timeout")[0]
-
-        async def async_timeout_ms():
-            return timeout_ms()
-
-        tasks = [self.task(function) for function in (timeout_ms, async_timeout_ms)]
-        for options in {}, {"threads": 2}, {"concurrency": 2}:
-            jobs = [self.enqueue(task) for task in tasks]
-            self.drain(**options)
-            self.assertEqual([job.result(0) for job in jobs], [15_000, 5000])
-        self.tasks._on_connect = lambda db: db.execute("PRAGMA busy_timeout = 700").fetchall()
-        job = self.enqueue(tasks[0])
-        self.assertEqual((self.drain(), job.result(0)), (1, 700))
-
     def test_bad_options_are_refused(self):
         for options in {"threads": 0}, {"threads": "2"}, {"threads": 1001}, {"threads": 2, "batch": 2}:
             with self.assertRaisesRegex(ValueError, "threads"), self.tasks.worker(**options):
@@ -290,7 +239,7 @@ class Outage(Threaded):
             calls.append(number)
             meeting.wait()
             if number == 0:
-                self.tasks.current_job.before_commit(lambda: self.record(number))
+                self.tasks.current_job.step("first", int)
 
         proxy, calls = Proxy(self), []
         meeting, task = threading.Barrier(4, proxy.down.set, PATIENCE_S), self.task(act)
@@ -303,7 +252,7 @@ class Outage(Threaded):
                 proxy.down.clear()
             until(lambda: sum(hasattr(record, "job_outcome") for record in self.logs) == 4)
         self.tasks.target = self.target
-        self.assertEqual((sorted(calls), self.summary(jobs), self.done()), ([0, 1, 2, 3], [("done", 1)] * 4, [0]))
+        self.assertEqual((sorted(calls), self.summary(jobs)), ([0, 1, 2, 3], [("done", 1)] * 4))
 
 
 class Libraries(Case):

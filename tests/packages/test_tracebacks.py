@@ -2,7 +2,7 @@
 
 import unittest
 
-from sqlite_msg._work.attempt import detail_of
+from sqlite_msg._work.reasons import detail_of
 
 
 class Tracebacks(unittest.TestCase):

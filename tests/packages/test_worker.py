@@ -15,21 +15,17 @@ import sys
 import threading
 import time
 import unittest
-from contextlib import closing, contextmanager
+from contextlib import closing
 from datetime import date, datetime, timedelta
 from decimal import Decimal
 from unittest import mock
 
 import sqlite_msg as msg
 from installed import LEASE_MS, MONGODB, PATIENCE_S, Case, clock, column, needs, next_renewal
+from sqlite_msg._tasks.worker import TaskWorker
 from sqlite_msg._work.claimer import Claimer
 
 PATIENCE_MS = PATIENCE_S * 1000
-RELEASED_JOB = (
-    b'\x80\x02csqlite_msg._attempt\nJob\n)\x81}(X\x02\x00\x00\x00idq\x00h\x00X\x05\x00\x00\x00tok'
-    b'enq\x01h\x01X\x05\x00\x00\x00topicX\x04\x00\x00\x00mailX\x05\x00\x00\x00valueK\x01X\x06\x00\x00\x00senderX\x04'
-    b'\x00\x00\x00shopX\x08\x00\x00\x00attemptsK\x02X\x03\x00\x00\x00keyNX\x05\x00\x00\x00groupNub.'
-)
 
 
 async def until(condition):
@@ -55,7 +51,7 @@ class Queue(Case):
         self.topic = self._testMethodName
         with closing(sqlite3.connect(self.folder / "shop.db")) as db:
             db.executescript("PRAGMA journal_mode = wal; CREATE TABLE done(value)")
-        self.db, self.other = self.connect(), self.connect(isolation_level=None)
+        self.db, self.other = self.connect(), self.connect(isolation_level=None, check_same_thread=False)
         sql = "INSERT INTO msg_policies(topic, backoff_ms, keep_ms) VALUES (?, '1h', '1h')"
         self.other.execute(sql, [f"{self.topic}*"])
         handler = logging.NullHandler()
@@ -71,6 +67,24 @@ class Queue(Case):
 
     def worker(self, handler, topic="", **options):
         return msg.Worker(self.db, self.topic + topic, handler, **{"idle_ms": 0, **options})
+
+    def async_worker(self, handler, timeout_ms=None, **options):
+        """Returns a worker of tasks that awaits handler(job) for each job of the topic."""
+        tasks = msg.Tasks(self.folder / "shop.db", self.target)
+
+        @tasks.handler(self.topic, timeout_ms=timeout_ms)
+        async def handle(_):
+            return await handler(tasks.current_job)
+
+        return TaskWorker(tasks, self.enterContext(closing(tasks._connect_worker())), **{"idle_ms": 0, **options})
+
+    def complete(self, job, value, result=None):
+        """Commits a row together with the job, or with the step that is running."""
+        with closing(sqlite3.connect(self.folder / "shop.db", timeout=PATIENCE_S)) as db:
+            msg.load(db, self.target)
+            with db:
+                db.execute("INSERT INTO done VALUES (?)", [value])
+                job.complete(db, result)
 
     def written(self):
         return column(self.other, "SELECT value FROM done ORDER BY value")
@@ -88,66 +102,18 @@ class Queue(Case):
 
 class OnBothStores:
     def test_a_handler_that_only_read_is_acknowledged_in_a_new_transaction(self):
-        @contextmanager
-        def atomic():
-            self.db.execute("BEGIN")
-            with self.db:
-                yield
-
         def handler(job):
+            self.db.execute("BEGIN")
             calls.append(column(self.db, "SELECT count(*) FROM done"))
             self.other.execute("INSERT INTO done VALUES ('web')")
-            if job.value:
-                job.before_commit(lambda: calls.append(column(self.db, "SELECT count(*) FROM done")))
-                job.before_commit(lambda: self.record(job))
 
         calls = []
         self.enqueue(0, 1)
-        self.assertEqual(self.worker(handler, transaction=atomic).run(), 2)
-        self.assertEqual((calls, self.written(), self.left()), ([[0], [1], [2]], [1, "web", "web"], []))
-
-    def test_a_framework_that_rolls_back_fails_the_job_and_a_late_error_does_not(self):
-        @contextmanager
-        def atomic():
-            yield
-            if seen[-1] == "undone":
-                return self.db.rollback()
-            self.db.commit()
-            raise OSError("A hook has failed after the commit.")
-
-        seen = []
-        self.enqueue("kept", "undone")
-        worker = self.worker(lambda job: (seen.append(job.value), self.record(job)), transaction=atomic)
-        self.assertEqual(worker.run(), 1)
-        self.assertEqual(self.written(), ["kept"])
-        self.assert_failed({"undone": "rolled back"})
-
-    def test_commit_callbacks(self):
-        def handler(job):
-            jobs.append(job)
-            job.before_commit(lambda: self.record(job))
-            if job.value == "callback":
-                job.before_commit(lambda: 1 / 0)
-            if job.value == "async":
-                job.before_commit(lambda: asyncio.sleep(0))
-            if job.value == "generator":
-                job.before_commit(lambda: (yield))
-            if job.value == "handler":
-                raise KeyError(1)
-
-        jobs = []
-        self.enqueue("good", "callback", "async", "generator", "handler")
-        self.assertEqual(self.worker(handler).run(), 1)
-        self.assertEqual(self.written(), ["good"])
-        self.assert_failed(
-            {"callback": "ZeroDivision", "async": "must not be async", "generator": "yield", "handler": "KeyError"}
-        )
-        with self.assertRaisesRegex(RuntimeError, "only while the handler runs"):
-            jobs[0].before_commit(print)
+        self.assertEqual(self.worker(handler).run(), 2)
+        self.assertEqual((calls, self.written(), self.left()), ([[0], [1]], ["web", "web"], []))
 
     def test_a_timeout_cancels_an_async_handler(self):
         async def handler(job):
-            job.before_commit(lambda: calls.append(job.value))
             try:
                 await asyncio.sleep(PATIENCE_S)
             except asyncio.CancelledError:
@@ -158,8 +124,8 @@ class OnBothStores:
         for concurrency in (1, 2):
             calls = []
             self.enqueue("raises", "swallows")
-            worker = self.worker(handler, timeout_ms="50ms", concurrency=concurrency)
-            self.assertEqual(asyncio.run(worker.run_async()), 0)
+            worker = self.async_worker(handler, timeout_ms="50ms", concurrency=concurrency)
+            self.assertEqual(worker.run(), 0)
             self.assertEqual(calls, [True, True])
             self.assert_failed({"raises": "timeout of 50 ms", "swallows": "timeout of 50 ms"})
             column(self.other, "SELECT msg_purge(?)", self.topic)
@@ -184,18 +150,16 @@ class OnBothStores:
             await until(lambda: len(most) >= 5)
             threads.append(len({t for t in threading.enumerate() if t.name == "sqlite-msg"} - earlier))
             running.remove(job.value)
-            job.before_commit(lambda: self.record(job))
             if job.value == 3:
                 raise ValueError("boom")
-            if job.value == 4:
-                self.record(job)
+            self.complete(job, job.value)
 
         running, most, threads, earlier = set(), [], [], set(threading.enumerate())
         self.enqueue(*range(12))
-        self.assertEqual(asyncio.run(self.worker(handler, concurrency=5).run_async()), 10)
+        self.assertEqual(self.async_worker(handler, concurrency=5).run(), 11)
         self.assertEqual((max(most), set(threads)), (5, {1}))
-        self.assertEqual(self.written(), [0, 1, 2, *range(5, 12)])
-        self.assert_failed({3: "boom", 4: "before_commit"})
+        self.assertEqual(self.written(), [0, 1, 2, *range(4, 12)])
+        self.assert_failed({3: "boom"})
 
     @needs("clock")
     def test_concurrent_leases_are_renewed_while_the_worker_waits_for_more(self):
@@ -208,40 +172,25 @@ class OnBothStores:
 
         started = []
         self.enqueue(1, 2)
-        worker = self.worker(handler, concurrency=3, lease_ms=LEASE_MS, idle_ms=None)
-        self.assertEqual(asyncio.run(worker.run_async()), 2)
-
-    def test_cancelling_a_concurrent_worker_refunds_its_jobs(self):
-        async def main():
-            running = asyncio.create_task(self.worker(handler, concurrency=2).run_async())
-            await until(lambda: len(started) == 2)
-            running.cancel()
-            await running
-
-        async def handler(job):
-            started.append(job)
-            await asyncio.sleep(PATIENCE_S)
-
-        started = []
-        self.enqueue(1, 2, 3)
-        with self.assertRaises(asyncio.CancelledError):
-            asyncio.run(main())
-        self.assertEqual(self.left(), [(1, "ready", 0), (2, "ready", 0), (3, "ready", 0)])
+        worker = self.async_worker(handler, concurrency=3, lease_ms=LEASE_MS, idle_ms=None)
+        self.assertEqual(worker.run(), 2)
 
     def test_an_exit_leaves_every_loop_after_costing_one_attempt(self):
         def handler(job):
             if job.value == 2:
                 sys.exit(3)
-            job.before_commit(lambda: self.record(job))
+            self.record(job)
+
+        async def exits(job):
+            sys.exit(3)
 
         self.enqueue(1, 2, 3)
         with self.assertRaises(SystemExit):
             self.worker(handler, batch=10).run()
-        self.assertEqual(self.left(), [(2, "delayed", 1), (3, "ready", 0)])
-        self.enqueue(2)
+        self.assertEqual((self.written(), self.left()), ([1], [(2, "delayed", 1), (3, "ready", 0)]))
         with self.assertRaises(SystemExit):
-            asyncio.run(self.worker(handler, concurrency=2).run_async())
-        self.assertEqual((self.written(), self.left()), ([1, 3], [(2, "delayed", 1)] * 2))
+            self.async_worker(exits, concurrency=2).run()
+        self.assertEqual(self.left(), [(2, "delayed", 1), (3, "delayed", 1)])
 
     def test_only_a_signal_makes_keyboard_interrupt_free(self):
         def handler(job):
@@ -263,17 +212,15 @@ class OnBothStores:
             else:
                 cursor.execute("SELECT value FROM done").fetchone()
                 self.other.execute("UPDATE done SET value = value + 10")
-            if job.value == "callback":
-                job.before_commit(cursor.fetchall)
             if job.value == "raises":
                 raise ValueError("boom")
 
         cursor = self.db.cursor()
         self.other.execute("INSERT INTO done VALUES (1), (2)")
-        self.enqueue("returning", "raises", "reads", "callback")
+        self.enqueue("returning", "raises", "reads")
         self.worker(handler).run()
-        reasons = {"returning": "in progress", "raises": "boom", "callback": "left a cursor open"}
-        self.assertEqual(self.written(), [31, 32])
+        reasons = {"returning": "in progress", "raises": "boom"}
+        self.assertEqual(self.written(), [21, 22])
         self.assert_failed(reasons)
 
     def test_the_cursor_of_a_workers_caller_stays_open(self):
@@ -281,68 +228,6 @@ class OnBothStores:
         cursor = self.db.execute("VALUES (1), (2), (3)")
         self.worker(lambda job: 1 / 0).run()
         self.assertEqual(cursor.fetchall(), [(1,), (2,), (3,)])
-
-    def run_two_workers(self, first, second):
-        """Both handlers run at once on one connection. The second goes on once the first has written."""
-
-        async def writing(job):
-            await until(lambda: "second" in events)
-            self.record(job)
-            events.add("written")
-            await until(lambda: "ended" in events)
-            await asyncio.sleep(0.1)
-            first(job)
-
-        async def other(job):
-            events.add("second")
-            await until(lambda: "written" in events)
-            events.add("ended")
-            second(job)
-
-        async def main():
-            workers = self.worker(writing), self.worker(other, topic=".other")
-            return await asyncio.gather(*(worker.run_async() for worker in workers))
-
-        events = set()
-        self.enqueue("first")
-        msg.enqueue(self.other, f"{self.topic}.other", "second")
-        return asyncio.run(main())
-
-    def test_the_failure_of_another_worker_spares_a_handlers_writes(self):
-        self.assertEqual(self.run_two_workers(str, lambda job: 1 / 0), [1, 0])
-        self.assertEqual(self.written(), ["first"])
-        self.assert_failed({"second": "ZeroDivision"})
-
-    def test_the_success_of_another_worker_does_not_commit_a_handlers_writes(self):
-        self.assertEqual(self.run_two_workers(lambda job: 1 / 0, str), [0, 1])
-        self.assertEqual(self.written(), [])
-
-    def test_writes_that_another_worker_rolled_back_are_not_acknowledged(self):
-        self.assertEqual(self.run_two_workers(str, lambda job: (self.record(job), 1 / 0)), [0, 0])
-        self.assertEqual(self.written(), [])
-        self.assert_failed({"first": "rolled back", "second": "ZeroDivision"})
-
-    def test_a_handlers_own_tasks_and_savepoints_and_the_applications_rollback(self):
-        async def in_task(call):
-            call()
-
-        async def handler(job):
-            if job.value == "savepoint":
-                self.db.execute("BEGIN")
-                self.db.execute("SAVEPOINT a")
-                self.record(job)
-                await asyncio.sleep(0)
-                self.db.execute("ROLLBACK TO a")
-            await asyncio.create_task(in_task(lambda: self.record(job)))
-            if job.value == "undone":
-                await asyncio.create_task(in_task(self.db.rollback))
-            if job.value == "fails":
-                raise ValueError("boom")
-
-        self.enqueue("fails", "savepoint", "task", "undone")
-        self.assertEqual(asyncio.run(self.worker(handler).run_async()), 2)
-        self.assertEqual(self.written(), ["savepoint", "task"])
-        self.assert_failed({"fails": "boom", "undone": "rolled back"})
 
     def test_results_keep_their_type(self):
         results = [None, True, 2**62, 0.1, "[1]", b"\0\xff", {"$binary": "AA=="}, [1, {"a": None}]]
@@ -370,19 +255,14 @@ class OnBothStores:
     def test_reject_makes_a_dead_letter_at_once(self):
         def handler(job):
             self.record(job)
-            if job.value == "callback":
-                job.before_commit(reject)
-            elif job.value == "handler":
-                reject()
+            if job.value == "handler":
+                raise msg.Reject("card declined") from KeyError("inner")
 
-        def reject():
-            raise msg.Reject("card declined") from KeyError("inner")
-
-        ids = self.enqueue("callback", "good", "handler")
+        ids = self.enqueue("good", "handler")
         self.assertEqual((self.worker(handler).run(), self.written()), (1, ["good"]))
         dead = ("dead", 1, "Reject: card declined")
-        self.assertEqual(self.left("state, attempts, reason"), [dead, dead])
-        self.assertRegex(msg.status(self.db, ids[2])["detail"], "(?s)inner.*in handler.*card declined")
+        self.assertEqual(self.left("state, attempts, reason"), [dead])
+        self.assertRegex(msg.status(self.db, ids[1])["detail"], "(?s)inner.*in handler.*card declined")
 
     def test_reject_in_a_task_group_counts(self):
         async def reject():
@@ -393,7 +273,7 @@ class OnBothStores:
                 group.create_task(reject())
 
         self.enqueue(1)
-        self.assertEqual(asyncio.run(self.worker(handler).run_async()), 0)
+        self.assertEqual(self.async_worker(handler).run(), 0)
         self.assertEqual(self.left("state, reason"), [("dead", "Reject: card declined")])
 
     def test_a_full_disk_ends_the_run_and_costs_no_attempt(self):
@@ -468,8 +348,8 @@ class OnBothStores:
             ending = "msg_release(?1, ?2)" if value.startswith("retried") else "msg_extend(?1, 1, ?2)"
             column(self.other, f"SELECT {ending}", id, token)
         self.enqueue("new")
-        worker = self.worker(handler, concurrency=8, idle_ms=PATIENCE_MS)
-        self.assertEqual(asyncio.run(worker.run_async()), 6)
+        worker = self.async_worker(handler, concurrency=8, idle_ms=PATIENCE_MS)
+        self.assertEqual(worker.run(), 6)
         self.assertEqual([company[f"lost {n}"] for n in (1, 2, 3)], [set()] * 3)
         self.assertEqual([value for value, others in company.items() if any("lost" in each for each in others)], [])
 
@@ -494,9 +374,9 @@ class OnBothStores:
 
         requests = []
         self.enqueue("group", "subtask", "itself", "slow", "fine")
-        worker = self.worker(handler)
+        worker = self.async_worker(handler)
         worker._timeout_of = lambda job: 50 if job.value == "slow" else None
-        self.assertEqual((asyncio.run(worker.run_async()), requests), (1, [0] * 5))
+        self.assertEqual((worker.run(), requests), (1, [0] * 5))
         self.assert_failed({"group": "TaskGroup", "subtask": "Cancelled", "itself": "Cancelled", "slow": "timeout"})
 
     def test_a_handler_sees_that_its_worker_is_stopping(self):
@@ -525,7 +405,7 @@ class OnBothStores:
     @needs("clock")
     def test_a_lease_outlasts_the_connection_of_a_handler_outside_a_transaction(self):
         class Reconnecting(msg.Worker):
-            _handler_in_transaction = False
+            _shares_connection = _keeps_connection = False
 
         def handler(job):
             worker.db.close()
@@ -562,37 +442,16 @@ class OnBothStores:
         async def main():
             waiting = asyncio.create_task(msg.result_async(self.db, id, PATIENCE_MS))
             await asyncio.sleep(0.05)
-            await self.worker(lambda job: job.value * 2).run_async()
+            self.worker(lambda job: job.value * 2).run()
             return await waiting
 
         [id] = self.enqueue(21)
         self.assertEqual(asyncio.run(main()), 42)
 
-    def test_subscribe(self):
-        async def read_async(subscription):
-            with self.assertRaises(asyncio.TimeoutError):
-                await asyncio.wait_for(subscription.__anext__(), 0.05)
-            with self.db:
-                msg.send(self.db, f"{self.topic}.b", {"n": 3})
-            async for message in subscription:
-                return message.json()
-
-        with msg.subscribe(self.db, f"{self.topic}.*") as subscription:
-            for topic, value in ((".a", 1), ("-other", 0), (".b", b"2")):
-                msg.send(self.other, self.topic + topic, value)
-            received = [next(subscription) for _ in range(2)]
-            self.assertEqual([(m.topic[-1], m.value) for m in received], [("a", 1), ("b", b"2")])
-            self.assertEqual(asyncio.run(read_async(subscription)), {"n": 3})
-        self.assertEqual(list(subscription), [])
-        self.assertEqual(list(msg.subscribe(self.db, f"{self.topic}-quiet", idle_ms=10)), [])
-        with self.assertRaisesRegex(sqlite3.Error, "unknown option"):
-            msg.subscribe(self.db, self.topic, mach="x")
-
 
 class Local(OnBothStores, Queue):
     def test_a_job_keeps_its_constructor_equality_and_pickling(self):
         def handler(job):
-            job.before_commit(lambda: None)
             built = msg.Job(*dataclasses.astuple(job))
             for same in (built, pickle.loads(pickle.dumps(job)), copy.deepcopy(job)):
                 self.assertEqual((same, hash(same), vars(same), same.cancelled), (job, hash(job), vars(job), False))
@@ -600,26 +459,16 @@ class Local(OnBothStores, Queue):
         self.enqueue(1)
         self.assertEqual(self.worker(handler).run(), 1)
 
-    def test_the_pickles_of_earlier_versions_load(self):
-        program = """if True:
-            import pickle, sys
-            for module, name in (each.split(".") for each in sys.argv[1:]):
-                print(pickle.loads(f"csqlite_msg.{module}\\n{name}\\n.".encode()).__name__)"""
-        names = "_attempt.Job _attempt.Snooze _worker.Job _worker.Snooze _worker.Worker _results.JobFailed "
-        names += "_results.JobCancelled _subscription.Message _tasks.Task _tasks.TaskJob _tasks.Tasks _tasks.Call"
-        found = self.run_program(sys.executable, "-c", program, *names.split())
-        self.assertEqual(found.split(), [name.split(".")[1] for name in names.split()])
-        self.assertEqual(pickle.loads(RELEASED_JOB), msg.Job("id", "token", "mail", 1, "shop", 2, None, None))
-
     def test_a_crash_with_concurrency_makes_one_dead_letter(self):
         program = """if True:
-            import asyncio, os, sqlite3, sys, sqlite_msg
+            import asyncio, os, sys, sqlite_msg
+            from sqlite_msg._tasks.worker import TaskWorker
+            tasks = sqlite_msg.Tasks("shop.db")
+            @tasks.handler(sys.argv[1])
             async def handler(job):
-                await asyncio.sleep(0.01 if job.value == 3 else 120 if job.attempts == 1 else 0.05)
+                await asyncio.sleep(0.01 if job.value == 3 else 120 if tasks.current_job.attempts == 1 else 0.05)
                 job.value == 3 and os._exit(9)
-            db = sqlite3.connect("shop.db")
-            sqlite_msg.load(db)
-            asyncio.run(sqlite_msg.Worker(db, sys.argv[1], handler, concurrency=8, idle_ms=0).run_async())"""
+            TaskWorker(tasks, tasks._connect_worker(), concurrency=8, idle_ms=0).run()"""
         self.enqueue(*range(8), max_attempts=3)
         command = [sys.executable, "-c", program, self.topic]
         codes = [subprocess.run(command, cwd=self.folder, check=False).returncode for _ in range(4)]
@@ -662,37 +511,26 @@ class Local(OnBothStores, Queue):
 
     def test_a_worker_outlives_the_main_thread(self):
         program = """if True:
-            import asyncio, sqlite3, sys, threading, sqlite_msg
+            import sqlite3, sys, threading, sqlite_msg
             def work():
                 threading.main_thread().join()
                 db = sqlite3.connect("shop.db")
                 sqlite_msg.load(db)
-                print(asyncio.run(sqlite_msg.Worker(db, sys.argv[1], str, idle_ms=0).run_async()))
+                print(sqlite_msg.Worker(db, sys.argv[1], str, idle_ms=0, batch=2).run())
             threading.Thread(target=work).start()"""
         self.enqueue(1, 2)
         self.assertEqual(self.run_program(sys.executable, "-c", program, self.topic), "2\n")
 
-    def test_a_transaction_that_cannot_begin_costs_no_attempt(self):
-        @contextmanager
-        def atomic():
-            if errors:
-                raise errors.pop()
-            with self.db:
-                yield
-
-        errors = [OSError("no connection"), sqlite3.OperationalError("database is locked")]
-        self.enqueue(1, max_attempts=1)
-        worker = self.worker(lambda job: worker.stop(), transaction=atomic, idle_ms=PATIENCE_MS)
-        self.assertEqual((worker.run(), errors), (1, []))
-
     def test_a_finished_handler_waits_for_the_write_lock(self):
-        async def handler(job):
+        def handler(job):
             self.other.execute("BEGIN IMMEDIATE")
-            asyncio.get_running_loop().call_later(0.2, self.other.commit)
+            unlock.start()
 
+        unlock = threading.Timer(0.2, self.other.commit)
         self.db.execute("PRAGMA busy_timeout = 0")
         self.enqueue(1, max_attempts=1)
-        self.assertEqual(asyncio.run(self.worker(handler).run_async()), 1)
+        self.assertEqual(self.worker(handler).run(), 1)
+        unlock.join()
 
     def test_a_connection_that_a_handler_left_writing_does_not_block_the_worker(self):
         def handler(job):
@@ -741,23 +579,6 @@ class Local(OnBothStores, Queue):
         self.assertEqual(self.worker(lambda job: job.value).run(), 1)
         self.assertEqual((msg.result(self.db, id), self.db.text_factory), ("ü", bytes))
 
-    def test_a_subscription_to_a_database_in_memory(self):
-        with closing(sqlite3.connect(":memory:", isolation_level=None)) as db:
-            msg.load(db, "local", sender_id="shop")
-            with msg.subscribe(db, "news", idle_ms=0) as subscription:
-                msg.send(db, "news", 1, recipient="shop")
-                self.assertEqual([message.value for message in subscription], [1])
-
-    @needs("clock")
-    def test_concurrent_leases_are_renewed_in_a_database_in_memory(self):
-        async def handler(job):
-            await until(next_renewal(self.db, self.topic))
-
-        with closing(sqlite3.connect(":memory:")) as self.db:
-            msg.load(self.db, "local")
-            self.enqueue(1)
-            self.assertEqual(asyncio.run(self.worker(handler, concurrency=2, lease_ms=LEASE_MS).run_async()), 1)
-
     def test_options_are_converted_by_their_meaning(self):
         hour = timedelta(hours=1)
         start_ms = time.time() * 1000
@@ -787,21 +608,18 @@ class Local(OnBothStores, Queue):
 
     def test_bad_options_are_refused(self):
         for options, text in (
-            ({"batch": 2, "concurrency": 2}, "cannot be combined"),
-            ({"concurrency": 2, "transaction": lambda: self.db}, "transaction="),
             ({"batch": 0}, "from 1 to 1000"),
-            ({"concurrency": True}, "from 1 to 1000"),
+            ({"batch": True}, "from 1 to 1000"),
             ({"timeout_ms": 0}, "at least 1"),
             ({"timeout_ms": "1 week"}, "'30s'"),
         ):
             with self.assertRaisesRegex(ValueError, text):
                 self.worker(str, **options)
-        with self.assertRaisesRegex(ValueError, "run_async"):
-            self.worker(str, concurrency=2).run()
+        self.assertRaisesRegex(TypeError, "tasks.handler", self.worker, asyncio.sleep)
         self.assertEqual(self.worker(str, timeout_ms="1m 1.5s").timeout_ms, 61_500)
 
     def test_a_backlog_can_end_while_the_worker_computes_its_pause(self):
-        claimer = Claimer(msg.Worker(self.db, "t", print), True, False, lambda: False)
+        claimer = Claimer(msg.Worker(self.db, "t", print), True, lambda: False)
         msg.enqueue(self.db, "t", 1)
         self.db.commit()
         self.assertEqual(len(claimer.claim(self.db, 1, 0)), 1)

@@ -170,12 +170,11 @@ class OnBothStores:
         async def handler(job):
             await asyncio.sleep(0)
             tokens.add(job.token)
-            self.record(job)
-            return 1 / job.value
+            self.complete(job, job.value, 1 / job.value)
 
         tokens = set()
         self.enqueue(-1, 0, 1)
-        self.assertEqual(asyncio.run(self.worker(handler, batch=3).run_async()), 2)
+        self.assertEqual(self.async_worker(handler, batch=3).run(), 2)
         self.assertEqual((self.written(), len(tokens)), ([-1, 1], 1))
 
     def test_groups_and_limits_hold(self):

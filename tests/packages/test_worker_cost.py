@@ -50,12 +50,3 @@ class MongoDB(OnBothStores, Queue):
             writer.rollback()
             self.enqueue(1, 2)
             self.assertEqual(self.worker(handler, batch=2).run(), 2)
-
-    def test_a_callback_still_gets_the_write_lock_first(self):
-        self.enqueue(1)
-        with closing(sqlite3.connect(self.folder / "shop.db", timeout=0)) as writer:
-
-            def callback():
-                self.assertRaisesRegex(sqlite3.OperationalError, "locked", writer.execute, "BEGIN IMMEDIATE")
-
-            self.assertEqual(self.worker(lambda job: job.before_commit(callback) and None).run(), 1)

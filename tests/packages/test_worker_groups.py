@@ -19,20 +19,22 @@ MOST_LOSSES = 8  # The link then passes everything, so that a worker that repeat
 
 # The handlers of both workers end together whenever all slots are taken, and return their job's value.
 PYTHON = f"""
-import asyncio, os, sqlite3, sys, time, types
+import asyncio, os, sys, time, types
 import sqlite_msg
+from sqlite_msg._tasks.worker import TaskWorker
 from sqlite_msg._work import run, settler
 
 run.time = settler.time = types.SimpleNamespace(**vars(time))
 settler.time.monotonic = lambda: time.monotonic() + os.path.getsize("seconds")
 
+all_running, tasks = asyncio.Barrier({SLOTS}), sqlite_msg.Tasks("worker.db", os.environ["MSG_TARGET"])
+
+@tasks.handler(sys.argv[1])
 async def handle(job):
     await all_running.wait()
     return "result-" + job.value
 
-all_running, db = asyncio.Barrier({SLOTS}), sqlite3.connect("worker.db")
-sqlite_msg.load(db, os.environ["MSG_TARGET"])
-asyncio.run(sqlite_msg.Worker(db, sys.argv[1], handle, concurrency={SLOTS}, idle_ms=0, lease_ms="1h").run_async())
+TaskWorker(tasks, tasks._connect_worker(), concurrency={SLOTS}, idle_ms=0, lease_ms="1h").run()
 """
 NODE = f"""
 const {{ load, Worker }} = require("sqlite-msg");

@@ -1,17 +1,17 @@
 """Workers whose server goes away between the end of a handler or step and its commit."""
 
-import asyncio
 import sqlite3
 import sys
 import threading
 import time
 import uuid
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import closing, contextmanager
+from contextlib import closing
 
 import sqlite_msg as msg
 from installed import MONGODB, PATIENCE_S, Case, column, needs, until
 from proxy import Proxy
+from sqlite_msg._tasks.worker import TaskWorker
 
 
 class Scenario:
@@ -21,46 +21,34 @@ class Scenario:
         self.case, self.name, self.path = case, name, case.folder / f"{name}.db"
         self.calls, self.pings, self.locked_pings = 0, 0, 0
 
-    def work(self, job, *, writes):
+    def work(self):
         self.calls += 1
         self.case.all_working.wait(PATIENCE_S)
-        if writes:
-            rows = iter([(1,)])  # A second call of the callback would write nothing.
-            job.before_commit(lambda: self.db.executemany("INSERT INTO done VALUES (?)", rows))
 
     def trace(self, sql):
         if "msg_ping" in sql:
             self.pings += 1
             self.locked_pings += self.db.in_transaction
 
-    @contextmanager
-    def atomic(self):
-        self.db.execute("BEGIN IMMEDIATE")
-        with self.db:
-            yield
-
     def handle(self, job):
-        writes = "callback" in self.name
-        return job.step("s", self.work, job, writes=writes) if "step" in self.name else self.work(job, writes=writes)
-
-    async def handle_async(self, job):
-        if step := self.handle(job):
-            await step
+        return job.step("s", self.work) if "step" in self.name else self.work()
 
     def run(self):
-        with closing(sqlite3.connect(self.path)) as self.db:
-            self.db.executescript("PRAGMA journal_mode = wal; CREATE TABLE done(value)")
-            msg.load(self.db, self.case.proxy.target, failed_commit=self.case.failed_commit)
+        tasks = msg.Tasks(self.path, self.case.proxy.target, journal_mode="wal", failed_commit=self.case.failed_commit)
+
+        @tasks.handler(self.name)
+        async def handle_async(_):
+            if step := self.handle(tasks.current_job):
+                await step
+
+        with closing(tasks._connect_worker()) as self.db:
             with self.db:
                 msg.enqueue(self.db, self.name, 1, max_attempts=1)
             self.db.set_trace_callback(self.trace)
             options = {"idle_ms": 0, "lease_ms": "1h", "batch": 2 if "batch" in self.name else 1}
-            options["transaction"] = self.atomic if "framework" in self.name else None
             if "async" in self.name:
-                done = asyncio.run(msg.Worker(self.db, self.name, self.handle_async, **options).run_async())
-            else:
-                done = msg.Worker(self.db, self.name, self.handle, **options).run()
-            return done, self.calls, column(self.db, "SELECT value FROM done")
+                return TaskWorker(tasks, self.db, **options).run(), self.calls
+            return msg.Worker(self.db, self.name, self.handle, **options).run(), self.calls
 
 
 class MongoDB(Case):
@@ -73,8 +61,7 @@ class MongoDB(Case):
         self.enterContext(self.assertLogs("sqlite_msg", "WARNING"))
 
     def test_finished_work_waits_without_the_write_lock_and_runs_once(self):
-        ways = ("plain", "step", "batch", "framework", "async", "async.step")
-        scenarios = [Scenario(self, way + writes) for way in ways for writes in ("", ".callback")]
+        scenarios = [Scenario(self, way) for way in ("plain", "step", "batch", "async", "async.step")]
         self.all_working = threading.Barrier(len(scenarios), self.proxy.down.set)
         with ThreadPoolExecutor(len(scenarios)) as pool:
             runs = [pool.submit(each.run) for each in scenarios]
@@ -86,7 +73,7 @@ class MongoDB(Case):
             finally:
                 self.proxy.down.clear()
         for each, run in zip(scenarios, runs, strict=True):
-            self.assertEqual(run.result(), (1, 1, [1] * ("callback" in each.name)), each.name)
+            self.assertEqual(run.result(), (1, 1), each.name)
 
     def test_a_commit_that_has_only_the_acknowledgement_is_repeated(self):
         def trace(sql):

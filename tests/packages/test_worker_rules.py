@@ -38,7 +38,7 @@ def fill():
 tasks, before, after = sqlite_msg.Tasks("disk/shop.db", "local"), threading.Barrier(2, fill), threading.Barrier(2)
 @tasks.task
 def t():
-    db = tasks.db
+    db = tasks.connect()
     before.wait()
     try:
         with db:
@@ -115,7 +115,8 @@ class Local(Threaded):
 
     def test_a_worker_with_one_kind_of_task_holds_only_what_it_runs(self):
         def count():
-            return len(column(self.tasks.db, "SELECT id FROM msg_locks WHERE topic = ?", task.topic))
+            with closing(self.tasks.connect()) as db:
+                return len(column(db, "SELECT id FROM msg_locks WHERE topic = ?", task.topic))
 
         task = self.task(count)
         jobs = [self.enqueue(task) for _ in range(5)]
@@ -152,16 +153,13 @@ class Local(Threaded):
                 column(self.db, "SELECT msg_extend(?, 1, ?)", *claim)
         self.work_on(jobs, threads=5, isolate="suspect")
         self.assertEqual(company, {"a": 3, "b": 3, "c": 3, "last": 1})
-        self.assertRaisesRegex(ValueError, "'lost' or 'suspect'", msg.Worker, self.db, "t", print, isolate=True)
+        self.assertRaisesRegex(ValueError, "'lost' or 'suspect'", self.drain, isolate=True)
 
     def test_a_step_commits_although_something_beside_it_has_failed(self):
         async def charge(name):
-            def commit():
-                self.record(name)
-                is_committing.set()
-                until(lambda: has_failed.is_set() or not self.tasks.current_job._attempt.is_in_handler())
-
-            self.tasks.current_job.before_commit(commit)
+            is_committing.set()
+            await asyncio.to_thread(has_failed.wait, PATIENCE_S)
+            self.record(name)
 
         async def look_up():
             await asyncio.to_thread(is_committing.wait, PATIENCE_S)

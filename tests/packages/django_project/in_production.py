@@ -9,7 +9,6 @@ import subprocess
 import sys
 import threading
 import unittest
-from contextlib import closing
 from datetime import datetime, timedelta
 from io import StringIO
 from pathlib import Path
@@ -404,39 +403,29 @@ class Complete(Case):
             self.assertIn("transaction.atomic", failed[0].errors[0].traceback)
             self.assertCountEqual(notes(), [*done, "not cancelled"])
 
-    def test_a_callback_is_dropped_with_its_block(self):
-        tasks.note_in_blocks.enqueue()
-        self.assertEqual((drain(), notes()), (1, ["outer", "last"]))
+    def test_the_rows_of_the_block_commit_with_its_step_or_not_at_all(self):
+        for flags in [], ["--threads=3"]:
+            Note.objects.all().delete()
+            done = {how: tasks.complete_step.enqueue(how) for how in ("plain", "connection", "fails later")}
+            failed = [tasks.complete_step.enqueue(how) for how in ("outside", "rolled back", "refused", "left open")]
+            call_command("msg_worker", "--burst", *flags)
+            for how, result in done.items():
+                self.assertEqual((summary(result), result.return_value), (["SUCCESSFUL", 1], [[how], 1]))
+            self.assertEqual([summary(result)[:2] for result in failed], [["FAILED", 1]] * 4)
+            self.assertEqual(sql("SELECT name FROM msg_steps"), [])
+            self.assertCountEqual(notes(), done)
+
+    def test_a_kill_after_the_commit_of_a_step_repeats_no_row(self):
+        result = tasks.complete_step.enqueue("killed")
+        call_command("msg_worker", "--burst")
+        self.assertEqual((summary(result)[0], result.return_value), ("SUCCESSFUL", [["killed"], 2]))
+        self.assertEqual(notes(), ["killed"])
 
     def test_a_block_that_keeps_the_write_lock_is_named(self):
         result = tasks.keep_the_lock.enqueue()
         with open("log", "w") as log:
             subprocess.run([sys.executable, "-m", "django", "msg_worker", "--burst"], stderr=log, check=True)
         self.assertIn(f"app.tasks.keep_the_lock {result.id} has held", Path("log").read_text())
-
-
-class PlainWorker(Case):
-    def test_a_slow_handler_runs_once_and_blocks_no_writer(self):
-        def handle(job):
-            seen.append(notes())
-            with closing(sqlite3.connect("shop.db", timeout=60)) as other, other:
-                other.execute("INSERT INTO app_note(text, count) VALUES ('meanwhile', 0)")
-            job.before_commit(lambda: Note.objects.create(text=job.value))
-
-        seen = []
-        sql("SELECT msg_enqueue('mail', 'sent')")
-        worker = sqlite_msg.Worker(connection.connection, "mail", handle, transaction=transaction.atomic, idle_ms=0)
-        self.assertEqual((worker.run(), seen, notes()), (1, [[]], ["meanwhile", "sent"]))
-
-    def test_writes_commit_with_the_acknowledgement(self):
-        def handle(job):
-            Note.objects.create(text=job.value)
-            transaction.set_rollback(job.value == "undone")
-
-        for text in ("kept", "undone"):
-            sql("INSERT INTO msg_jobs(topic, value, max_attempts) VALUES ('mail', %s, 1)", text)
-        worker = sqlite_msg.Worker(connection.connection, "mail", handle, transaction=transaction.atomic, idle_ms=0)
-        self.assertEqual((worker.run(), notes(), sql("SELECT value FROM msg_jobs")), (1, ["kept"], ["undone"]))
 
 
 if __name__ == "__main__":

@@ -56,16 +56,25 @@ class Cases:
                 transaction.set_rollback(rolls_back)
         self.assertEqual((drain(), result.task.get_result(result.id).return_value), (1, [False]))
 
-    def test_complete_and_callbacks_in_blocks(self):
+    def test_complete(self):
         results = [tasks.complete.enqueue(how) for how in ("plain", "fails later", "outside", "rolled back")]
-        tasks.note_in_blocks.enqueue()
         with self.assertLogs(level="ERROR"):
-            self.assertEqual(drain(), 3)
+            self.assertEqual(drain(), 2)
         for result in results:
             result.refresh()
         self.assertEqual([result.status for result in results], ["SUCCESSFUL"] * 2 + ["FAILED"] * 2)
         self.assertEqual(results[1].return_value, ["fails later"])
-        self.assertCountEqual(Note.objects.values_list("text", flat=True), ["plain", "fails later", "outer", "last"])
+        self.assertCountEqual(Note.objects.values_list("text", flat=True), ["plain", "fails later"])
+
+    def test_complete_in_a_step(self):
+        results = [tasks.complete_step.enqueue(how) for how in ("plain", "fails later", "outside", "rolled back")]
+        with self.assertLogs(level="ERROR"):
+            self.assertEqual(drain(), 2)
+        for result in results:
+            result.refresh()
+        self.assertEqual([result.status for result in results], ["SUCCESSFUL"] * 2 + ["FAILED"] * 2)
+        self.assertEqual(results[1].return_value, [["fails later"], 1])
+        self.assertCountEqual(Note.objects.values_list("text", flat=True), ["plain", "fails later"])
 
 
 class InTransaction(Cases, TestCase):

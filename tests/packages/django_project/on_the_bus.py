@@ -68,7 +68,6 @@ class Bus(unittest.TestCase):
                     await msg.send_async(db, "news.shop", "open")
                     self.assertEqual((await anext(events)).value, "open")
                 self.assertEqual((await msg.call_async(db, "double", 2, LONG)).value, 4)
-                self.assertEqual(await msg.request_async(db, "double", 3, LONG, exclusive=True), 6)
                 job = await negate.enqueue_async(db, 5)
                 self.assertEqual(await msg.result_async(db, job.id, LONG), -5)
                 self.assertTrue(await msg.signal_async(db, await msg.enqueue_async(db, "waits", 1), "go"))
@@ -84,7 +83,6 @@ class Bus(unittest.TestCase):
         negate = self.tasks.task(name="negate")(lambda n: -n)
         with self.tasks.worker():
             self.assertEqual(msg.call(connection, "triple", 1, LONG).value, 3)
-            self.assertEqual(msg.request(connection, "triple", 2, LONG, exclusive=True), 6)
             self.assertEqual(msg.result(connection, negate.enqueue(connection, 5).id, LONG), -5)
         job = msg.enqueue(connection, "plain", 1)
         self.assertEqual((msg.status(connection, job)["state"], msg.cancel(connection, job)), ("ready", True))
@@ -92,13 +90,11 @@ class Bus(unittest.TestCase):
         self.assertEqual(msg.work(connection, "plain", "SELECT 1"), 2)
         asked = msg.enqueue(connection, "asked", 1)
         self.assertEqual(msg.serve(connection, "asked", "SELECT 7"), 1)
-        self.assertEqual(msg.answers(connection, asked, LONG), [7])
+        with connection.cursor() as cursor:
+            self.assertEqual(cursor.execute("SELECT msg_answers(%s, %s)", [asked, LONG]).fetchall(), [(7,)])
         msg.schedule(connection, "yearly", "0 0 1 1 *", "plain", 1)
         self.assertTrue(msg.unschedule(connection, "yearly"))
         self.assertTrue(msg.lock(connection, "one", LONG) and msg.unlock(connection, "one"))
-        with msg.subscribe(connection, "heard", idle_ms=LONG) as events:
-            msg.send(connection, "heard", 8)
-            self.assertEqual(next(events).value, 8)
 
     def test_a_subscriber_completes_its_job_with_its_rows(self):
         @self.tasks.subscriber("noted", name="notes")
@@ -108,8 +104,8 @@ class Bus(unittest.TestCase):
             with transaction.atomic():
                 Note.objects.create(text=event.value)
                 if event.value == "refused":
-                    self.tasks.current_job.before_commit(lambda: None)
-                with suppress(RuntimeError), transaction.atomic():
+                    self.tasks.current_job._attempt.expire()
+                with suppress(TimeoutError), transaction.atomic():
                     self.tasks.current_job.complete(connection)
             if event.value == "refused":
                 raise msg.Reject("The call has failed, so the outer block must not have committed.")
@@ -119,6 +115,27 @@ class Bus(unittest.TestCase):
             msg.send(connection, "noted", value)
         self.assertEqual(self.tasks.drain(), 1)
         self.assertEqual(list(Note.objects.values_list("text", flat=True)), ["kept"])
+
+    def test_a_responder_and_its_step_commit_their_rows(self):
+        def note(text, result):
+            with transaction.atomic():
+                Note.objects.create(text=text)
+                self.tasks.current_job.complete(connection, result)
+                transaction.set_rollback(text == "undone")
+
+        @self.tasks.responder("note")
+        def respond(request):
+            try:
+                note(request.value, self.tasks.current_job.step("first", note, f"before {request.value}", 7))
+            finally:
+                connection.close()
+
+        self.addCleanup(Note.objects.all().delete)
+        with self.tasks.worker():
+            self.assertEqual(msg.call(connection, "note", "answered", LONG).value, 7)
+            self.assertRaisesRegex(msg.RemoteError, "has committed", msg.call, connection, "note", "undone", LONG)
+        texts = Note.objects.values_list("text", flat=True)
+        self.assertCountEqual(texts, ["before answered", "answered", "before undone"])
 
     def test_mistakes_are_refused(self):
         self.assertRaisesRegex(OperationalError, "INVALID", msg.send, connection, "t", 1, no_such_option=1)

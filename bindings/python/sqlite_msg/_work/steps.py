@@ -419,7 +419,7 @@ class Steps:
         """Return what a function has committed with job.complete() before it has returned, or raised `error`."""
         found = []
         try:
-            found = await self._use_connection(step, self._look_up_completed)
+            found = await self._use_connection(step, lambda _: self._look_up_completed(step, error is not None))
         finally:
             if not found and step.is_async:
                 await completion.roll_back_async()
@@ -432,8 +432,10 @@ class Steps:
             _log.error(line, step.name, self._job.id, exc_info=error)
         return found[0]
 
-    def _look_up_completed(self, step: _Step) -> list[Any]:
+    def _look_up_completed(self, step: _Step, has_failed: bool) -> list[Any]:
         """An open transaction may have writes that no step can commit, or a record that has not committed."""
+        if has_failed and not step.is_async:
+            self._undo()
         if self._has_writes():
             raise RuntimeError(
                 f"The step {step.name!r} has called job.complete(), and has left a transaction open on the worker's "

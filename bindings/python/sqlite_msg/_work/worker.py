@@ -62,7 +62,7 @@ class Worker(BaseWorker):
         if is_django(self.db):
             raise TypeError(
                 "A Worker keeps its connection, which Django may close and replace. Use `manage.py msg_worker`, "
-                "or give the Worker a sqlite3 connection of its own."
+                "or register the function with @tasks.handler(topic)."
             )
         if not callable(self.handler):
             raise TypeError("The handler must be a function that takes a job.")

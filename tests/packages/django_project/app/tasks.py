@@ -90,9 +90,11 @@ def reject():
 
 @task
 def note_at_commit(text, fails):
-    current_job().before_commit(lambda: Note.objects.create(text=text))
-    if fails:
-        raise ValueError
+    with transaction.atomic():
+        Note.objects.create(text=text)
+        current_job().complete()
+        if fails:
+            raise ValueError
 
 
 @task
@@ -175,10 +177,11 @@ def morning():
 
 
 def note_in_step(text, fails=False):
-    current_job().before_commit(lambda: Note.objects.create(text=text))
-    if fails:
-        current_job().before_commit(lambda: 1 / 0)
-    return (text,)
+    with transaction.atomic():
+        Note.objects.create(text=text)
+        current_job().complete(result=(text,))
+        if fails:
+            raise ZeroDivisionError
 
 
 @task
@@ -216,7 +219,7 @@ async def report_while_reading():
 async def in_steps_async(duration):
     async def function(text):
         await Note.objects.acount()
-        return note_in_step(text)
+        await sync_to_async(note_in_step)(text)
 
     job = current_job()
     job.progress(1)
@@ -267,9 +270,8 @@ def complete(how):
     with suppress(KeyError), transaction.atomic():
         Note.objects.create(text=how)
         if how == "refused":
-            job.before_commit(print)
-            with suppress(RuntimeError), transaction.atomic():
-                job.complete()
+            with suppress(ValueError), transaction.atomic():
+                job.complete(connections["other"])
             return
         job.complete(connection if how == "connection" else None, result=[how])
         if how == "rolled back":
@@ -285,21 +287,16 @@ async def complete_in_thread():
     await Note.objects.acreate(text="not cancelled")
 
 
-@task
-def note_in_blocks():
-    def note_later(text):
-        current_job().before_commit(lambda: Note.objects.create(text=text))
+@task(takes_context=True)
+def complete_step(context, how):
+    def book():
+        if how == "left open":
+            transaction.atomic().__enter__()
+        complete.call(how)
+        if how == "killed":
+            os._exit(1)
 
-    with suppress(ZeroDivisionError), transaction.atomic():
-        transaction.on_commit(lambda: 1 / 0)
-        note_later("outer")
-        with suppress(KeyError), transaction.atomic():
-            note_later("inner")
-            raise KeyError
-    with suppress(KeyError), transaction.atomic(using="other"):
-        note_later("other")
-        raise KeyError
-    note_later("last")
+    return [current_job().step("book", book), context.attempt]
 
 
 @task
