@@ -541,12 +541,15 @@ class MongoDB(Local):
     def test_a_thread_that_commits_after_its_handler_has_failed_makes_the_job_done(self):
         self.skipTest("On MongoDB the worker's retry needs no write lock, so either side may win.")
 
-    def test_a_step_refuses_a_connection_to_another_file(self):
+    def test_a_step_refuses_a_connection_without_the_workers_outbox(self):
         def book(job):
-            with closing(sqlite3.connect(self.folder / "other.db")) as db, db:
+            with closing(sqlite3.connect(path)) as db, db:
+                msg.load(db, self.target, **self.tasks._settings, outbox=outbox)
                 job.complete(db)
 
-        self.assertFailed(self.run_task(self.in_step(book)), "needs a connection to the worker's file")
+        for pattern, path, outbox in ("worker's file", self.folder / "b.db", True), ("outbox", self.tasks.path, False):
+            self.assertFailed(job := self.run_task(self.in_step(book)), f"'book' needs .*{pattern}")
+            self.assertEqual(self.steps_of(job), [])
 
     def test_a_step_that_has_committed_outlasts_an_outage(self):
         def book(job):

@@ -38,7 +38,7 @@ def keep_history(db: sqlite3.Connection, topic: str, pattern: str | None = None)
     """Keep the runs of `topic` for seven days, unless a policy gives it a keep_ms.
 
     One row serves all topics of `pattern`, which matches the topic and ends with "*". The topic gets a row of its own
-    without a pattern, or if other policies set keep_ms, since older versions may prefer the pattern's row to them.
+    without a pattern, or if other policies set keep_ms.
     The engine knows both rows by their spelling (policy_set.c), and lets any other keep_ms override them.
     """
     keep_histories(db, {topic: pattern})

@@ -407,12 +407,8 @@ class Steps:
         """Record the step in a transaction of its function."""
         if step not in self._running:
             raise RuntimeError(f"job.complete() was called by code that the step {step.name!r} has left running.")
-        file = self._attempt.claimer.outbox_file
-        if file is not None and not is_same_file(file, query(db, "PRAGMA database_list")[0][2]):
-            raise sqlite3.ProgrammingError(
-                f"job.complete() in the step {step.name!r} needs a connection to the worker's file {file!r}, because "
-                "a retry would not find the step in the outbox of another file."
-            )
+        if (file := self._attempt.claimer.outbox_file) is not None:
+            _require_outbox(db, file, step.name)
         self._record(db, step, self._stored_form(step, result))
 
     async def _completed_result(self, step: _Step, completion: Completion, error: Exception | None) -> Any:
@@ -618,6 +614,19 @@ class Steps:
 
     def _undo(self) -> None:
         rollback(self._connection())
+
+
+def _require_outbox(db: sqlite3.Connection, file: str, name: str) -> None:
+    """A retry looks only in the outbox of the worker's file. Without an outbox, a record could outlive its rows."""
+    if not is_same_file(file, query(db, "PRAGMA database_list")[0][2]):
+        raise sqlite3.ProgrammingError(
+            f"job.complete() in the step {name!r} needs a connection to the worker's file {file!r}."
+        )
+    if query(db, "SELECT msg_config('outbox')") == [(0,)]:
+        raise sqlite3.ProgrammingError(
+            f"job.complete() in the step {name!r} needs the outbox, because MongoDB would otherwise keep the step "
+            "even if its rows failed to commit. Remove the setting outbox=False."
+        )
 
 
 def _is_busy(error: BaseException | None) -> bool:
