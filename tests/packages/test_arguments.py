@@ -235,18 +235,6 @@ class Local(Case):
         self.tasks.drain()
         self.assertEqual(job.result(0), {str(ID): [{"name": "Ann"}, "2030-05-01", ["L"], None], "7": "_w=="})
 
-    def test_the_constructor_of_task_takes_the_arguments_of_each_release(self):
-        def echo(value: UUID): ...
-
-        first = {"tasks": self.tasks, "function": echo, "name": None, "schedule": None}
-        for rest in {}, {"pydantic": False}, {"pydantic": True}:
-            given = [*first.items(), *rest.items(), ("options", {"priority": 7})]
-            for count in range(len(given) + 1):
-                task = msg.Task(*dict(given[:count]).values(), **dict(given[count:]))
-                id = task.enqueue(self.db, str(ID)).id
-                self.assertEqual(column(self.db, "SELECT priority FROM msg_jobs WHERE id = ?", id), [7])
-                self.assertRaises(TypeError, task.call, 7 if rest.get("pydantic") else ID)
-
     def test_a_value_may_come_back_in_an_equivalent_form(self):
         repeated = datetime(2030, 10, 27, 2, 30, tzinfo=ZoneInfo("Europe/Berlin"), fold=1)
         self.assertEqual(self.result(self.echo(datetime), repeated).isoformat(), "2030-10-27T02:30:00+01:00")

@@ -9,6 +9,7 @@ import time
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing, suppress
 from decimal import Decimal
+from functools import partial
 from unittest import mock
 
 import aiosqlite
@@ -542,13 +543,14 @@ class MongoDB(Local):
         self.skipTest("On MongoDB the worker's retry needs no write lock, so either side may win.")
 
     def test_a_step_refuses_a_connection_without_the_workers_outbox(self):
-        def book(job):
+        def book(path, outbox, job):
             with closing(sqlite3.connect(path)) as db, db:
                 msg.load(db, self.target, **self.tasks._settings, outbox=outbox)
                 job.complete(db)
 
         for pattern, path, outbox in ("worker's file", self.folder / "b.db", True), ("outbox", self.tasks.path, False):
-            self.assertFailed(job := self.run_task(self.in_step(book)), f"'book' needs .*{pattern}")
+            job = self.run_task(self.in_step(partial(book, path, outbox)))
+            self.assertFailed(job, f"'book' needs .*{pattern}")
             self.assertEqual(self.steps_of(job), [])
 
     def test_a_step_that_has_committed_outlasts_an_outage(self):

@@ -138,16 +138,23 @@ class Local(Case):
         @self.tasks.task(key="k", on_duplicate="keep")
         def step(n):
             self.ran.append(n)
-            if n < 2:
-                with closing(self.tasks.connect()) as other, other:
-                    step.after([self.note.call("duplicate")]).enqueue(other, 9)
+            if n < 3:
+                with ThreadPoolExecutor() as pool:
+                    pool.submit(send_duplicate).result()
                 with closing(self.tasks.connect()) as db, db:
+                    if n == 2:
+                        self.tasks.current_job.complete(db)
                     step.after([self.note.call("member")]).enqueue(db, n + 1)
-                    self.tasks.current_job.complete(db)
+                    if n == 1:
+                        self.tasks.current_job.complete(db)
+
+        def send_duplicate():
+            with closing(self.tasks.connect()) as other, other:
+                step.after([self.note.call("duplicate")]).enqueue(other, 9)
 
         with self.db:
             step.enqueue(self.db, 1)
-        self.assert_runs(1, "member", 2)
+        self.assert_runs(1, "member", 2, "member", 3)
 
     def test_a_keyed_job_may_share_a_group_with_its_members(self):
         grouped = self.note.using(group="g")

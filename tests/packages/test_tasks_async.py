@@ -107,6 +107,8 @@ class Local(test_hooks.WithTasks):
             jobs = [self.enqueue(on_loop)]
             async with self.tasks.worker(concurrency=concurrency):
                 self.assertEqual(await jobs[0].result_async(PATIENCE_S * 1000), id(asyncio.get_running_loop()))
+                while writer.in_transaction:  # On MongoDB, the acknowledgement does not wait for the lock.
+                    await asyncio.sleep(0.01)
                 await self.enqueue(off_loop).result_async(PATIENCE_S * 1000)
                 self.assertEqual([signal.getsignal(number) for number in (signal.SIGINT, signal.SIGTERM)], handlers)
 

@@ -27,6 +27,13 @@ from sqlite_msg._work import run, settler
 run.time = settler.time = types.SimpleNamespace(**vars(time))
 settler.time.monotonic = lambda: time.monotonic() + os.path.getsize("seconds")
 
+def settle_together(self, conclude, settle=settler.Settler.settle):
+    # The handlers end in another thread, so the worker could otherwise settle the first one alone.
+    while len(self._state.finished) < len(self._claimer.held()):
+        time.sleep(0.001)
+    settle(self, conclude)
+
+settler.Settler.settle = settle_together
 all_running, tasks = asyncio.Barrier({SLOTS}), sqlite_msg.Tasks("worker.db", os.environ["MSG_TARGET"])
 
 @tasks.handler(sys.argv[1])

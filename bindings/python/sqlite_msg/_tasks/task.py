@@ -177,7 +177,7 @@ class Task(Generic[P, R]):
             if options.get("key") is not None:
                 # The job's own send would tell too late: it follows the members, which may be in its group.
                 [(first,)] = query(db, "SELECT msg_duplicate_of(?, ?)", self.topic, encode_options(options))
-                if first:
+                if first and not (options.get("on_duplicate") == "keep" and _is_running(first)):
                     return TaskJob(self._tasks, first)
             members = tuple(call._task._send(db, call._value, {"part_of": name}) for call in self._after)
         elif self._after is not None and not options.get("wait_for"):
@@ -199,6 +199,12 @@ class Call:
     async def enqueue_async(self, db: AwaitableHost) -> TaskJob:
         """Do what enqueue() does on an AsyncSession, an AsyncConnection, or a connection of aiosqlite or Django."""
         return await write_on_async(db, self.enqueue)
+
+
+def _is_running(id: str) -> bool:
+    """Tell whether the caller is this job's task, whose transaction may yet complete the job and so free its key."""
+    current = running.get()
+    return current is not None and current.job.id == id
 
 
 def checked_timeout(value: object) -> int | str | None:
