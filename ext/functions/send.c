@@ -5,6 +5,7 @@
 #include "ext/convert/json.h"
 #include "ext/functions/functions.h"
 #include "ext/host/values.h"
+#include "ext/transaction/completing.h"
 #include "ext/transaction/dispatch.h"
 #include "model/rpc.h"
 
@@ -189,7 +190,9 @@ int msg_run_reply(msg_invocation *in, msg_err *err) {
   if (rc == MSG_OK && in->argc > 2)
     rc = msg_options_read(in->c, in->argv[2], MSG_VERB_REPLY, &s.options, err);
   if (rc == MSG_OK)
-    rc = msg_in_call(in, s.options.node, MSG_CALL_WRITE, &s.o, &s.call, err);
+    rc = msg_connection_node(in->c, s.options.node, &s.o, err);
+  if (rc == MSG_OK)
+    rc = msg_completing_call(in->c, s.o, &(msg_claim_key){.id = id}, &s.call, err);
   if (rc == MSG_OK)
     rc = reply(&s, &id, &value, &answer, err);
   if (rc == MSG_OK)

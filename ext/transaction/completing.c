@@ -45,7 +45,7 @@ static int explain_missing(const msg_opened *o, const msg_claim_key *key, msg_er
 /* A handler may open a connection for each job, and holds the write lock by now. The worker's node
  * is a participant already, so this does not announce another one. A named node has to be the
  * worker's own, which the last of its connections withdraws. */
-static int prepare_call(msg_connection *c, msg_opened *o, const msg_claim_key *key, msg_call *call,
+int msg_completing_call(msg_connection *c, msg_opened *o, const msg_claim_key *key, msg_call *call,
                         msg_err *err) {
   const bool is_named = !msg_node_automatic(o->node);
   if (o->announced || !msg_progress_belongs_to(key, o->node) ||
@@ -70,7 +70,7 @@ int msg_completing_settle(msg_connection *c, msg_opened *o, const msg_settle *ho
   key->id = item->id;
   memcpy(key->token, item->token, sizeof key->token);
   msg_call call;
-  int rc = prepare_call(c, o, key, &call, err);
+  int rc = msg_completing_call(c, o, key, &call, err);
   if (rc == MSG_OK)
     rc = check(c, key, err);
   /* A claim that is missing here may be in another queue, so its renewal must go on. */

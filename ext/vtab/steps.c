@@ -7,6 +7,7 @@
 #include "engine/write/signals.h"
 #include "engine/write/steps.h"
 #include "ext/host/values.h"
+#include "ext/transaction/completing.h"
 #include "ext/vtab/snapshot.h"
 
 enum column { ID, TOKEN, NAME, RESULT, RECORDED_AT, RESULT_TYPE, COLUMNS };
@@ -85,11 +86,15 @@ static int insert(msg_table *t, sqlite3_value **columns, msg_err *err) {
       (rc = msg_arg_token(columns[TOKEN], "column token", step.token, err)) != MSG_OK ||
       (rc = msg_arg_text(columns[NAME], "column name", &step.name, err)) != MSG_OK ||
       (rc = msg_value_read(columns[RESULT], &step.result, err)) != MSG_OK ||
-      (rc = msg_table_call(t, NULL, MSG_CALL_WRITE, &o, &call, err)) != MSG_OK)
+      (rc = msg_connection_node(t->c, NULL, &o, err)) != MSG_OK)
+    return rc;
+  msg_claim_key key = {.id = step.id};
+  memcpy(key.token, step.token, sizeof key.token);
+  if ((rc = msg_completing_call(t->c, o, &key, &call, err)) != MSG_OK)
     return rc;
   t->needs_claim = true;
-  const msg_settle_item claim = {.id = step.id, .token = step.token};
-  step.is_worker = msg_renewal_find(o->node, &claim, 1, &(msg_claim_key){0}) > 0;
+  enum msg_claim_state state;
+  step.is_worker = msg_renewal_state(&key, &state);
   return msg_node_add_step(o->node, &call, &step, err);
 }
 

@@ -21,27 +21,39 @@ BACKGROUND = TASKS // 2  # The cursor thread's commands pass the proxy too.
 class MongoDB(Case):
     target = MONGODB
 
-    def test_a_task_takes_ten_commands(self):
-        link = Between(urlsplit(MONGODB).netloc)
-        target = urlsplit(MONGODB)._replace(netloc=self.enterContext(link), query="directConnection=true")
-        tasks = sqlite_msg.Tasks(self.folder / "shop.db", target.geturl(), queue="q" + uuid.uuid4().hex)
-        positions = []
+    def setUp(self):
+        super().setUp()
+        self.link = Between(urlsplit(MONGODB).netloc)
+        target = urlsplit(MONGODB)._replace(netloc=self.enterContext(self.link), query="directConnection=true")
+        self.tasks = sqlite_msg.Tasks(self.folder / "shop.db", target.geturl(), queue="q" + uuid.uuid4().hex)
+        self.positions = []
 
-        @tasks.task(name="ship")
-        def ship(n):
-            positions.append(len(link.commands))
-            with closing(sqlite3.connect(tasks.path, timeout=30)) as db, db:
-                db.execute("INSERT INTO shipments VALUES (?)", [n])
-                tasks.current_job.complete(db)
+    def ship(self, n):
+        self.positions.append(len(self.link.commands))
+        with closing(sqlite3.connect(self.tasks.path, timeout=30)) as db, db:
+            db.execute("INSERT INTO shipments VALUES (?)", [n])
+            self.tasks.current_job.complete(db)
 
-        db = self.enterContext(closing(tasks.connect()))
+    def assert_commands(self, count, enqueue):
+        db = self.enterContext(closing(self.tasks.connect()))
         db.execute("CREATE TABLE shipments(n)")
         with db:
             for n in range(TASKS + 2):
-                ship.enqueue(db, n)
+                enqueue(db, n)
         with clock.paused():
-            self.assertEqual(tasks.drain(), TASKS + 2)
-        commands = link.commands[positions[1] : positions[-1]]  # The first task creates the indexes of runs.
+            self.assertEqual(self.tasks.drain(), TASKS + 2)
+        commands = self.link.commands[self.positions[1] : self.positions[-1]]  # The first task creates indexes.
         sent = [each[:2] for each in commands if each.name != "getMore" and not is_sweep(each)]
-        self.assertLessEqual(len(sent), 10 * TASKS + BACKGROUND, collections.Counter(sent))
+        self.assertLessEqual(len(sent), count * TASKS + BACKGROUND, collections.Counter(sent))
         self.assertCountEqual(column(db, "SELECT n FROM shipments"), range(TASKS + 2))
+
+    def test_a_task_takes_ten_commands(self):
+        self.assert_commands(10, self.tasks.task(name="ship")(lambda n: self.ship(n)).enqueue)
+
+    def test_a_task_with_a_step_takes_seventeen(self):
+        task = self.tasks.task(name="ship")(lambda n: self.tasks.current_job.step("ship", self.ship, n))
+        self.assert_commands(17, task.enqueue)
+
+    def test_a_responder_takes_ten(self):
+        self.tasks.responder("ship")(lambda call: self.ship(call.value))
+        self.assert_commands(10, lambda db, n: sqlite_msg.enqueue(db, "ship", n, call_timeout_ms="1h"))

@@ -20,7 +20,7 @@ static claim **bucket_of(const msg_oid *id) {
 claim *msg_claim_find_locked(const msg_oid *id, const char *token, const msg_node *node) {
   claim *c = *bucket_of(id);
   while (c && (msg_oid_cmp(&c->key.id, id) != 0 ||
-               (token ? strcmp(c->key.token, token) != 0 : c->owner->node != node)))
+               (token ? strcmp(c->key.token, token) != 0 : node && c->owner->node != node)))
     c = c->next_in_bucket;
   return c;
 }

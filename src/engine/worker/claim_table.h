@@ -85,7 +85,8 @@ static inline bool shares_queue(const msg_node *a, const msg_node *b) {
   return a->store == b->store && strcmp(a->queue, b->queue) == 0;
 }
 
-/** Find a claim by its token or, if that is NULL, by its node. Returns NULL if there is none. */
+/** Find a claim by its token or, if that is NULL, by its node. If both are NULL, any claim of the
+ *  job counts. Returns NULL if there is none. */
 claim *msg_claim_find_locked(const msg_oid *id, const char *token, const msg_node *node);
 void msg_claim_remove_locked(claim *c);
 /** Make the claim's times count for its handle. */

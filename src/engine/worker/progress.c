@@ -9,7 +9,7 @@ enum { INTERVAL_MS = 1000 };
 
 bool msg_progress_belongs_to(const msg_claim_key *key, const msg_node *node) {
   msg_global_lock();
-  const claim *c = msg_claim_find_locked(&key->id, key->token, NULL);
+  const claim *c = msg_claim_find_locked(&key->id, key->token[0] ? key->token : NULL, NULL);
   bool belongs = c && shares_queue(c->owner->node, node);
   msg_global_unlock();
   return belongs;

@@ -8,7 +8,8 @@
 
 #include "engine/worker/renewal.h"
 
-/** Tell whether the process renews this claim on the node's queue. */
+/** Tell whether the process renews this claim on the node's queue. An empty token stands for
+ *  any claim of the job. */
 bool msg_progress_belongs_to(const msg_claim_key *key, const msg_node *node);
 /** Take over `json` as the claim's progress. `reporter` may be NULL. Returns false if the process
  *  does not renew the claim, or no longer holds it. */
