@@ -16,7 +16,7 @@ from sqlite_msg import _admin as admin
 from sqlite_msg._admin import actions, listings
 from sqlite_msg._admin.calls import format_call
 from sqlite_msg._admin.error_groups import error_kind
-from sqlite_msg._cli.command import _parse, main
+from sqlite_msg._cli.command import main
 from test_web import Dashboard, form, link, text
 
 
@@ -274,14 +274,6 @@ class MongoDB(Local):
 
 
 class Texts(unittest.TestCase):
-    def test_released_abbreviations_of_flags_keep_their_meaning(self):
-        for short, whole in (
-            ("jobs f --ta=local --e=x", "jobs f --target=local --error=x"),
-            ("web f --t=local", "web f --target=local"),
-            ("worker m:t --b", "worker m:t --burst"),
-        ):
-            self.assertEqual(_parse(short.split()), _parse(whole.split()))
-
     def test_the_kind_of_an_error(self):
         for error, kind in {
             "KeyError: -7": "KeyError: …",

@@ -286,7 +286,7 @@ class Local(Case):
             ([("tasks.*", None, 1)], [("tasks.**", WEEK_MS, 0)]),
             ([("*", 0, 0)], []),
             ([("/^tasks[[:punct:]]/", 5, 0)], []),
-            ([("*cho", 5, 0), ("/mail/", 5, 0)], [("[t]asks.other", WEEK_MS, 0)]),
+            ([("*cho", 5, 0), ("/mail/", 5, 0)], [("tasks.**", WEEK_MS, 0)]),
         ):
             with self.subTest(before=before):
                 self.sql("DELETE FROM msg_policies")
@@ -294,6 +294,7 @@ class Local(Case):
                     self.sql("INSERT INTO msg_policies(topic, keep_ms, paused) VALUES (?, ?, nullif(?, 0))", *row)
                 self.tasks.drain()
                 self.assertCountEqual(self.sql("SELECT topic, keep_ms, paused FROM msg_policies"), before + added)
+        self.assertEqual(self.sql("SELECT msg_policy(?, 'keep_ms')", self.echo.topic), [(5,)])
 
     def test_a_later_policy_decides_how_long_history_is_kept(self):
         self.tasks.drain()

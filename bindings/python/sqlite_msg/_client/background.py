@@ -2,11 +2,9 @@
 
 import asyncio
 import atexit
-import math
 import queue
 import sqlite3
 import threading
-import time
 from collections.abc import Callable
 from concurrent.futures import Future
 from typing import Any, TypeVar
@@ -87,10 +85,9 @@ class ConnectionThread:
         if wait_s and self._thread is not threading.current_thread():
             self._thread.join(wait_s)
 
-    async def wait_closed(self, wait_s: float = math.inf) -> None:
+    async def wait_closed(self) -> None:
         """Wait after close(), so that the caller can remove the file, or fork without passing on its locks."""
-        until = time.monotonic() + wait_s
-        while self._thread.is_alive() and time.monotonic() < until:
+        while self._thread.is_alive():
             await asyncio.sleep(0.001)
 
     def _serve(self) -> None:

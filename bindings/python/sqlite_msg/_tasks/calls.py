@@ -37,8 +37,8 @@ def warn_of_unknown(options: Iterable[str], topic: str = "TOPIC") -> None:
 def keep_history(db: sqlite3.Connection, topic: str, pattern: str | None = None) -> None:
     """Keep the runs of `topic` for seven days, unless a policy gives it a keep_ms.
 
-    One row serves all topics of `pattern`, which matches the topic and ends with "*". The topic gets a row of its own
-    without a pattern, or if other policies set keep_ms.
+    One row serves all topics of `pattern`, which matches the topic and ends with "*". Without a pattern, the topic
+    gets a row of its own.
     The engine knows both rows by their spelling (policy_set.c), and lets any other keep_ms override them.
     """
     keep_histories(db, {topic: pattern})
@@ -52,10 +52,9 @@ def keep_histories(db: sqlite3.Connection, patterns: Mapping[str, str | None]) -
         return
     # msg_policy() may not show a row that another process has just added, but the table does.
     kept = [row for (row,) in query(db, "SELECT topic FROM msg_policies WHERE keep_ms IS NOT NULL")]
-    shared = None if kept else patterns[topics[0]]
     sql = "SELECT 1 FROM json_each(?) WHERE msg_topic_matches(value, ?)"
     rows = {
-        f"{shared}*" if shared and patterns[topic] == shared else f"[{topic[0]}]{topic[1:]}"
+        f"{patterns[topic]}*" if patterns[topic] else f"[{topic[0]}]{topic[1:]}"
         for topic in topics
         if not query(db, sql, json.dumps(kept), topic)
     }

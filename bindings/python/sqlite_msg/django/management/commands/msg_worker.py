@@ -4,7 +4,7 @@ import logging
 import os
 import sqlite3
 import sys
-from argparse import SUPPRESS, ArgumentParser
+from argparse import ArgumentParser
 from functools import partial
 from typing import Any
 
@@ -34,8 +34,6 @@ class Command(BaseCommand):
 
     def add_arguments(self, parser: ArgumentParser) -> None:
         startup.add_arguments(parser)
-        # This abbreviation would otherwise be ambiguous.
-        parser.add_argument("--t", dest="traceback", action="store_true", help=SUPPRESS)
         parser.add_argument("--backend", metavar="ALIAS", help="run only the QUEUES of this entry of TASKS")
         parser.add_argument(
             "--queue-name", action="append", metavar="NAME", help="run only this queue; may be repeated (default: all)"
