@@ -443,7 +443,9 @@ class Record(support.Case):
 
     def snapshot(self, node):
         """The files that every release has, by name."""
-        return {dump.DUMP: dump.save(self), dump.ROWS: dump.to_lines(dump.messages(node, columns(node, "msg_messages")))}
+        files = {dump.DUMP: dump.save(self)}
+        files[dump.ROWS] = dump.to_lines(dump.messages(node, columns(node, "msg_messages")))
+        return files
 
     def write(self, files):
         dump.folder(self.release).mkdir(exist_ok=True)
