@@ -65,7 +65,7 @@ class Local(WebCase):
     def test_a_job_whose_task_the_worker_lacks_says_so(self):
         old, new = (sqlite_msg.Tasks(self.file, self.target, **self.settings) for _ in range(2))
         old.task(name="mail")(lambda: None)
-        invoice = new.task(name="invoice")(lambda: sqlite_msg.status(new.db, new.current_job.id)["error"])
+        invoice = new.task(name="invoice")(lambda: new.job(new.current_job.id).status()["error"])
         job = invoice.enqueue(self.db)
         with self.assertLogs("sqlite_msg", "WARNING"):
             self.assertEqual(old.drain(), 0)

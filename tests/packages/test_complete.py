@@ -505,6 +505,14 @@ class Local(WithEngine):
             with ThreadPoolExecutor() as pool:
                 pool.submit(self.complete, job).result()
 
+        def ignores_its_thread(job):
+            with ThreadPoolExecutor() as pool:
+                pool.submit(self.complete, job)
+
+        async def ignores_its_executor(job):
+            with suppress(RuntimeError):
+                await asyncio.get_running_loop().run_in_executor(None, self.complete, job)
+
         def after_the_step(job):
             contexts = []
             job.step("first", lambda: contexts.append(contextvars.copy_context()))
@@ -513,12 +521,25 @@ class Local(WithEngine):
         for pattern, task, steps in (
             ("autocommit", self.in_step(in_autocommit), []),
             ("beside the step 'book'", self.in_step(in_other_thread), []),
+            ("beside the step 'book'", self.in_step(ignores_its_thread), []),
+            ("beside the step 'book'", self.in_step(ignores_its_executor), []),
             ("timeout", self.in_step(lambda job: job._attempt.expire() or self.complete(job)), []),
             ("'first' has left running", after_the_step, [("first", None)]),
         ):
             with self.subTest(pattern):
                 self.assertFailed(job := self.run_task(task, timeout_ms="1h"), pattern)
                 self.assertEqual(self.steps_of(job), steps)
+
+    def test_a_return_value_that_a_step_does_not_store_is_reported(self):
+        def book(job):
+            with self.engine.begin() as connection:
+                connection.execute(insert(1))
+                job.complete(connection)
+            return "receipt"
+
+        self.assertDone(self.run_task(self.in_step(book)), result=None)
+        [warning] = self.messages(logging.WARNING)
+        self.assertRegex(warning, "return value of the step 'book' .* is not stored")
 
     def test_a_step_of_a_job_that_is_no_longer_ours_commits_no_row(self):
         job = self.run_task(self.in_step(lambda job: self.tasks.job(job.id).cancel() and self.complete(job)))

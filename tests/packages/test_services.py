@@ -10,7 +10,7 @@ import threading
 import time
 import uuid
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import closing, contextmanager, suppress
+from contextlib import closing, contextmanager
 
 import aiosqlite
 import pydantic
@@ -153,7 +153,7 @@ class Calls(Bus):
             with Session(engine) as session, session.begin():
                 session.connection().exec_driver_sql("INSERT INTO done VALUES ('session')")
                 self.tasks.current_job.complete(session, {"id": 1})
-            with suppress(sqlite3.Error), Session(engine) as session, session.begin():
+            with self.assertRaisesRegex(sqlite3.Error, "completed already"), Session(engine) as session:
                 self.tasks.current_job.complete(session, "a second answer")
 
         @self.tasks.responder("async")

@@ -1,5 +1,7 @@
 """A typed queue of version 0.8.0 or earlier can be dropped, and refuses everything else."""
 
+from pathlib import Path
+
 import support
 
 REFUSAL = "msg: UNSUPPORTED: tables of the module msg_queue cannot be created, read or written: use msg_jobs"
@@ -60,6 +62,17 @@ class TypedQueueStub(support.Case):
         db.rows("VACUUM")
         self.assertEqual(db.rows("SELECT * FROM sales"), [])
         self.assertEqual(db.one("PRAGMA integrity_check"), "ok")
+
+    def test_the_upgrade_step_of_the_changelog(self):
+        db = self.stored(
+            "topic='orders', total REAL",
+            "CREATE TABLE sales(total)",
+            "CREATE TRIGGER sold AFTER INSERT ON sales BEGIN INSERT INTO orders(total) VALUES (new.total); END",
+        )
+        section = Path(support.SOURCE, "CHANGELOG.md").read_text("utf-8").split("### Replacing a typed queue")[1]
+        *changes, query = section.split("\n\n")[2].splitlines()
+        db.con.executescript("".join(changes) + "INSERT INTO sales VALUES (7)")
+        self.assertEqual([total for _, total in db.rows(query)], [7])
 
 
 if __name__ == "__main__":

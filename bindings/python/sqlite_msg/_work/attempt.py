@@ -484,7 +484,12 @@ class Attempt:
         """Acknowledge the job in the handler's own transaction, which must be open if the job is to be answered."""
         if self.is_answering:
             self.keep_answer(result)
-            self.send_answer(db)
+            try:
+                self.send_answer(db)
+            except sqlite3.Error as error:
+                if errors.engine_code(error) == "NOTFOUND":  # The acknowledgement's error says why the job is gone.
+                    self._insert_ack(db, _COMPLETE, None)
+                raise
         self._insert_ack(db, _COMPLETE, self.kept_result if self.is_answering else self._bind_result(result))
 
     def _insert_ack(self, db: sqlite3.Connection, sql: str, bound: tuple[str, Value] | None) -> None:

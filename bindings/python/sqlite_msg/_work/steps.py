@@ -75,7 +75,7 @@ class _Step:
     pauses_timeout: bool = False
     data_version: object = None  # The file had this version before the step last waited for the write lock.
     own_error: Exception | None = None  # The function has raised this, so the handler may go on.
-    refusal: Exception | None = None  # The function has called a step, and fails even if it catches this error.
+    refusal: Exception | None = None  # The function has made a refused call, and fails even if it catches this.
 
     @contextmanager
     def calling(self) -> Iterator[None]:
@@ -143,6 +143,9 @@ class Steps:
     def open_completion(self) -> Completion | None:
         """Return the completion of the step in whose context the caller runs, if there is one."""
         if not (step := _current.get()) or step.owner is not self:
+            # The caller may be a thread of a running step. Its rows are rolled back, so no such step may be recorded.
+            for running in () if self._attempt.is_in_coroutine() else self._running.copy():
+                running.refusal = _beside_step(running)
             return None
         step.completion = step.completion or self._new_completion(self._attempt, partial(self._complete, step))
         return step.completion
@@ -151,11 +154,8 @@ class Steps:
         """Raise unless job.complete() may end the job now."""
         if self._attempt.scope.is_shared or self._attempt.ending:
             self._end_attempt(self._attempt.error or RunAlone())
-        if running := [step.name for step in self._running.copy()]:
-            raise RuntimeError(
-                f"job.complete() cannot run beside the step {running[0]!r}. To finish the job, call it last. To finish "
-                "the step, call it in the step's function, or in a thread that has its context, as to_thread() does."
-            )
+        if running := self._running.copy():
+            raise _beside_step(running.pop())
         if waits := [step.signal for step in self._unstarted.copy() if step.signal]:
             self._end_attempt(RuntimeError(f"job.complete() came before the wait for {waits[0]!r}. {_AWAIT}"))
 
@@ -397,7 +397,11 @@ class Steps:
         if not step.is_async and inspect.isawaitable(returned):
             refuse_awaitable(returned, f"The step {step.name!r} is async, so it needs an async handler.")
         if step.completion:
-            return await self._completed_result(step, step.completion, None)
+            result = await self._completed_result(step, step.completion, None)
+            if result is None and returned is not None and not is_write_cursor(returned):
+                line = "The return value of the step %r of job %s is not stored. Pass it to job.complete(result=...)."
+                _log.warning(line, step.name, self._job.id)
+            return result
         result = self._stored_form(step, returned)
         if step.is_async and self._attempt.timed_out():  # The function may have caught its cancellation.
             self._attempt.tell_if_cancelled()
@@ -614,6 +618,13 @@ class Steps:
 
     def _undo(self) -> None:
         rollback(self._connection())
+
+
+def _beside_step(step: _Step) -> RuntimeError:
+    return RuntimeError(
+        f"job.complete() cannot run beside the step {step.name!r}. To finish the job, call it last. To finish "
+        "the step, call it in the step's function, or in a thread that has its context, as to_thread() does."
+    )
 
 
 def _require_outbox(db: sqlite3.Connection, file: str, name: str) -> None:
