@@ -31,7 +31,6 @@ typedef struct msg_opened {
   struct msg_renewal *renewal;       /* owned; NULL before the first claim with renew */
   struct msg_intake *intake;         /* owned; NULL without the setting intake */
   bool concurrent;                   /* the settings ask for concurrent dispatch */
-  bool keeps_failed_commit;          /* The setting failed_commit is 'keep'. */
   bool aside_refused;                /* it cannot be had (no file, encrypted): not tried again */
   bool attached;                     /* msg_node_attach was called */
   bool announced;                    /* as participant, as far as this connection knows */

@@ -44,8 +44,7 @@ struct msg_connection {
   char *closed[MSG_CLOSED_NAMES];
   unsigned closed_next;
   bool has_safe_updates;
-  bool is_intake;        /* The extension has opened this connection to move intake rows. */
-  msg_err failed_commit; /* A COMMIT of the open transaction has failed with this error. */
+  bool is_intake; /* The extension has opened this connection to move intake rows. */
   msg_statement statement;
   msg_nested nested;
   msg_undo_journal undo;

@@ -18,10 +18,9 @@ int msg_run_connection_state(msg_invocation *in, msg_err *err) {
   /* The statement that calls this function is running too, and is not counted. */
   sqlite3_snprintf(sizeof json, json,
                    "{\"in_transaction\":%s,\"open_statements\":%d,\"serial\":%lld,"
-                   "\"data_version\":%u,\"commit_failed\":%s}",
+                   "\"data_version\":%u}",
                    sqlite3_get_autocommit(db) ? "false" : "true", count_running_statements(db) - 1,
-                   (long long)in->c->serial, version,
-                   in->c->failed_commit.rc != MSG_OK ? "true" : "false");
+                   (long long)in->c->serial, version);
   sqlite3_result_text(in->ctx, json, -1, SQLITE_TRANSIENT);
   sqlite3_result_subtype(in->ctx, 'J');
   return MSG_OK;

@@ -158,7 +158,6 @@ static int note_settings(msg_opened *o, bool asked, msg_err *err) {
   if (rc != MSG_OK)
     return rc;
   o->read_only = asked || settings.read_only;
-  o->keeps_failed_commit = msg_settings_keeps_failed_commit(&settings);
   o->concurrent =
       msg_settings_concurrent(&settings, true) || msg_settings_concurrent(&settings, false);
   msg_settings_clear(&settings);

@@ -1,7 +1,6 @@
 #include "ext/vtab/browse_write.h"
 
 #include "ext/connection/state.h"
-#include "ext/vtab/failed_commit.h"
 
 /* --- one row --------------------------------------------------------------------------------- */
 
@@ -111,21 +110,15 @@ void msg_browse_flush(msg_browse_table *t) {
                 err.text);
 }
 
-static int report_failure(sqlite3_vtab *table, msg_err *err) {
-  const msg_err *failure = &((msg_browse_table *)table)->failure;
-  if (failure->rc != MSG_OK)
-    *err = *failure;
-  return failure->rc;
-}
-
 int msg_browse_sync(sqlite3_vtab *table) {
-  return msg_table_sync(table, report_failure);
+  msg_err *failure = &((msg_browse_table *)table)->failure;
+  return failure->rc == MSG_OK ? SQLITE_OK : msg_vtab_error(table, failure);
 }
 
 int msg_browse_rollback_to(sqlite3_vtab *table, int level) {
   if (level < 0)
     ((msg_browse_table *)table)->failure.rc = MSG_OK;
-  return msg_table_forget_failed_commit(table, level);
+  return SQLITE_OK;
 }
 
 int msg_browse_rollback(sqlite3_vtab *table) {

@@ -3,7 +3,6 @@
 #include "base/mem.h"
 #include "ext/connection/state.h"
 #include "ext/vtab/empty_scan.h"
-#include "ext/vtab/failed_commit.h"
 #include "ext/vtab/tables.h"
 
 #define NAME  "msg_outbox"
@@ -95,7 +94,9 @@ static int prepare_commit(sqlite3_vtab *vtab, msg_err *err) {
 
 /* The last step before SQLite's own commit, which may still fail. */
 static int marker_sync(sqlite3_vtab *vtab) {
-  return msg_table_sync(vtab, prepare_commit);
+  msg_err err = MSG_ERR_INIT;
+  err.rc = prepare_commit(vtab, &err);
+  return err.rc == MSG_OK ? SQLITE_OK : msg_vtab_error(vtab, &err);
 }
 
 int msg_table_marker_commit(sqlite3_vtab *vtab) {
@@ -109,7 +110,7 @@ int msg_table_marker_rollback(sqlite3_vtab *vtab) {
   journal_of(vtab)->joined = false;
   msg_txn_rollback(&((marker_table *)vtab)->c->txn);
   msg_undo_finish(journal_of(vtab), true);
-  return msg_table_forget_failed_commit(vtab, -1);
+  return SQLITE_OK;
 }
 
 void msg_table_marker_follow(sqlite3_vtab *vtab) {
@@ -141,7 +142,7 @@ int msg_table_marker_release(sqlite3_vtab *vtab, int level) {
 int msg_table_marker_rollback_to(sqlite3_vtab *vtab, int level) {
   if (reports(vtab))
     msg_undo_rollback_to(((marker_table *)vtab)->c, level);
-  return msg_table_forget_failed_commit(vtab, level);
+  return SQLITE_OK;
 }
 
 static const sqlite3_module MARKER_MODULE = {

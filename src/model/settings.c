@@ -141,10 +141,6 @@ static const msg_setting_info INFO[] = {
      "null", false},
     {"run_schedules", "", "Whether this node's claims enqueue the jobs of due schedules.", "true",
      false},
-    {"failed_commit", "",
-     "What a COMMIT that the extension fails does to the transaction: rollback ends it, and keep "
-     "leaves it open for your ROLLBACK.",
-     "rollback", false},
 };
 #define COUNT (sizeof INFO / sizeof INFO[0])
 
@@ -154,7 +150,6 @@ static const char *const JOURNAL_MODES[] = {"wal", "delete", "truncate", "persis
 static const char *const INDEXES[] = {"full", "lean", NULL};
 static const char *const LAYOUTS[] = {"standard", "multi", "dual", "auto", NULL};
 static const char *const DISPATCHES[] = {"stored", "concurrent", NULL};
-static const char *const FAILED_COMMITS[] = {"rollback", "keep", NULL};
 static const char *const CHECKS[] = {"warn", "throw", "ignore", NULL};
 static const char *const REGISTRY_CHECKS[] = {"ignore", "warn", "throw", NULL};
 
@@ -198,7 +193,6 @@ static const struct rule RULES[COUNT] = {
     {KIND_BOOL, AT(record_deletes), 0, 0, NULL},
     {KIND_TEXT, AT(intake), 0, 0, NULL},
     {KIND_BOOL, AT(run_schedules), 0, 0, NULL},
-    {KIND_WORD, AT(failed_commit), 0, 0, FAILED_COMMITS},
 };
 
 void msg_settings_init(msg_settings *s) {
@@ -330,10 +324,6 @@ bool msg_settings_concurrent(const msg_settings *s, bool exclusive) {
   const char *own = exclusive ? s->dispatch_jobs : s->dispatch_broadcasts;
   const char *word = own ? own : s->dispatch;
   return word && strcmp(word, DISPATCHES[1]) == 0;
-}
-
-bool msg_settings_keeps_failed_commit(const msg_settings *s) {
-  return s->failed_commit && strcmp(s->failed_commit, FAILED_COMMITS[1]) == 0;
 }
 
 size_t msg_settings_count(void) {

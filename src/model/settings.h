@@ -53,7 +53,6 @@ typedef struct msg_settings {
   bool record_deletes;                /* true */
   char *intake;                       /* NULL: the node moves no rows */
   bool run_schedules;                 /* The default is true. */
-  char *failed_commit;                /* This is "keep", or else NULL or "rollback". */
 } msg_settings;
 
 /* One row of the table. */
@@ -75,8 +74,6 @@ const char *msg_settings_queue(const msg_settings *s);
 bool msg_settings_catch_up(const msg_settings *s);
 /** Is dispatch concurrent for jobs (`exclusive`), or for the other messages? */
 bool msg_settings_concurrent(const msg_settings *s, bool exclusive);
-/** Returns whether a COMMIT that the extension fails leaves its transaction open. */
-bool msg_settings_keeps_failed_commit(const msg_settings *s);
 /** Returns the write timeout for an attempt after `failures` failed ones in a row. It doubles up to
  *  four times, so that a full batch gets through to an overloaded server at last. */
 int64_t msg_settings_retry_timeout_ms(const msg_settings *s, int64_t failures);

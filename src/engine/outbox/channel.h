@@ -28,6 +28,8 @@ typedef struct msg_txn {
   bool recorded;  /* the open transaction has changed an outbox table */
   bool in_doubt;  /* a direct write failed, but may have reached the store */
   bool stands;    /* A rollback leaves the direct writes alone, because they have ended a job. */
+  /* This says whether the transaction had changed the host's rows when its commit began. */
+  enum { MSG_ROWS_UNKNOWN, MSG_ROWS_UNCHANGED, MSG_ROWS_CHANGED } rows;
 } msg_txn;
 
 /* A channel's use of one file, and what the open transaction has recorded in it. */
@@ -35,6 +37,7 @@ typedef struct msg_channel_file {
   struct msg_channel_file *next;
   msg_relay *relay;
   uint64_t last_serial; /* The rows that the channel has committed end with this entry. */
+  bool has_table;       /* The channel has committed to the outbox table, so that exists. */
   int64_t first_batch;  /* 0 if nothing was recorded */
   bool awaited;         /* the commit waits for their delivery */
   msg_entries added;

@@ -16,7 +16,9 @@ typedef struct plan {
   size_t count, bytes;  /* of the writes that have not been sent directly yet */
   bool ordered;         /* A write must not overtake the outbox. */
   bool follows_own_rows, given_ids, settles;
+  bool needs_server;       /* A claim or an id has to be confirmed. */
   bool offline;            /* Every writing node is offline, and no write needs the server. */
+  bool is_in_outage;       /* The server has not answered, so the commit does not wait for it. */
   msg_channel_file *file;  /* where the writes are recorded */
   msg_outbox_table *table; /* open on that file; NULL if they are sent directly */
   bool recorded;           /* The writes are in that table, which is closed again. */
@@ -34,6 +36,13 @@ static int build_unit(const msg_channel *channel, size_t from, bool applied, msg
     if (belongs(buffer->at[i], channel->store, applied))
       rc = msg_unit_builder_add(out, &buffer->at[i]->record, err);
   return rc;
+}
+
+/* Tells whether the transaction has changed the host's rows. Asking takes several statements. */
+static bool has_changes(msg_txn *txn) {
+  if (txn->rows == MSG_ROWS_UNKNOWN)
+    txn->rows = txn->ops->has_changes(txn->host) ? MSG_ROWS_CHANGED : MSG_ROWS_UNCHANGED;
+  return txn->rows == MSG_ROWS_CHANGED;
 }
 
 static int open_table(const msg_channel *channel, const msg_channel_file *f, msg_outbox_table **out,
@@ -133,7 +142,7 @@ static int send_directly(const plan *p, msg_err *err) {
 /* Others may have seen a job end, so its acknowledgement or rejection stands if the commit fails,
  * and the sends with it. It is undone only if work that belongs to it may be lost: the host's rows,
  * or a send or change that did not go with it. `failed` is the store that has failed, or NULL. */
-static bool endings_stand(const msg_txn *txn, const msg_store *failed) {
+static bool endings_stand(msg_txn *txn, const msg_store *failed) {
   bool ends = false, ends_elsewhere = false, sends_in_doubt = false;
   for (size_t i = 0; i < txn->buffer.n; i++) {
     const msg_write *w = txn->buffer.at[i];
@@ -148,7 +157,7 @@ static bool endings_stand(const msg_txn *txn, const msg_store *failed) {
   }
   if (failed && sends_in_doubt && (ends_elsewhere || !msg_store_has(failed, MSG_CAP_WHOLE)))
     return false;
-  return ends && !txn->ops->has_changes(txn->host);
+  return ends && !has_changes(txn);
 }
 
 /* Queues with settlements go last, so that another queue's failure finds no job ended. */
@@ -198,6 +207,8 @@ static int make_plans(const msg_buffer *buffer, plan *plans, size_t *n, msg_err 
                            msg_route_follows_own_rows(&w->record.message);
     p->settles = p->settles || w->record.settles;
     p->given_ids = p->given_ids || w->record.message.id_given;
+    p->needs_server |= w->record.settles || w->record.message.id_given ||
+                       msg_record_kind(&w->record) == MSG_RECORD_STEP;
     if (!msg_record_ends_hold(&w->record)) /* A discard also has to work during an outage. */
       p->offline = p->offline && settings->offline && !w->record.change.kind && !w->needs_check;
   }
@@ -270,11 +281,19 @@ static int begin_recording(plan *p, msg_err *err) {
   rc = msg_channel_attach(p->channel, &file, &p->file, err);
   if (rc != MSG_OK)
     return rc;
+  if (!p->file->has_table) /* Creating the table would count as a change. */
+    (void)has_changes(p->channel->txn);
   rc = open_table(p->channel, p->file, &p->table, err);
   if (rc == MSG_OK)
     rc = msg_backlog_load(msg_relay_backlog(p->file->relay), p->table, err);
-  rc = fall_back(p, rc, err);
-  return rc == MSG_OK && !p->offline ? check(p, err) : rc;
+  if ((rc = fall_back(p, rc, err)) != MSG_OK || p->offline)
+    return rc;
+  rc = check(p, err);
+  /* The messages are as durable as the rows that commit with them. Without rows, the file may be
+   * a scratch file that nobody opens again. */
+  p->is_in_outage =
+      rc == MSG_UNAVAILABLE && p->table && !p->needs_server && has_changes(p->channel->txn);
+  return p->is_in_outage ? MSG_OK : rc;
 }
 
 /* --- recording ----------------------------------------------------------------------------- */
@@ -284,7 +303,7 @@ static int record(const plan *p, msg_err *err) {
   msg_backlog *b = msg_relay_backlog(p->file->relay);
   msg_outbox_row row = {.writer = b->writer, .created_ms = msg_clock_now_ms()};
   txn->recorded = true;
-  p->file->awaited = !p->offline || !p->channel->settings.offline;
+  p->file->awaited = !p->is_in_outage && (!p->offline || !p->channel->settings.offline);
   /* Deleting delivered rows here saves them a transaction of their own. */
   int rc = msg_backlog_clean(b, p->table, p->count + MSG_BATCH_RECORDS, err);
   /* Steps go first, because a retry needs them, and then settles, whose leases are running. Each
@@ -397,6 +416,7 @@ int msg_txn_prepare(msg_txn *txn, msg_err *err) {
   if (txn->buffer.n == 0 && !txn->recorded)
     return MSG_OK;
   txn->stands = false;
+  txn->rows = MSG_ROWS_UNKNOWN;
   bool changed_rows = txn->ops->changed_rows(txn->host);
   for (msg_channel *c = txn->channels; rc == MSG_OK && c; c = c->next, channels++) {
     rc = msg_node_check(c->node, err);
@@ -443,7 +463,10 @@ static void reset(msg_txn *txn) {
     for (msg_channel_file *f = c->files; f; f = f->next) {
       msg_entries_clear(&f->added);
       msg_free(f->discarded.at);
-      *f = (msg_channel_file){.next = f->next, .relay = f->relay, .last_serial = f->last_serial};
+      *f = (msg_channel_file){.next = f->next,
+                              .relay = f->relay,
+                              .last_serial = f->last_serial,
+                              .has_table = f->has_table};
     }
   }
   txn->recorded = txn->in_doubt = txn->stands = false;
@@ -457,8 +480,10 @@ void msg_txn_commit(msg_txn *txn) {
       bool adds = f->added.first != NULL, waits = adds && f->awaited;
       uint64_t serial =
           msg_backlog_committed(msg_relay_backlog(f->relay), &f->added, &f->discarded);
-      if (adds)
+      if (adds) {
         f->last_serial = serial;
+        f->has_table = true;
+      }
       if (waits && msg_relay_wait(f->relay, MSG_RELAY_PROGRESS, c->settings.write_timeout_ms, NULL,
                                   &err) != MSG_OK) {
         txn->warn(err.text);
