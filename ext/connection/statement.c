@@ -40,14 +40,3 @@ int msg_statement_write(msg_connection *c, msg_err *err) {
       "milliseconds since 1970: multiply it, as in 1000 * unixepoch('now', '-1 day')",
       (long long)c->statement.seconds_bound);
 }
-
-int msg_check_undoable(const msg_connection *c, const msg_opened *o, const char *what,
-                       msg_err *err) {
-  if (!c->has_safe_updates || o->schema || sqlite3_get_autocommit(c->db))
-    return MSG_OK;
-  return msg_err_set(
-      err, MSG_MISUSE,
-      "safe updates are on, and on MongoDB ROLLBACK would not undo this %s: check its "
-      "rows with a SELECT, and run it outside a transaction",
-      what);
-}

@@ -1,5 +1,4 @@
-/* statement.h - what the scans of the host's writing statement have found out for its writes, and
- * the rules of msg_safe_updates.
+/* statement.h - what the scans of the host's writing statement have found out for its writes.
  *
  * SQLite does not tell a table where a statement begins or ends. But it scans before it writes, and
  * it keeps the statement's cursors open until the last row is written. */
@@ -25,10 +24,5 @@ void msg_statement_leave(msg_connection *c);
 /** xUpdate calls this before it changes or deletes a row.
  *  Errors: MSG_INVALID if the statement has compared a time with seconds. */
 int msg_statement_write(msg_connection *c, msg_err *err);
-
-/** Returns MSG_MISUSE if safe updates are on, and ROLLBACK would not undo an edit through the node.
- *  `what` names the edit. */
-int msg_check_undoable(const msg_connection *c, const msg_opened *o, const char *what,
-                       msg_err *err);
 
 #endif

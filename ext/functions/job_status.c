@@ -106,8 +106,7 @@ int msg_run_cancel(msg_invocation *in, msg_err *err) {
   if (!msg_in_has(in, 0))
     return MSG_OK;
   int rc = msg_in_id(in, &id, err);
-  if (rc != MSG_OK || (rc = msg_in_call(in, NULL, MSG_CALL_WRITE, &o, &call, err)) != MSG_OK ||
-      (rc = msg_check_undoable(in->c, o, in->name, err)) != MSG_OK)
+  if (rc != MSG_OK || (rc = msg_in_call(in, NULL, MSG_CALL_WRITE, &o, &call, err)) != MSG_OK)
     return rc;
   rc = msg_edit_cancel(o->node, &call, &id, err);
   sqlite3_result_int(in->ctx, rc == MSG_OK);

@@ -112,8 +112,6 @@ static int sweep(msg_invocation *in, const msg_pattern *pattern, bool purge, msg
   int64_t count;
   int rc = msg_in_call(in, NULL, MSG_CALL_WRITE, &o, &call, err);
   if (rc == MSG_OK)
-    rc = msg_check_undoable(in->c, o, in->name, err);
-  if (rc == MSG_OK)
     rc = (purge ? msg_edit_purge : msg_edit_redrive)(o->node, &call, pattern, &count, err);
   if (rc == MSG_OK)
     sqlite3_result_int64(in->ctx, count);

@@ -1,8 +1,9 @@
 #include "ext/vtab/browse.h"
 
 #include "base/mem.h"
+#include "engine/outbox/barrier.h"
+#include "engine/outbox/overlay.h"
 #include "ext/connection/state.h"
-#include "ext/vtab/browse_write.h"
 
 int msg_browse_disconnect(sqlite3_vtab *table) {
   msg_rowids_clear(&((msg_browse_table *)table)->rowids);
@@ -17,7 +18,6 @@ int msg_browse_open(sqlite3_vtab *table, sqlite3_vtab_cursor **out) {
   if (!b)
     return SQLITE_NOMEM;
   b->eof = true;
-  msg_browse_flush(t); /* An earlier statement of the same trigger may have left a batch. */
   b->is_writer = msg_statement_join(t->table.c);
   if (t->cursors++ == 0) {
     t->has_read = t->mixed = false;
@@ -47,10 +47,8 @@ int msg_browse_close(sqlite3_vtab_cursor *cursor) {
   msg_browse *b = (msg_browse *)cursor;
   msg_browse_table *t = (msg_browse_table *)cursor->pVtab;
   t->cursors--;
-  if (b->is_writer) {
-    msg_browse_flush(t);
+  if (b->is_writer)
     msg_statement_leave(t->table.c);
-  }
   stop(b);
   msg_free(b);
   return SQLITE_OK;
@@ -113,6 +111,11 @@ msg_rowid *msg_browse_record(msg_browse *b) {
       !b->plan.has_rowid && (t->writes.is_unrestricted || !b->plan.is_restricted);
   t->writes.has_one_id |= b->plan.has_one_id;
   const msg_expect expect = expect_of_scan(b);
+  /* The scan of an UPDATE is the one that reads all fields. */
+  const bool is_needed = b->opened->channel || (b->m.part_of && !b->unused);
+  if (is_needed && (row->statement != statement || !b->unused) &&
+      msg_rowid_keep(row, &b->m) != MSG_OK)
+    return NULL;
   if (row->statement == statement) {
     row->expect.refused |= expect.refused;
     if (msg_oid_is_zero(&row->expect.token))
@@ -121,9 +124,6 @@ msg_rowid *msg_browse_record(msg_browse *b) {
   }
   t->writes.asked++;
   row->statement = statement;
-  row->is_written = false;
-  row->uses_sets = msg_message_uses_sets(&b->m);
-  row->has_group = b->m.group != NULL;
   row->state = b->m.state;
   row->expect = expect;
   return row;
@@ -138,18 +138,32 @@ static void remember(msg_browse_table *t, msg_opened *o) {
   t->through = o;
 }
 
+/* A scan must show what its connection has committed. An edit must not miss any job that was
+ * committed to the file, or act on an outdated state. */
+static int await_outbox(msg_browse *b, const msg_opened *o, const msg_call *call, msg_err *err) {
+  const bool edits = b->is_writer && !o->read_only && !b->has_waited;
+  b->has_waited = true;
+  if (!o->channel)
+    return MSG_OK;
+  const msg_barrier barrier = {.kind = edits ? MSG_BARRIER_ALL : MSG_BARRIER_OWN_ROWS};
+  return msg_barrier_wait(o->channel, call, barrier, err);
+}
+
 static int start(msg_browse *b, msg_opened *o, msg_call *call, msg_filter *f, msg_err *err) {
   msg_browse_table *t = (msg_browse_table *)b->base.pVtab;
   remember(t, o);
   b->states = f->states;
   b->unused = f->unused;
-  if (b->is_writer) /* msg_browse_record needs the group. The state and claim are always read. */
-    f->unused &= ~MSG_FIELD_BIT(GROUP);
+  if (b->is_writer && o->channel) /* An edit needs these. The state and claim are always read. */
+    f->unused &= ~(MSG_FIELD_BIT(TOPIC) | MSG_FIELD_BIT(KEY) | MSG_FIELD_BIT(GROUP) |
+                   MSG_FIELD_BIT(TIMESTAMP) | MSG_FIELD_BIT(ATTEMPTS));
   if (!t->mixed &&
       msg_rowids_narrow(&t->rowids, &b->plan.rowids, msg_session_is_local(o->session), f) != MSG_OK)
     return msg_err_nomem(err);
-  int rc = f->none ? MSG_OK : call->session->ops->admin.find(call->session, f, &b->find, err);
-  if (rc != MSG_OK || (f->none && !b->is_writer)) /* A writer keeps the node open for its batch. */
+  if (f->none)
+    return MSG_OK;
+  int rc = await_outbox(b, o, call, err);
+  if (rc != MSG_OK || (rc = msg_overlay_find(call, f, &b->find, err)) != MSG_OK)
     return rc;
   b->opened = o;
   o->readers++;

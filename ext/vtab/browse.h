@@ -21,13 +21,12 @@ typedef struct msg_browse_table {
   msg_rowids rowids;
   struct msg_browse_writes { /* These describe the statement with the number `statement`. */
     int64_t statement;
-    size_t asked, written; /* It has asked for so many distinct rowids, and written so many. */
-    bool is_unrestricted;  /* The rows come from a scan that msg_safe_updates refuses. */
-    bool has_one_id;       /* They were selected by `id =`. */
-    bool may_unblock;      /* One of its writes may have let a blocked job go on. */
+    size_t asked;         /* It has asked for so many distinct rowids. */
+    bool is_unrestricted; /* The rows come from a scan that msg_safe_updates refuses. */
+    bool has_one_id;      /* They were selected by `id =`. */
+    bool has_written;
+    size_t first_write; /* The buffer for a server had this length before its first write. */
   } writes;
-  msg_edit_batch batch;
-  msg_err failure; /* xSync reports this error of a batch, which xClose could not report. */
 } msg_browse_table;
 
 /* Its cursor. */
@@ -38,6 +37,7 @@ typedef struct msg_browse {
   msg_message m; /* the current row, unless eof */
   bool eof;
   bool is_writer;          /* It has joined a writing statement. */
+  bool has_waited;         /* It has waited for the outbox. */
   unsigned states, unused; /* These are from the filter of its scan. */
   msg_plan_facts plan;     /* Only the flags outlast xFilter. */
 } msg_browse;

@@ -1,8 +1,7 @@
 #include "ext/vtab/browse_write.h"
 
+#include "engine/outbox/overlay.h"
 #include "ext/connection/state.h"
-
-/* --- one row --------------------------------------------------------------------------------- */
 
 /* Through the node that the rows being written were read by; the current one where none was. */
 static int find_through(msg_browse_table *t, msg_opened **out, msg_err *err) {
@@ -16,10 +15,9 @@ static int find_through(msg_browse_table *t, msg_opened **out, msg_err *err) {
                     : msg_connection_node(t->table.c, NULL, out, err);
 }
 
-static int check_safe(const msg_browse_table *t, const msg_opened *o, const char *verb,
-                      msg_err *err) {
+static int check_safe(const msg_browse_table *t, const char *verb, msg_err *err) {
   if (!t->table.c->has_safe_updates || !t->writes.is_unrestricted)
-    return msg_check_undoable(t->table.c, o, verb, err);
+    return MSG_OK;
   return msg_err_set(
       err, MSG_MISUSE,
       "safe updates are on, and this %s reads the whole queue: compare id, rowid, seq, "
@@ -30,97 +28,63 @@ static int check_safe(const msg_browse_table *t, const msg_opened *o, const char
 
 /* A local statement holds the write lock, so only its own sweep could end a job after the scan.
  * That job would have been the statement's without the sweep. */
-static msg_expect expectation(const msg_browse_table *t, const msg_target *target) {
-  msg_expect expect = target->row->expect;
-  if (msg_session_is_local(target->call.session))
-    return (msg_expect){.refused = expect.refused & 1U << MSG_STATE_CLAIMED};
-  if (target->row->state == MSG_STATE_BLOCKED && t->writes.may_unblock)
-    expect.refused &= ~(1U << MSG_STATE_READY | 1U << MSG_STATE_DELAYED);
-  return expect;
+static msg_expect expectation(const msg_target *target) {
+  const msg_expect expect = target->row->expect;
+  return target->call.channel ? expect
+                              : (msg_expect){.refused = expect.refused & 1U << MSG_STATE_CLAIMED};
 }
 
 int msg_target_begin(msg_browse_table *t, sqlite3_value *rowid, const char *verb,
                      msg_target *target, msg_err *err) {
   *target = (msg_target){.m = MSG_MESSAGE_INIT};
+  if (!t->writes.has_written)
+    t->writes.first_write = t->table.c->txn.buffer.n;
+  t->writes.has_written = true;
   int rc = find_through(t, &target->opened, err);
-  if (rc != MSG_OK || (rc = check_safe(t, target->opened, verb, err)) != MSG_OK ||
+  if (rc != MSG_OK || (rc = check_safe(t, verb, err)) != MSG_OK ||
       (rc = msg_connection_call(t->table.c, target->opened, MSG_CALL_WRITE, &target->call, err)) !=
           MSG_OK)
     return rc;
   msg_rowid *row = msg_rowids_find(&t->rowids, sqlite3_value_int64(rowid));
-  if (!row)
+  if (!row || (target->call.channel && !row->scanned))
     return MSG_NOTFOUND;
   target->row = row;
-  target->expect = expectation(t, target);
-  t->writes.written += !row->is_written;
-  t->writes.may_unblock |= row->uses_sets || (row->has_group && row->state != MSG_STATE_BLOCKED);
-  row->is_written = true;
+  target->expect = expectation(target);
   return MSG_OK;
 }
 
-int msg_target_read(msg_browse_table *t, msg_target *target, msg_err *err) {
+int msg_target_read(msg_target *target, msg_err *err) {
   msg_filter f;
   msg_filter_init(&f);
   f.bare = true; /* processed_by is costly, and a write does not need it. */
-  const int rc = msg_edit_flush(&t->batch, err);
-  return rc == MSG_OK ? msg_find_by_id(target->call.session, f, &target->row->id, &target->m, err)
-                      : rc;
+  return msg_overlay_get(&target->call, f, &target->row->id, &target->m, err);
 }
 
-/* The last batch is written here or in xClose, and never in xRelease. UPDATE ... FROM gets no
- * xRelease, and an error there would roll back the whole transaction without our text. */
-int msg_target_end(msg_browse_table *t, msg_target *target, int rc, msg_err *err) {
+/* SQLite opens no savepoint for an UPDATE ... FROM, and so would not undo its earlier rows. */
+int msg_target_end(msg_browse_table *t, msg_target *target, int rc) {
   msg_message_clear(&target->m);
-  if ((rc != MSG_OK && rc != MSG_NOTFOUND) || t->writes.written < t->writes.asked)
-    return rc;
-  return msg_edit_flush(&t->batch, err);
+  if (rc != MSG_OK && rc != MSG_NOTFOUND && target->row)
+    msg_txn_rollback_to(&t->table.c->txn, t->writes.first_write);
+  return rc;
 }
 
-/* A job of a set is removed at once, because the jobs that wait must go before their members. */
-static int remove_target(msg_browse_table *t, const msg_target *target, msg_err *err) {
-  const msg_connection *c = t->table.c;
+static int remove_target(const msg_connection *c, const msg_target *target, msg_err *err) {
   msg_settings settings;
   /* The current node's setting counts, because a script cannot configure another node. */
   int rc = msg_node_settings((c->current ? c->current : target->opened)->node, &settings, err);
   if (rc != MSG_OK)
     return rc;
-  const bool records = settings.record_deletes;
+  const msg_edit edit = {.id = target->row->id,
+                         .removes = true,
+                         .update.expect = target->expect,
+                         .records = settings.record_deletes};
   msg_settings_clear(&settings);
-  const msg_edit edit = {target->row->id, true, {.expect = target->expect}};
-  if (!target->row->uses_sets)
-    return msg_edit_add(&t->batch, target->opened->node, &target->call, &edit, records, err);
-  rc = msg_edit_flush(&t->batch, err);
-  return rc == MSG_OK ? msg_edit_now(target->opened->node, &target->call, &edit, records, err) : rc;
+  return msg_edit_write(target->opened->node, &target->call, &edit, target->row->scanned, false,
+                        err);
 }
 
 int msg_browse_remove(msg_browse_table *t, sqlite3_value *rowid, msg_err *err) {
   msg_target target;
   const int rc = msg_target_begin(t, rowid, "DELETE", &target, err);
-  return msg_target_end(t, &target, rc == MSG_OK ? remove_target(t, &target, err) : rc, err);
-}
-
-/* --- the end of the statement ---------------------------------------------------------------- */
-
-void msg_browse_flush(msg_browse_table *t) {
-  msg_err err = MSG_ERR_INIT;
-  const int rc = msg_edit_flush(&t->batch, &err);
-  if (rc != MSG_OK && t->failure.rc == MSG_OK)
-    msg_err_set(&t->failure, rc,
-                "an UPDATE or DELETE may not have written all its rows, so check them: %s",
-                err.text);
-}
-
-int msg_browse_sync(sqlite3_vtab *table) {
-  msg_err *failure = &((msg_browse_table *)table)->failure;
-  return failure->rc == MSG_OK ? SQLITE_OK : msg_vtab_error(table, failure);
-}
-
-int msg_browse_rollback_to(sqlite3_vtab *table, int level) {
-  if (level < 0)
-    ((msg_browse_table *)table)->failure.rc = MSG_OK;
-  return SQLITE_OK;
-}
-
-int msg_browse_rollback(sqlite3_vtab *table) {
-  return msg_browse_rollback_to(table, -1);
+  return msg_target_end(t, &target, rc == MSG_OK ? remove_target(t->table.c, &target, err) : rc);
 }

@@ -37,7 +37,6 @@ int msg_insert_send(msg_connection *c, const char *node, msg_options *o, int64_t
                     msg_err *err) {
   msg_opened *opened;
   msg_call call;
-  msg_oid id;
   int rc = msg_connection_find_node(c, node ? node : o->node, &opened, err);
   if (rc == MSG_OK)
     rc = msg_node_fill(opened->node, &o->m, o, err);
@@ -45,7 +44,7 @@ int msg_insert_send(msg_connection *c, const char *node, msg_options *o, int64_t
     rc = end_at(&o->m, delete_at_ms, err);
   if (rc == MSG_OK)
     rc = msg_connection_send_call(c, opened, &call, err);
-  return rc == MSG_OK ? msg_node_send(opened->node, &call, &o->m, &id, err) : rc;
+  return rc == MSG_OK ? msg_node_send(opened->node, &call, &o->m, NULL, err) : rc;
 }
 
 /* --- one column ---------------------------------------------------------------------------- */

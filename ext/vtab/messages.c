@@ -17,7 +17,6 @@ typedef struct messages_table {
   msg_browse_table browse;
   int visible;                 /* the number of leading columns that are not hidden */
   int order[MSG_COLUMN_COUNT]; /* the field or MSG_COLUMN_* at each declared position */
-  msg_postponed postponed;
 } messages_table;
 
 /* --- life ---------------------------------------------------------------------------------- */
@@ -96,14 +95,6 @@ static int messages_best_index(sqlite3_vtab *table, sqlite3_index_info *info) {
   return msg_plan_best(table, info, push, MSG_COLUMN_COUNT);
 }
 
-/* The cursor of an UPDATE stays open until its last row is written. */
-static int messages_close(sqlite3_vtab_cursor *cursor) {
-  messages_table *t = (messages_table *)cursor->pVtab;
-  if (t->browse.cursors == 1)
-    msg_postponed_clear(&t->postponed);
-  return msg_browse_close(cursor);
-}
-
 /* An UPDATE asks for all columns and says so of those it will not change: these stay unread. */
 static int messages_column(sqlite3_vtab_cursor *cursor, sqlite3_context *ctx, int position) {
   msg_browse *b = (msg_browse *)cursor;
@@ -154,7 +145,7 @@ static int write(sqlite3_vtab *table, int argc, sqlite3_value **argv, msg_err *e
   for (int i = 0; i < MSG_COLUMN_COUNT; i++)
     row[2 + ((messages_table *)table)->order[i]] = argv[2 + i];
   if (sqlite3_value_type(argv[0]) != SQLITE_NULL)
-    return msg_update_row(t, &((messages_table *)table)->postponed, row, err);
+    return msg_update_row(t, row, err);
   return insert(t, row + 2, err);
 }
 
@@ -164,14 +155,13 @@ static int messages_update(sqlite3_vtab *table, int argc, sqlite3_value **argv,
 }
 
 static const sqlite3_module MODULE = {
-    .iVersion = 2,
     .xCreate = messages_connect, /* the same as xConnect: eponymous */
     .xConnect = messages_connect,
     .xBestIndex = messages_best_index,
     .xDisconnect = msg_browse_disconnect,
     .xDestroy = msg_browse_disconnect,
     .xOpen = msg_browse_open,
-    .xClose = messages_close,
+    .xClose = msg_browse_close,
     .xFilter = msg_browse_filter,
     .xNext = msg_browse_next,
     .xEof = msg_browse_eof,
@@ -179,10 +169,7 @@ static const sqlite3_module MODULE = {
     .xRowid = msg_update_rowid,
     .xUpdate = messages_update,
     .xBegin = msg_table_begin,
-    .xSync = msg_browse_sync,
     .xCommit = msg_table_commit,
-    .xRollback = msg_browse_rollback,
-    .xRollbackTo = msg_browse_rollback_to,
     .xFindFunction = msg_search_find_function,
 };
 

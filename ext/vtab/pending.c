@@ -19,6 +19,8 @@ static const char *operation_of(const msg_record *record) {
                                       [MSG_SETTLE_FREE] = "free"};
   if (record->settles)
     return VERBS[record->how.verb];
+  if (record->is_edit || record->is_cancelled)
+    return record->is_edit && !record->edit.removes ? "update" : "delete";
   return record->message.exclusive ? "enqueue" : "send";
 }
 

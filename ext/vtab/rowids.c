@@ -15,9 +15,7 @@ int64_t msg_rowid_of(const msg_message *m, bool is_local) {
   msg_oid process = {{0}};
   memcpy(process.b + 4, b + 4, 5);
   int64_t offset = (int64_t)(msg_oid_hash(&process) % ((1U << 31) - (1U << 24)));
-  int64_t rowid = seconds << 31 | (offset + counter);
-  /* A DELETE goes by rowid. It must remove a waiting job before the members, or that would run. */
-  return m->wait_for ? -rowid : rowid;
+  return seconds << 31 | (offset + counter);
 }
 
 /* The slot that holds `number`, or the empty one where it belongs. */
@@ -94,9 +92,25 @@ int msg_rowids_narrow(const msg_rowids *l, const msg_term *wanted, bool is_local
   return MSG_OK;
 }
 
+static void free_scanned(msg_rowid *row) {
+  if (row->scanned)
+    msg_message_clear(row->scanned);
+  msg_free(row->scanned);
+}
+
+int msg_rowid_keep(msg_rowid *row, const msg_message *m) {
+  msg_message header = *m;
+  header.value = (msg_value){0};
+  free_scanned(row);
+  row->scanned = msg_alloc(sizeof header);
+  return row->scanned ? msg_message_copy(row->scanned, &header) : MSG_NOMEM;
+}
+
 void msg_rowids_clear(msg_rowids *l) {
-  for (size_t i = 0; i < l->cap; i++)
+  for (size_t i = 0; i < l->cap; i++) {
     msg_free(l->at[i].columns);
+    free_scanned(&l->at[i]);
+  }
   msg_free(l->at);
   *l = (msg_rowids){0};
 }

@@ -282,6 +282,10 @@ static int write_row(sqlite3_vtab *table, int argc, sqlite3_value **argv, msg_er
   rc = msg_table_call((msg_table *)table, NULL, MSG_CALL_WRITE, &o, &call, err);
   if (rc != MSG_OK)
     return rc;
+  if (o->channel && !sqlite3_get_autocommit(msg_connection_db(((msg_table *)table)->c)))
+    return msg_err_set(err, MSG_MISUSE,
+                       "on MongoDB, ROLLBACK could not undo a DELETE from msg_runs: run it outside "
+                       "a transaction");
   return call.session->ops->history.remove(call.session, &id, key + MSG_OID_HEX, err);
 }
 

@@ -180,10 +180,8 @@ static int read_changes(change *w, sqlite3_value **columns, msg_err *err) {
   return rc;
 }
 
-/* Marks and the jobs of sets need the whole message, and are written one by one. So is a change
- * that is going to fail, so that the statement ends at its row. */
-static int write_change(msg_browse_table *t, msg_postponed *postponed, msg_target *target,
-                        change *w, sqlite3_value *marks, msg_err *err) {
+static int write_change(msg_browse_table *t, msg_target *target, change *w, sqlite3_value *marks,
+                        msg_err *err) {
   const msg_rowid *row = target->row;
   const struct msg_browse_writes *writes = &t->writes;
   msg_update *u = &w->update;
@@ -191,26 +189,25 @@ static int write_change(msg_browse_table *t, msg_postponed *postponed, msg_targe
   const bool edits = needs_unclaimed || u->has_priority || u->has_ttl || u->makes_ready;
   if (!edits && !w->adds_marks)
     return MSG_OK;
-  /* A statement that has picked just this job fails if a worker has claimed it since the scan, or
-   * if somebody has changed its content. */
+  /* A statement that has picked just this job fails if the job has ended since the scan, if a
+   * worker has claimed it, or if somebody has changed its content. */
   const bool is_alone = writes->has_one_id && writes->asked == 1;
-  const bool may_fail = needs_unclaimed && (row->state == MSG_STATE_CLAIMED || is_alone);
-  u->reports_conflict = is_alone && u->content_fields;
-  if (needs_unclaimed && !may_fail)
+  if (needs_unclaimed && row->state != MSG_STATE_CLAIMED && !is_alone)
     u->expect.refused |= 1U << MSG_STATE_CLAIMED;
-  if (!w->adds_marks && !row->uses_sets && !(may_fail && writes->asked > 1))
-    return msg_edit_add(&t->batch, target->opened->node, &target->call,
-                        &(msg_edit){row->id, false, *u}, false, err);
-  int rc = msg_target_read(t, target, err);
-  if (rc == MSG_OK && u->ttl_ms > 0 && target->m.part_of)
-    rc = msg_dependency_refuse_lifetime(target->m.part_of, err);
-  if (rc == MSG_OK && w->adds_marks)
+  if (u->ttl_ms > 0 && row->scanned && row->scanned->part_of)
+    return msg_dependency_refuse_lifetime(row->scanned->part_of, err);
+  int rc = MSG_OK;
+  if (w->adds_marks && (rc = msg_target_read(target, err)) == MSG_OK)
     rc = msg_marks_add(w->c, target, marks, err);
-  return rc == MSG_OK && edits ? msg_revive_in_order(postponed, &t->rowids, target, *u, err) : rc;
+  if (rc != MSG_OK || !edits)
+    return rc;
+  const msg_edit edit = {.id = row->id, .update = *u};
+  return msg_edit_write(target->opened->node, &target->call, &edit, row->scanned,
+                        is_alone && row->columns->is_job, err);
 }
 
-static int change_target(msg_browse_table *t, msg_postponed *postponed, msg_target *target,
-                         sqlite3_value **columns, msg_err *err) {
+static int change_target(msg_browse_table *t, msg_target *target, sqlite3_value **columns,
+                         msg_err *err) {
   const msg_rowid *row = target->row;
   if (!row->columns)
     return msg_err_set(err, MSG_UNSUPPORTED,
@@ -225,20 +222,17 @@ static int change_target(msg_browse_table *t, msg_postponed *postponed, msg_targ
   msg_options_init(&w.options);
   int rc = read_changes(&w, columns, err);
   if (rc == MSG_OK)
-    rc = write_change(t, postponed, target, &w, columns[MSG_FIELD_PROCESSED_BY], err);
-  else if (w.update.content_fields) /* The old content of the earlier rows could not be restored. */
-    msg_edit_discard(&t->batch);
+    rc = write_change(t, target, &w, columns[MSG_FIELD_PROCESSED_BY], err);
   msg_options_clear(&w.options);
   return rc;
 }
 
-int msg_update_row(msg_browse_table *t, msg_postponed *postponed, sqlite3_value **argv,
-                   msg_err *err) {
+int msg_update_row(msg_browse_table *t, sqlite3_value **argv, msg_err *err) {
   msg_target target;
   if (sqlite3_value_int64(argv[0]) != sqlite3_value_int64(argv[1]))
     return refuse_change("rowid", err);
   int rc = msg_target_begin(t, argv[0], "UPDATE", &target, err);
   if (rc == MSG_OK)
-    rc = change_target(t, postponed, &target, argv + 2, err);
-  return msg_target_end(t, &target, rc, err);
+    rc = change_target(t, &target, argv + 2, err);
+  return msg_target_end(t, &target, rc);
 }

@@ -116,3 +116,7 @@ size_t msg_oid_place(const void *rows, size_t n, size_t size, const msg_oid *id)
   }
   return low;
 }
+
+int64_t msg_oid_seq(const msg_oid *id) {
+  return msg_oid_seconds(id) << 24 | (int64_t)(id->b[9] << 16 | id->b[10] << 8 | id->b[11]);
+}

@@ -3,6 +3,7 @@
 #include <string.h>
 
 #include "base/mem.h"
+#include "base/sort.h"
 
 void msg_filter_init(msg_filter *f) {
   *f = (msg_filter){.seq = {INT64_MIN, INT64_MAX}, .limit = -1};
@@ -136,4 +137,55 @@ bool msg_filter_match(const msg_filter *f, const msg_message *m) {
          in_range(&f->seq, m->seq) && (!f->part_of || in_texts(&f->part_of, 1, m->part_of)) &&
          (!f->wait_for || in_texts(&f->wait_for, 1, m->wait_for)) &&
          in_texts(f->topics, f->topic_count, m->topic);
+}
+
+/* --- order --------------------------------------------------------------------------------- */
+
+static int by_id(const void *left, const void *right) {
+  return msg_oid_cmp(&((const msg_message *)left)->id, &((const msg_message *)right)->id);
+}
+
+static int by_seq(const void *left, const void *right) {
+  const msg_message *a = left, *b = right;
+  return a->seq == b->seq ? msg_oid_cmp(&a->id, &b->id) : a->seq < b->seq ? -1 : 1;
+}
+
+static int by_timestamp(const void *left, const void *right) {
+  const msg_message *a = left, *b = right;
+  return a->timestamp_ms == b->timestamp_ms  ? by_seq(a, b)
+         : a->timestamp_ms < b->timestamp_ms ? -1
+                                             : 1;
+}
+
+static int by_deliver_at(const void *left, const void *right) {
+  const msg_message *a = left, *b = right;
+  return a->deliver_at_ms == b->deliver_at_ms  ? by_seq(a, b)
+         : a->deliver_at_ms < b->deliver_at_ms ? -1
+                                               : 1;
+}
+
+static int by_delivery(const void *left, const void *right) {
+  return msg_message_cmp(left, right);
+}
+
+static int (*const ORDERS[])(const void *, const void *) = {
+    [MSG_ORDER_ANY] = by_id,
+    [MSG_ORDER_ID] = by_id,
+    [MSG_ORDER_SEQ] = by_seq,
+    [MSG_ORDER_TIMESTAMP] = by_timestamp,
+    [MSG_ORDER_DELIVER_AT] = by_deliver_at,
+    [MSG_ORDER_DELIVERY] = by_delivery,
+};
+
+bool msg_filter_precedes(const msg_filter *f, const msg_message *a, const msg_message *b) {
+  return (f->descending ? ORDERS[f->order](b, a) : ORDERS[f->order](a, b)) < 0;
+}
+
+void msg_filter_sort(const msg_filter *f, msg_list *list) {
+  msg_sort(list->at, list->n, sizeof *list->at, ORDERS[f->order]);
+  for (size_t i = 0; f->descending && i < list->n / 2; i++) {
+    msg_message m = list->at[i];
+    list->at[i] = list->at[list->n - 1 - i];
+    list->at[list->n - 1 - i] = m;
+  }
 }

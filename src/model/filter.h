@@ -80,5 +80,8 @@ void msg_range_cut(msg_range *r, int64_t lo, int64_t hi);
 /** Does the filter admit m? Used by stores without an index for a term, and by tests.
  *  Not for limit/order. A message without topic matches no list of them. */
 bool msg_filter_match(const msg_filter *f, const msg_message *m);
+/** These apply the filter's order. Without one, messages are ordered by their ids. */
+bool msg_filter_precedes(const msg_filter *f, const msg_message *a, const msg_message *b);
+void msg_filter_sort(const msg_filter *f, msg_list *list);
 
 #endif

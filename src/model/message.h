@@ -69,9 +69,10 @@ typedef struct msg_message {
   int64_t since_ms, until_ms;  /* claim: start and lease end; 0 if none */
   char *progress;              /* From get: the JSON text that the claim has reported, or NULL. */
   char *signal, *sleep;        /* From get: one may name what it is snoozed for until deliver_at. */
-  bool was_lost;               /* From a claim: the previous attempt ended without a settlement. */
-  bool runs_alone;             /* From a claim that isolates: it may have killed its worker. */
-  int32_t owner_max_attempts;  /* To put a claimed job: the setting of its owner. */
+  bool is_unsent;  /* From a scan: the open transaction sends it, so no server has it yet. */
+  bool was_lost;   /* From a claim: the previous attempt ended without a settlement. */
+  bool runs_alone; /* From a claim that isolates: it may have killed its worker. */
+  int32_t owner_max_attempts; /* To put a claimed job: the setting of its owner. */
   /* To put: one that was sent before, elsewhere. Sender, times, who has seen it, attempts and a
    * dead letter's state stay, and its key is remembered, but finds nothing. */
   bool copied;

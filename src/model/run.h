@@ -24,6 +24,8 @@ enum msg_outcome {
 #define MSG_RUN_DROPPED     "dropped"
 #define MSG_RUN_REPLACED    "replaced"
 #define MSG_RUN_EXPIRED     "expired"
+/* This is followed by the id of the job that has the key. */
+#define MSG_RUN_DUPLICATE "duplicate of "
 /* A worker has reported a failure without a text. */
 #define MSG_RUN_UNKNOWN "unknown error"
 /* The reason of a dead letter whose last attempt was lost is this, followed by the cause. */

@@ -28,10 +28,10 @@ struct msg_admin_ops {
   int (*update)(msg_session *, const msg_actor *, const msg_oid *id, const msg_update *, msg_err *);
   /** Remove the message and free its key. Errors: MSG_NOTFOUND, which leaves the key taken. */
   int (*remove)(msg_session *, const msg_actor *, const msg_oid *id, msg_expect, msg_err *);
-  /** Does what `update` and `remove` do for each of the distinct messages, with few commands, and
-   *  skips those that are not found. Jobs of sets may be written out of order. After an error, any
-   *  of the edits may have been made. Only with MSG_CAP_SERVER and MSG_CAP_WHOLE. */
-  int (*edit_batch)(msg_session *, const msg_actor *, const msg_edit *, size_t n, msg_err *);
+  /** Refuses an edit that transaction.apply could not make for the message as it was scanned, whose
+   *  value may be left out. This asks the server only until the user's right is proved. Only with
+   *  MSG_CAP_SERVER. Errors: those of `update`; MSG_AUTH. */
+  int (*check_edit)(msg_session *, const msg_edit *, const msg_message *scanned, msg_err *);
   /** Remove everything of the topic(s) that is not claimed. */
   int (*purge)(msg_session *, const msg_actor *, const msg_pattern *, int64_t *count, msg_err *);
   /** Dead letters back to ready, attempts 0. */
@@ -68,5 +68,10 @@ int msg_find_by_id(msg_session *s, msg_filter filter, const msg_oid *id, msg_mes
  *  lifetime from then. This returns the time before which it must not expire, or 0. It reads the
  *  state, the delivery time, the ttl and the expiry that `m` has before the update. */
 int64_t msg_update_min_delete_at(const msg_update *u, const msg_message *m, int64_t now_ms);
+/** Returns the message as the update would leave it, except for states that depend on other jobs.
+ *  The result borrows from both arguments. */
+msg_message msg_update_result(const msg_update *u, const msg_message *m, int64_t now_ms);
+/** Tells whether the message meets the expectation of a server, if it is in this state. */
+bool msg_expect_is_met(msg_expect expect, const msg_message *m, enum msg_state state);
 
 #endif

@@ -8,6 +8,8 @@
  *   settle                                msg_history_outcome    msg_actor.policies
  *   a settlement in transaction.apply     msg_history_outcome    msg_settle_item.keep_ms
  *   admin.remove, admin.purge             cancelled              msg_actor.policies
+ *   a removal in transaction.apply        cancelled              msg_policies_load
+ *   a cancelled or dropped send           cancelled              msg_policies_load
  *   a put that replaces                   cancelled              msg_put.keep_ms
  *   flow.drop                             cancelled              its argument
  *   the end of a lease or of its process  lost, or dead          msg_policies_load

@@ -46,12 +46,17 @@ struct msg_transaction_ops {
    *
    *  A unit with a receipt is already committed on the host, and may be applied again. MSG_LOCKED
    *  then means that one of its receipts exists. An ack takes effect even if its lease has ended;
-   *  any other late settle is skipped. A list of several receipts needs MSG_CAP_WHOLE. */
+   *  any other late settle is skipped. A list of several receipts needs MSG_CAP_WHOLE.
+   *
+   *  An edit is skipped if its message is gone or no longer admits it. With a receipt, the edits
+   *  are made in parts before all other writes, and a repeated or late one changes nothing. Without
+   *  one, a store with MSG_CAP_WHOLE makes up to MSG_ATOMIC_EDITS_MAX of them in the transaction of
+   *  the other writes. In any other case they are made last, in parts, and a failure leaves some. */
   int (*apply)(msg_session *, const msg_actor *, msg_unit *, msg_err *);
   /** Take back what apply did or may have done, as far as nobody has acted on it since: messages
    *  that nobody has taken are removed, what was settled is ready again. Where the store is out of
    *  reach it goes on trying in the background. Bounded like apply. Changed records get their
-   *  previous bodies, but only while the store can be reached. */
+   *  previous bodies, but only while the store can be reached. Edits stay. */
   int (*undo)(msg_session *, const msg_actor *, msg_unit *, msg_err *);
   /** Release a claimed job that never reaches its worker, and refund its attempt. This returns at
    *  once, and goes on trying in the background while the store is out of reach. */
@@ -59,6 +64,8 @@ struct msg_transaction_ops {
   /** Would apply accept the unit now? Makes no message visible. An empty unit only probes the
    *  server. Errors: MSG_UNAVAILABLE; MSG_EXISTS if an id that the user gave is taken. */
   int (*check)(msg_session *, const msg_unit *, msg_err *);
+  /** Does what find_duplicate does for many sends, with few queries. It may reorder the list. */
+  int (*find_duplicates)(msg_session *, msg_put **items, size_t n, msg_err *);
   /** Reads what is durably recorded about the batches of a list of receipts. `out` has one element
    *  for each receipt. */
   int (*receipt)(msg_session *, const msg_receipt *asked, msg_receipt_state *out, msg_err *);

@@ -26,6 +26,9 @@ typedef struct msg_actor {
   const struct msg_policies *policies;
 } msg_actor;
 
+/* The sender could not read the policies, so the store reads them. */
+enum { MSG_KEEP_UNKNOWN = -1 };
+
 /* One message to put. The engine has filled every field except seq, state and claim. A job that
  * was claimed before it was stored has MSG_STATE_CLAIMED and its claim, and no key or group. */
 typedef struct msg_put {
@@ -34,11 +37,18 @@ typedef struct msg_put {
   msg_oid id;           /* out: the id in the store: of the first send, when the key was seen */
   bool existed;         /* out: key seen within its window: nothing was added */
   bool claimed;         /* out: a claimed job has made `keeps` add nothing; its lease may be over */
-  int64_t keep_ms;      /* With message->replaces: how long its topic keeps history, or 0. */
-  bool stays;           /* In transaction.undo: this send is not taken back. */
-  bool repeated; /* out, also of transaction.check: this process's failed send has stored it. */
-  bool resumes;  /* The store notes here that the key belongs to an unfinished send. */
-  bool has_jobs; /* The store notes here that it makes jobs for subscriptions from the message. */
+  /* With message->replaces, this says how long its topic keeps history. It may be 0, and on a
+   * server also MSG_KEEP_UNKNOWN. */
+  int64_t keep_ms;
+  /* The sender has been given the message's id. If a server drops the job as a duplicate, that id
+   * gets a cancelled run. */
+  bool reports_drop;
+  bool knows_key; /* The engine has asked for a duplicate, and set `existed` and `id` already. */
+  bool reuses_id; /* In transaction.check: an earlier edit removes the message that has this id. */
+  bool stays;     /* In transaction.undo: this send is not taken back. */
+  bool repeated;  /* out, also of transaction.check: this process's failed send has stored it. */
+  bool resumes;   /* The store notes here that the key belongs to an unfinished send. */
+  bool has_jobs;  /* The store notes here that it makes jobs for subscriptions from the message. */
   int64_t stamp_ms; /* Unless this is 0, the store has chosen to send the message at this time. */
 } msg_put;
 
@@ -173,38 +183,6 @@ typedef struct msg_signal {
   int64_t committed_ms;   /* When it entered the outbox by the local clock, or 0 if unknown. */
 } msg_signal;
 
-/* Steps, settlements, record changes, sends and signals that are written as one, in that order. */
-typedef struct msg_unit {
-  msg_step *steps;
-  size_t step_count;
-  struct msg_unit_settle {
-    msg_settle how;
-    msg_settle_item *items; /* every one with its token; "": of a claim that has none, to free */
-    size_t n;
-    const char *node;     /* who settled them */
-    int64_t max_attempts; /* that node's setting */
-    int64_t last_sent_ms; /* when the newest of the messages was sent, as the store has it */
-  } * settles;
-  size_t settle_count;
-  msg_change *changes; /* in order */
-  size_t change_count;
-  msg_put *puts; /* in order */
-  size_t put_count;
-  msg_signal *signals;
-  size_t signal_count;
-  const msg_receipt *receipt; /* NULL unless the unit comes from the outbox */
-  /* The caller can repeat the unit in parts. Apply then gives MSG_TOOBIG if the jobs of its events
-   * do not fit into one transaction, instead of making them afterwards. It also does not repeat
-   * an upload whose connection has failed. */
-  bool is_divisible;
-  bool reached;   /* out of a failed apply: something of it may be in the store all the same.
-                 * In an undo it says that the call has timed out. */
-  bool contended; /* A failed apply sets this if another writer has been in its way. */
-  /* Unless this is NULL, apply stores here the monotonic time up to which it counts as making
-   * progress. During an upload, that time lies ahead. */
-  _Atomic int64_t *progress_ms;
-} msg_unit;
-
 /* What an update or a removal expects of its message. The store tests this and writes in one step,
  * and treats a message that is anything else as not found. A zeroed one admits every message. */
 typedef struct msg_expect {
@@ -214,6 +192,7 @@ typedef struct msg_expect {
   bool is_job;
   msg_oid token;              /* Unless this is zero, a server expects the claim with this token. */
   msg_content_hashes content; /* A server expects these fields to be unchanged. */
+  int64_t sent_ms; /* Unless this is 0, it tells the message from a later one with the same id. */
 } msg_expect;
 
 enum {
@@ -241,9 +220,12 @@ typedef struct msg_update {
   /* The job gets these fields from the borrowed `content`. The caller has asked
    * msg_content_refusal about each of them. */
   unsigned content_fields;
-  msg_message *content;
+  const msg_message *content;
   msg_expect expect;
   bool reports_conflict; /* Other content than `expect` has is MSG_LOCKED instead of not found. */
+  /* A server stores this id with the change, and skips a message that has it already. If it is
+   * zero, admin.update chooses one. */
+  msg_oid mark;
 } msg_update;
 
 /* An update or a removal of one message. A removal uses only the expectation of `update`. */
@@ -251,7 +233,51 @@ typedef struct msg_edit {
   msg_oid id;
   bool removes;
   msg_update update;
+  bool records; /* A removed job gets a cancelled run if its topic keeps history. */
+  bool
+      uses_sets; /* The job has part_of or wait_for, so the edit keeps its place among the others. */
 } msg_edit;
+
+/* A server can make this many edits in one transaction with the other writes of their unit. */
+enum { MSG_ATOMIC_EDITS_MAX = 1000 };
+
+/* Steps, settlements, record changes, sends and signals that are written as one, in that order.
+ * Only transaction.apply takes edits and cancelled sends. */
+typedef struct msg_unit {
+  msg_step *steps;
+  size_t step_count;
+  struct msg_unit_settle {
+    msg_settle how;
+    msg_settle_item *items; /* every one with its token; "": of a claim that has none, to free */
+    size_t n;
+    const char *node;     /* who settled them */
+    int64_t max_attempts; /* that node's setting */
+    int64_t last_sent_ms; /* when the newest of the messages was sent, as the store has it */
+  } * settles;
+  size_t settle_count;
+  msg_change *changes; /* in order */
+  size_t change_count;
+  msg_put *puts; /* in order */
+  size_t put_count;
+  msg_signal *signals;
+  size_t signal_count;
+  msg_edit *edits; /* These are in order, and name distinct messages. */
+  size_t edit_count;
+  /* The host's transaction has sent these jobs and removed them again, so only their runs remain. */
+  const msg_message **cancelled;
+  size_t cancelled_count;
+  const msg_receipt *receipt; /* NULL unless the unit comes from the outbox */
+  /* The caller can repeat the unit in parts. Apply then gives MSG_TOOBIG if the jobs of its events
+   * do not fit into one transaction, instead of making them afterwards. It also does not repeat
+   * an upload whose connection has failed. */
+  bool is_divisible;
+  bool reached;   /* out of a failed apply: something of it may be in the store all the same.
+                 * In an undo it says that the call has timed out. */
+  bool contended; /* A failed apply sets this if another writer has been in its way. */
+  /* Unless this is NULL, apply stores here the monotonic time up to which it counts as making
+   * progress. During an upload, that time lies ahead. */
+  _Atomic int64_t *progress_ms;
+} msg_unit;
 
 /* Counts of one topic or one queue.
  * depth = everything that waits: ready + delayed + claimed + blocked. */

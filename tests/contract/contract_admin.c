@@ -268,11 +268,14 @@ static void an_edit_tells_claimed_jobs_from_others(void **state) {
 }
 
 /* A store without batches shows what the same edits do one by one. */
-static void edit_all(contract *k, const msg_edit *edits, size_t n) {
+static void edit_all(contract *k, msg_edit *edits, size_t n) {
   const struct msg_admin_ops *ops = &k->s->ops->admin;
   msg_actor actor = contract_actor(k, "operator");
-  if (msg_store_has(k->s->store, MSG_CAP_SERVER) && msg_store_has(k->s->store, MSG_CAP_WHOLE)) {
-    assert_int_equal(ops->edit_batch(k->s, &actor, edits, n, &k->err), MSG_OK);
+  if (msg_store_has(k->s->store, MSG_CAP_SERVER)) {
+    for (size_t i = 0; i < n; i++)
+      edits[i].update.mark = msg_oid_new();
+    msg_unit unit = {.edits = edits, .edit_count = n};
+    assert_int_equal(k->s->ops->transaction.apply(k->s, &actor, &unit, &k->err), MSG_OK);
     return;
   }
   for (const msg_edit *e = edits; e < edits + n; e++) {

@@ -196,9 +196,11 @@ PASS(update, admin.update,
 PASS(remove, admin.remove,
      (msg_session * s, const msg_actor *a, const msg_oid *id, msg_expect expect, msg_err *err), a,
      id, expect, err)
-PASS(edit_batch, admin.edit_batch,
-     (msg_session * s, const msg_actor *a, const msg_edit *edits, size_t n, msg_err *err), a, edits,
-     n, err)
+PASS(check_edit, admin.check_edit,
+     (msg_session * s, const msg_edit *edit, const msg_message *scanned, msg_err *err), edit,
+     scanned, err)
+PASS(find_duplicates, transaction.find_duplicates,
+     (msg_session * s, msg_put **items, size_t n, msg_err *err), items, n, err)
 PASS(purge, admin.purge,
      (msg_session * s, const msg_actor *a, const msg_pattern *p, int64_t *count, msg_err *err), a,
      p, count, err)
@@ -446,7 +448,8 @@ static const struct msg_session_ops SESSION_OPS = {
     .admin.find = pass_find,
     .admin.update = pass_update,
     .admin.remove = pass_remove,
-    .admin.edit_batch = pass_edit_batch,
+    .admin.check_edit = pass_check_edit,
+    .transaction.find_duplicates = pass_find_duplicates,
     .admin.purge = pass_purge,
     .admin.redrive = pass_redrive,
     .admin.topics = pass_topics,

@@ -114,11 +114,12 @@ static int64_t count_unstored(const msg_admission *a, size_t index) {
   for (size_t i = 0; a->call->buffered && i < channel->txn->buffer.n; i++) {
     const msg_write *w = channel->txn->buffer.at[i];
     const char *other = w->record.message.topic;
-    if (w->store != channel->store || !other || strcmp(other, topic) != 0)
+    if (w->store != channel->store || w->is_obsolete || !other || strcmp(other, topic) != 0)
       continue;
-    if (!w->record.settles)
-      n++;
-    else if (w->record.how.verb == MSG_SETTLE_ACK || w->record.how.verb == MSG_SETTLE_REJECT)
+    if (msg_record_kind(&w->record) == MSG_RECORD_SEND)
+      n += msg_oid_is_zero(&w->duplicate_of);
+    else if (msg_record_ends_job(&w->record) ||
+             (w->record.edit.removes && w->scanned->state != MSG_STATE_DEAD))
       n--;
   }
   return n;

@@ -75,9 +75,13 @@ bool msg_policies_offline(const msg_node *node, const msg_call *call) {
   return call->buffered && (call->offline || msg_health_get(node->store) != MSG_HEALTH_UP);
 }
 
+static bool is_stale(const msg_policy_cache *cache) {
+  return cache->generation != msg_records_generation || msg_clock_mono_ms() >= cache->due_ms;
+}
+
 int msg_policies_acquire(msg_node *node, const msg_call *call, msg_policies **out, msg_err *err) {
   msg_policy_cache *cache = node->policies;
-  bool stale = cache->generation != msg_records_generation || msg_clock_mono_ms() >= cache->due_ms;
+  const bool stale = is_stale(cache);
   int rc = stale && !msg_policies_offline(node, call) ? refresh(node, call, err) : MSG_OK;
   if (!stale && !node->has_policies)
     node->has_policies = true;
@@ -90,6 +94,25 @@ int msg_policies_acquire(msg_node *node, const msg_call *call, msg_policies **ou
     (*out)->refs++;
   msg_mutex_unlock(cache->mtx);
   return MSG_OK;
+}
+
+int msg_policies_require(msg_node *node, const msg_call *call, msg_policies **out, msg_err *err) {
+  const int rc = msg_policies_acquire(node, call, out, err);
+  if (rc != MSG_OK || !call->channel || !is_stale(node->policies))
+    return rc;
+  msg_policies_release(*out);
+  *out = NULL;
+  const int loaded = msg_policies_load(call->session, out, err);
+  return loaded == MSG_AUTH ? MSG_OK : loaded;
+}
+
+int64_t msg_policies_current_keep_ms(msg_node *node, const char *topic) {
+  if (is_stale(node->policies))
+    return MSG_KEEP_UNKNOWN;
+  msg_mutex_lock(node->policies->mtx);
+  const int64_t keep_ms = msg_policies_keep_ms(node->policies->set, topic);
+  msg_mutex_unlock(node->policies->mtx);
+  return keep_ms;
 }
 
 bool msg_policies_known_to_keep(msg_node *node) {

@@ -31,6 +31,10 @@ void msg_policy_cache_release(msg_policy_cache *cache);
 /** Get the node's policies for a call that is about to write. Release *out afterwards. A buffered
  *  call gets the last known set if the server is unreachable or the node is offline. */
 int msg_policies_acquire(msg_node *node, const msg_call *call, msg_policies **out, msg_err *err);
+/** Does the same for a removal, but fails rather than return outdated policies. */
+int msg_policies_require(msg_node *node, const msg_call *call, msg_policies **out, msg_err *err);
+/** Returns the topic's keep_ms, or MSG_KEEP_UNKNOWN if the copy is outdated. This reads nothing. */
+int64_t msg_policies_current_keep_ms(msg_node *node, const char *topic);
 /** Whether the last known policies keep history for any topic. This reads nothing. */
 bool msg_policies_known_to_keep(msg_node *node);
 /** Get the policies that decide whether a unit's settlements are recorded. If no history was kept

@@ -31,6 +31,7 @@ static const struct rule {
     [MSG_BARRIER_REDELIVERY] = {BUSY | NO_TABLE, WAIT, MSG_RELAY_PROGRESS},
     [MSG_BARRIER_JOB] = {BUSY | ABORTED, ASK_RECEIPTS, MSG_RELAY_PROGRESS},
     [MSG_BARRIER_SETTLEMENTS] = {BUSY | ABORTED, ASK_RECEIPTS, MSG_RELAY_PROGRESS},
+    [MSG_BARRIER_EDITS] = {ABORTED, SCAN, MSG_RELAY_PROGRESS},
     [MSG_BARRIER_CLAIMS] = {NO_LOAD, SCAN, MSG_RELAY_PROGRESS},
     [MSG_BARRIER_MEMBERS] = {NO_LOAD, ASK_STORE, MSG_RELAY_PROGRESS},
     [MSG_BARRIER_OWN_ROWS] = {NO_LOAD, SCAN, MSG_RELAY_BRIEFLY},
@@ -53,13 +54,15 @@ static bool names_job(const msg_channel *channel, const msg_barrier *barrier, co
 static bool names_row(const msg_channel *channel, const msg_barrier *barrier,
                       const msg_outbox_row *row) {
   const bool settles = msg_record_settles(row->body, row->size);
+  const bool edits = msg_record_is_edit(row->body, row->size);
   msg_oid id;
   switch (barrier->kind) {
-  case MSG_BARRIER_SETTLEMENTS: return settles;
+  case MSG_BARRIER_SETTLEMENTS: return settles || edits;
+  case MSG_BARRIER_EDITS: return edits;
   case MSG_BARRIER_JOB:
     return msg_record_id(row->body, row->size, &id) && names_job(channel, barrier, &id);
   case MSG_BARRIER_CLAIMS:
-    return (settles ? msg_record_id : msg_record_step_id)(row->body, row->size, &id) &&
+    return (settles || edits ? msg_record_id : msg_record_step_id)(row->body, row->size, &id) &&
            names_job(channel, barrier, &id);
   default: return true; /* The scan selects the rows of the other kinds by their serials. */
   }
@@ -88,6 +91,7 @@ static enum finding scan(const msg_channel *channel, const msg_barrier *barrier,
       found = REFUSED_STEP;
   const uint64_t last_serial = kind == MSG_BARRIER_OWN_ROWS  ? f->last_serial
                                : kind == MSG_BARRIER_MEMBERS ? b->member_serial
+                               : kind == MSG_BARRIER_EDITS   ? b->complex_serial
                                                              : b->last_serial;
   for (const msg_entry *e = b->waiting.first; found < enough && e && e->serial <= last_serial;
        e = e->next)

@@ -19,17 +19,20 @@ enum msg_barrier_kind {
   /* A claim of a job that has run before follows every row, because one may acknowledge the job.
    * The result is MSG_NOTFOUND if no file has an outbox table. */
   MSG_BARRIER_REDELIVERY,
-  /* The call follows the send and the settlements of `job`. An acknowledgement always takes effect,
+  /* The call follows the send, the edits and the settlements of `job`. An acknowledgement always takes effect,
    * so the result is MSG_NOTFOUND if one remains in the outbox after a brief wait. */
   MSG_BARRIER_JOB,
-  /* The call follows the settlements of all jobs. */
+  /* The call follows the settlements and edits of all jobs. */
   MSG_BARRIER_SETTLEMENTS,
+  /* A send with a key or an id follows all edits, because a removal may free either. */
+  MSG_BARRIER_EDITS,
 
   /* The following kinds see only the rows that this process has committed or loaded already. */
 
-  /* The call follows the settlements, steps and signals of the jobs in `items`, and of those that
-   * the open transaction has settled. The server still shows such a claim, which could otherwise be
-   * settled twice, or be resumed on another machine without its steps. */
+  /* The call follows the settlements, edits, steps and signals of the jobs in `items`, and of those
+   * that the open transaction has settled. The server still shows such a claim, which could
+   * otherwise be settled twice or after its cancellation, or be resumed on another machine without
+   * its steps. */
   MSG_BARRIER_CLAIMS,
   /* If one of `items` is a member of a set, the call follows the sends that add to any set. The
    * job's handler may have sent them, and the set must not finish without them. If such a send

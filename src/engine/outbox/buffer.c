@@ -30,7 +30,7 @@ static msg_write **bucket_of(const msg_buffer *b, const msg_write *w, int index)
   if (step->name)
     return index == MSG_BY_KEY ? step_bucket(b, &step->id, step->name) : NULL;
   if (index == MSG_BY_ID)
-    return w->discard_file || c->kind ? NULL : id_bucket(b, &m->id);
+    return w->discard_file || w->changed || c->kind ? NULL : id_bucket(b, &m->id);
   if (c->kind)
     return key_bucket(b, c->kind, c->name);
   return m->key ? key_bucket(b, m->topic, m->key) : NULL;
@@ -67,10 +67,17 @@ static bool grow(msg_buffer *b) {
   return true;
 }
 
+static void clear_write(msg_write *w) {
+  msg_record_clear(&w->record);
+  if (w->scanned)
+    msg_message_clear(w->scanned);
+  msg_free(w->scanned);
+}
+
 int msg_buffer_add(msg_buffer *buffer, msg_write *write, msg_err *err) {
   msg_write *copy = buffer->n < buffer->cap || grow(buffer) ? msg_alloc(sizeof *copy) : NULL;
   if (!copy) {
-    msg_record_clear(&write->record);
+    clear_write(write);
     return msg_err_nomem(err);
   }
   *copy = *write;
@@ -81,22 +88,68 @@ int msg_buffer_add(msg_buffer *buffer, msg_write *write, msg_err *err) {
   return MSG_OK;
 }
 
-const msg_write *msg_buffer_find_id(const msg_buffer *buffer, const msg_store *store,
-                                    const msg_oid *id, bool settles) {
-  const msg_write *w = buffer->cap ? *id_bucket(buffer, id) : NULL;
-  while (w && (w->store != store || w->record.settles != settles || w->is_obsolete ||
-               msg_oid_cmp(&w->record.message.id, id) != 0))
+static void swap_record(msg_buffer *buffer, msg_write *w, msg_record *other) {
+  const msg_record own = w->record;
+  w->record = *other;
+  *other = own;
+  buffer->bytes -= w->size;
+  w->size = msg_record_encode(&w->record, NULL);
+  buffer->bytes += w->size;
+}
+
+int msg_buffer_change(msg_buffer *buffer, msg_write *write, msg_record *record, msg_err *err) {
+  msg_write undo = {.channel = write->channel, .is_obsolete = true, .changed = write};
+  if ((record && !(undo.previous = msg_alloc(sizeof *record))) ||
+      msg_buffer_add(buffer, &undo, err) != MSG_OK) {
+    if (record)
+      msg_record_clear(record);
+    msg_free(undo.previous);
+    return msg_err_nomem(err);
+  }
+  if (record) {
+    *undo.previous = *record;
+    swap_record(buffer, write, undo.previous);
+  }
+  write->is_obsolete = !record;
+  return MSG_OK;
+}
+
+/* Returns the first write in the chain from `w` on that counts and concerns the message. */
+static msg_write *next_with_id(msg_write *w, const msg_store *store, const msg_oid *id) {
+  while (w && (w->store != store || w->is_obsolete || msg_oid_cmp(&w->record.message.id, id) != 0))
     w = w->chain[MSG_BY_ID];
   return w;
 }
 
-const msg_write *msg_buffer_find_key(const msg_buffer *buffer, const msg_store *store,
-                                     const msg_message *m) {
-  if (!m->key || !buffer->cap)
+msg_write *msg_buffer_find_id(const msg_buffer *buffer, const msg_store *store, const msg_oid *id,
+                              bool settles) {
+  msg_write *w = next_with_id(buffer->cap ? *id_bucket(buffer, id) : NULL, store, id);
+  while (w && (settles ? !w->record.settles : msg_record_kind(&w->record) != MSG_RECORD_SEND))
+    w = next_with_id(w->chain[MSG_BY_ID], store, id);
+  return w;
+}
+
+msg_write *msg_buffer_find_unapplied(const msg_buffer *buffer, const msg_store *store,
+                                     const msg_oid *id, enum msg_record_kind kind) {
+  msg_write *w = next_with_id(buffer->cap ? *id_bucket(buffer, id) : NULL, store, id);
+  while (w && (w->applied || msg_record_kind(&w->record) != kind))
+    w = next_with_id(w->chain[MSG_BY_ID], store, id);
+  return w;
+}
+
+bool msg_buffer_removes(const msg_buffer *buffer, const msg_store *store, const msg_oid *id) {
+  const msg_write *w = msg_buffer_find_unapplied(buffer, store, id, MSG_RECORD_EDIT);
+  return w && w->record.edit.removes;
+}
+
+msg_write *msg_buffer_find_key(const msg_buffer *buffer, const msg_store *store,
+                               const msg_message *m, const msg_write *before) {
+  if (!m->key || !m->topic || !buffer->cap)
     return NULL;
-  const msg_write *w = *key_bucket(buffer, m->topic, m->key);
-  while (w && (w->store != store || w->record.step.name || !equals(w->record.message.key, m->key) ||
-               !equals(w->record.message.topic, m->topic)))
+  msg_write *w = before ? before->chain[MSG_BY_KEY] : *key_bucket(buffer, m->topic, m->key);
+  while (w &&
+         (w->store != store || w->is_obsolete || msg_record_kind(&w->record) != MSG_RECORD_SEND ||
+          !equals(w->record.message.key, m->key) || !equals(w->record.message.topic, m->topic)))
     w = w->chain[MSG_BY_KEY];
   return w;
 }
@@ -127,8 +180,15 @@ void msg_buffer_truncate(msg_buffer *buffer, size_t n) {
       if (bucket)
         *bucket = w->chain[index];
     }
+    if (w->changed)
+      w->changed->is_obsolete = false;
+    if (w->changed && w->previous) {
+      swap_record(buffer, w->changed, w->previous);
+      msg_record_clear(w->previous);
+      msg_free(w->previous);
+    }
     buffer->bytes -= w->size;
-    msg_record_clear(&w->record);
+    clear_write(w);
     msg_free(w);
   }
   if (n == 0) {

@@ -109,10 +109,11 @@ const msg_message *msg_channel_find_message(const msg_list *sorted, const msg_oi
 
 /** Buffers the unit, which takes effect when the transaction commits. */
 int msg_channel_write(msg_channel *channel, const msg_actor *actor, msg_unit *unit, msg_err *err);
-/** Does what the store's find_duplicate does, and counts the sends of the open transaction and of
- *  the outbox too. In a transaction, it finds only the former while the store is out of reach. */
-int msg_channel_find_duplicate(msg_channel *channel, const msg_call *call, msg_put *put,
-                               msg_err *err);
+/** Completes a call that has buffered writes from index `first` on and has the result `rc`. It
+ *  enlists the transaction, and a failed call leaves none of its writes. */
+int msg_txn_end_call(msg_txn *txn, size_t first, int rc, msg_err *err);
+/** Returns MSG_TOOBIG, with this remedy, if the buffered writes do not fit into the outbox. */
+int msg_channel_check_room(msg_channel *channel, int64_t limit, const char *remedy, msg_err *err);
 /** Appends a record change to the buffer of a transaction that is enlisted already. */
 int msg_channel_buffer_change(msg_channel *channel, const msg_change *c, msg_err *err);
 /** Removes an entry of the outbox when the transaction commits. */
@@ -130,6 +131,18 @@ void msg_channel_undo_claims(msg_channel *channel, const msg_list *claimed);
 /** Removes the claimed jobs, from index `from` on, whose ack was waiting in the outbox. */
 int msg_channel_drop_acked(msg_channel *channel, const msg_call *call, msg_list *claimed,
                            size_t from, msg_err *err);
+
+/* ---- duplicates.c ---- */
+
+/** Sets `existed` and `id` if an earlier send of the open transaction makes `put` a duplicate. */
+bool msg_channel_find_buffered_duplicate(const msg_channel *channel, msg_put *put);
+/** Does what the store's find_duplicate does, and counts the writes of the open transaction and of
+ *  the outbox too. In a transaction, it finds only the former while the store is out of reach.
+ *  `knows_key` is set if the store has answered. */
+int msg_channel_find_duplicate(msg_channel *channel, const msg_call *call, msg_put *put,
+                               msg_err *err);
+/** Finds out which of the transaction's sends are duplicates. It asks only once for each. */
+int msg_channel_resolve_keys(msg_channel *channel, const msg_call *call, msg_err *err);
 
 /* ---- steps.c ---- */
 

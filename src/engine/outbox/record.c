@@ -16,7 +16,9 @@ enum {
   WAIT_FOR_TAG = 101,
   STEP_TAG = 110,
   STEP_ID_TAG = 111,
-  SIGNAL_TAG = 120
+  SIGNAL_TAG = 120,
+  EDIT_TAG = 140,
+  CANCELLED_TAG = 171
 };
 
 enum type { FLAG, NUMBER, BYTES, TEXT, PAYLOAD, RECIPIENTS };
@@ -33,6 +35,7 @@ static const struct field {
 } FIELDS[] = {
     FIELD(SETTLES_TAG, FLAG, settles),
     FIELD(SIGNAL_TAG, FLAG, step.is_signal),
+    FIELD(EDIT_TAG, FLAG, is_edit),
     FIELD(ID_TAG, BYTES, message.id),
     FIELD(3, TEXT, message.topic),
     FIELD(4, TEXT, message.msg),
@@ -106,8 +109,41 @@ static const struct field {
     FIELD(121, TEXT, how.signal),
     FIELD(122, TEXT, how.sleep),
     FIELD(130, FLAG, is_grouped_event),
+    FIELD(141, FLAG, edit.removes),
+    FIELD(142, FLAG, edit.records),
+    FIELD(143, FLAG, edit.uses_sets),
+    FIELD(144, BYTES, edit.update.mark),
+    FIELD(145, FLAG, edit.update.has_priority),
+    FIELD(146, NUMBER, edit.update.priority),
+    FIELD(147, FLAG, edit.update.has_deliver_at),
+    FIELD(148, NUMBER, edit.update.deliver_at_ms),
+    FIELD(149, FLAG, edit.update.has_ttl),
+    FIELD(150, NUMBER, edit.update.ttl_ms),
+    FIELD(151, FLAG, edit.update.makes_ready),
+    FIELD(152, FLAG, edit.update.keeps_alive),
+    FIELD(153, NUMBER, edit.update.content_fields),
+    FIELD(160, NUMBER, edit.update.expect.refused),
+    FIELD(161, FLAG, edit.update.expect.is_job),
+    FIELD(162, BYTES, edit.update.expect.token),
+    FIELD(163, NUMBER, edit.update.expect.sent_ms),
+    FIELD(164, NUMBER, edit.update.expect.content.topic),
+    FIELD(165, NUMBER, edit.update.expect.content.value),
+    FIELD(166, NUMBER, edit.update.expect.content.map),
+    FIELD(170, FLAG, reports_drop),
+    FIELD(CANCELLED_TAG, FLAG, is_cancelled),
 };
 #define FIELDS_END (FIELDS + sizeof FIELDS / sizeof FIELDS[0])
+
+/* The stored edits have these sets of fields as numbers, and hashes from msg_value_hash. */
+_Static_assert(MSG_FIELD_TOPIC == 1 && MSG_FIELD_VALUE == 2 && MSG_FIELD_MAP == 4,
+               "content_fields is stored");
+
+msg_edit msg_record_edit(const msg_record *record) {
+  msg_edit edit = record->edit;
+  edit.id = record->message.id;
+  edit.update.content = &record->message;
+  return edit;
+}
 
 void msg_record_clear(msg_record *record) {
   msg_message_clear(&record->message);
@@ -224,6 +260,8 @@ static bool is_complete(const msg_record *record) {
   if (m->token[MSG_OID_HEX] || !is_value(&m->value) || !is_value(&record->result) ||
       (unsigned)m->state >= MSG_STATE_COUNT)
     return false;
+  if (record->is_edit)
+    return m->topic && !record->settles && !record->change.kind && !record->step.name;
   if (record->step.name)
     return !record->step.token[MSG_OID_HEX] && is_value(&record->step.result) && !record->settles &&
            !record->change.kind && (m->topic || !record->step.is_signal);
@@ -310,6 +348,10 @@ bool msg_record_settles(const void *body, size_t size) {
   return size > 1 && bytes[0] == FORMAT_VERSION && bytes[1] == SETTLES_TAG;
 }
 
+bool msg_record_is_edit(const void *body, size_t size) {
+  return size > 1 && ((const uint8_t *)body)[1] == EDIT_TAG; /* This flag is the first field. */
+}
+
 bool msg_record_part_of(const void *body, size_t size, char set[MSG_KEY_MAX + 1]) {
   uint32_t length;
   const uint8_t *name = find_field(body, size, PART_OF_TAG, &length);
@@ -321,7 +363,8 @@ bool msg_record_part_of(const void *body, size_t size, char set[MSG_KEY_MAX + 1]
 }
 
 bool msg_record_is_plain(const void *body, size_t size) {
-  static const int TAGS[] = {KIND_TAG, PART_OF_TAG, WAIT_FOR_TAG, STEP_TAG};
+  static const int TAGS[] = {KIND_TAG, PART_OF_TAG, WAIT_FOR_TAG,
+                             STEP_TAG, EDIT_TAG,    CANCELLED_TAG};
   uint32_t length;
   for (size_t i = 0; i < sizeof TAGS / sizeof *TAGS; i++)
     if (find_field(body, size, TAGS[i], &length))
@@ -357,6 +400,19 @@ static bool settles_alike(const struct msg_unit_settle *s, const msg_record *r) 
 int msg_unit_builder_add(msg_unit_builder *builder, const msg_record *record, msg_err *err) {
   msg_unit *u = &builder->unit;
   const msg_message *m = &record->message;
+  if (record->is_edit) {
+    if (msg_grow(&u->edits, &builder->edit_cap, u->edit_count + 1, sizeof *u->edits) != MSG_OK)
+      return msg_err_nomem(err);
+    u->edits[u->edit_count++] = msg_record_edit(record);
+    return MSG_OK;
+  }
+  if (record->is_cancelled) {
+    if (msg_grow(&u->cancelled, &builder->cancelled_cap, u->cancelled_count + 1,
+                 sizeof(const msg_message *)) != MSG_OK)
+      return msg_err_nomem(err);
+    u->cancelled[u->cancelled_count++] = m;
+    return MSG_OK;
+  }
   if (msg_record_kind(record) == MSG_RECORD_SIGNAL) {
     if (msg_grow(&u->signals, &builder->signal_cap, u->signal_count + 1, sizeof *u->signals) !=
         MSG_OK)
@@ -383,7 +439,8 @@ int msg_unit_builder_add(msg_unit_builder *builder, const msg_record *record, ms
     u->puts[u->put_count++] = (msg_put){.message = m,
                                         .key_until_ms = record->key_until_ms,
                                         .id = m->id,
-                                        .keep_ms = record->keep_ms};
+                                        .keep_ms = record->keep_ms,
+                                        .reports_drop = record->reports_drop};
     return MSG_OK;
   }
   if (u->settle_count == 0 || !settles_alike(&u->settles[u->settle_count - 1], record)) {
@@ -417,6 +474,8 @@ void msg_unit_builder_clear(msg_unit_builder *builder) {
   msg_free(builder->unit.signals);
   msg_free(builder->unit.changes);
   msg_free(builder->unit.puts);
+  msg_free(builder->unit.edits);
+  msg_free(builder->unit.cancelled);
   *builder = (msg_unit_builder){0};
 }
 

@@ -9,16 +9,23 @@
 #define MSG_BATCH_RECORDS 1000
 #define MSG_BATCH_BYTES   ((size_t)4 * 1024 * 1024)
 
-/* A send, a settled claim, a step, a signal or a change of a named record. It owns its texts. */
+/* A send, a settled claim, a step, a signal, an edit or a change of a named record. It owns its
+ * texts. */
 typedef struct msg_record {
   bool settles;
   /* A settle uses the claim's id, topic, token and timestamp_ms. Its owner is the settling node.
    * A signal uses its job's topic, recipients and `exclusive`, which tell where the job is.
-   * If the store may drop the job's send as a duplicate, it also uses key, keeps and timestamp. */
+   * If the store may drop the job's send as a duplicate, it also uses key, keeps and timestamp.
+   * An edit uses the id and the topic, and keeps its new content here. */
   msg_message message;
   int64_t key_until_ms; /* of a send */
   /* The stored format marks an event that has a group. */
   bool is_grouped_event;
+  bool reports_drop; /* See msg_put. */
+  bool is_cancelled; /* The transaction has removed this job again, so only its run is stored. */
+  bool is_edit;
+  msg_edit edit;        /* This lacks the id and the content, which msg_record_edit adds. */
+  bool is_checked;      /* COMMIT fails unless the edit can be made. This is not stored. */
   msg_settle how;       /* of a settle */
   int64_t max_attempts; /* the setting of the settling node */
   msg_change change;    /* Its kind is NULL in the other records. `previous` is not stored. */
@@ -38,12 +45,16 @@ enum msg_record_kind {
   MSG_RECORD_SETTLE,
   MSG_RECORD_WAIT, /* This is a snooze that names a signal or a sleep. */
   MSG_RECORD_CHANGE,
+  MSG_RECORD_EDIT,
   MSG_RECORD_SEND,
   MSG_RECORD_SIGNAL,
+  MSG_RECORD_CANCELLED,
   MSG_RECORD_KINDS
 };
 
 static inline enum msg_record_kind msg_record_kind(const msg_record *record) {
+  if (record->is_edit || record->is_cancelled)
+    return record->is_edit ? MSG_RECORD_EDIT : MSG_RECORD_CANCELLED;
   if (record->step.name)
     return record->step.is_signal ? MSG_RECORD_SIGNAL : MSG_RECORD_STEP;
   if (record->how.signal || record->how.sleep)
@@ -59,17 +70,21 @@ static inline bool msg_record_ends_job(const msg_record *record) {
          (record->how.verb == MSG_SETTLE_ACK || record->how.verb == MSG_SETTLE_REJECT);
 }
 
+/** Returns the edit of a record, from which it borrows. */
+msg_edit msg_record_edit(const msg_record *record);
+
 void msg_record_clear(msg_record *record);
 /** Writes the stored form to `out` and returns its size. With `out` NULL it only measures. */
 size_t msg_record_encode(const msg_record *record, void *out);
 /** Errors: MSG_UNSUPPORTED for a newer format; MSG_CORRUPT; MSG_NOMEM. *out is empty after one. */
 int msg_record_decode(const void *body, size_t size, msg_record *out, msg_err *err);
-/** Reads only the id of a stored send or settlement. Returns false if the record has none. */
+/** Reads only the id of a stored send, settlement or edit. Returns false if the record has none. */
 bool msg_record_id(const void *body, size_t size, msg_oid *id);
 /** Reads only the job's id of a stored step or signal. Returns false for any other record. */
 bool msg_record_step_id(const void *body, size_t size, msg_oid *id);
-/** Tells whether a stored record is a settlement. */
+/** Tells whether a stored record is a settlement, or an edit. */
 bool msg_record_settles(const void *body, size_t size);
+bool msg_record_is_edit(const void *body, size_t size);
 /** Reads only the set that a stored send adds to. Returns false if the record is no member. */
 bool msg_record_part_of(const void *body, size_t size, char set[MSG_KEY_MAX + 1]);
 /** Tells whether a stored record is a settlement, or a send without a set. */
@@ -90,7 +105,7 @@ void msg_batch_topics_add(msg_batch_topics *topics, const msg_settings *settings
 /* Collects records into a unit for the store. The unit borrows from them. Start with zeroes. */
 typedef struct msg_unit_builder {
   msg_unit unit;
-  size_t put_cap, change_cap, settle_cap, item_cap, step_cap, signal_cap;
+  size_t put_cap, change_cap, settle_cap, item_cap, step_cap, signal_cap, edit_cap, cancelled_cap;
 } msg_unit_builder;
 
 int msg_unit_builder_add(msg_unit_builder *builder, const msg_record *record, msg_err *err);

@@ -156,7 +156,9 @@ static void gather_locked(const msg_relay *r, const msg_entry *entry, delivery *
                   topics.n == MSG_BATCH_TOPICS || row->created_ms - ahead_ms >= keys_until_ms ||
                   d->batches >= msg_retry_most_parts(&r->retry);
       bool mixes = d->writers > 1 || msg_oid_cmp(&row->writer, &receipt->writer) != 0;
-      if (single || (full && !joins_sends(d, &last->row, row)) ||
+      /* The store makes a unit's edits first, and each of its messages can have only one. */
+      if (single || msg_record_is_edit(row->body, row->size) ||
+          (full && !joins_sends(d, &last->row, row)) ||
           (mixes && !(may_mix && is_plain_transaction(entry))) || !(receipt = receipt_for(d, row)))
         return;
       receipt->last = row->batch;
@@ -252,8 +254,11 @@ static int deliver(msg_relay *r, msg_session *session, delivery *d, bool left, m
   return receipt->retry ? MSG_OK : apply(r, session, d, 0, err);
 }
 
-/* This process's nodes must find the broadcasts at once, whichever relay has delivered them. */
+/* This process's nodes must see the broadcasts and edits at once, whichever relay has delivered
+ * them. */
 static void announce_broadcasts(const msg_relay *r, const delivery *d) {
+  if (d->n > 0 && d->records->is_edit)
+    msg_deliver_doubt(r->store);
   for (size_t i = 0; i < d->n; i++) {
     msg_put put = {.message = &d->records[i].message};
     if (msg_record_kind(&d->records[i]) == MSG_RECORD_SEND && put.message->topic &&

@@ -9,8 +9,7 @@
 
 #define LEASE_EXTENSION_MS 5000
 
-/* Completes a call that has buffered writes from index `first` on. A failed call leaves none. */
-static int end_call(msg_txn *txn, size_t first, int rc, msg_err *err) {
+int msg_txn_end_call(msg_txn *txn, size_t first, int rc, msg_err *err) {
   if (rc == MSG_OK && txn->buffer.n > first)
     rc = txn->enlist(txn->arg, first, err);
   if (rc != MSG_OK)
@@ -27,7 +26,7 @@ static size_t backlog_bytes(const msg_channel *channel) {
   return bytes;
 }
 
-static int check_room(msg_channel *channel, int64_t limit, msg_err *err) {
+int msg_channel_check_room(msg_channel *channel, int64_t limit, const char *remedy, msg_err *err) {
   size_t own = channel->txn->buffer.bytes;
   if (!channel->settings.outbox || !channel->files ||
       own + backlog_bytes(channel) <= (uint64_t)limit)
@@ -40,47 +39,30 @@ static int check_room(msg_channel *channel, int64_t limit, msg_err *err) {
     return MSG_OK;
   msg_err_set(err, MSG_TOOBIG,
               "the outbox is full: %zu bytes wait for delivery, this transaction adds %zu, "
-              "and outbox_max_bytes is %lld: send less at once, wait for msg_flush(), "
+              "and outbox_max_bytes is %lld: %s, wait for msg_flush(), "
               "delete from msg_pending, or raise the setting",
-              waiting, own, (long long)limit);
+              waiting, own, (long long)limit, remedy);
   if (err) /* Only a single write that exceeds the limit can never succeed. */
     err->retry = channel->txn->buffer.n > 1 || own <= (uint64_t)limit;
   return MSG_TOOBIG;
 }
 
-/* Judges `put` by the open transaction's earlier sends. The store judges it by all others. */
-static void find_buffered(const msg_channel *channel, msg_put *put) {
-  const msg_message *m = put->message;
-  const msg_write *same_key = msg_buffer_find_key(&channel->txn->buffer, channel->store, m);
-  put->existed =
-      same_key && !m->copied && !m->replaces && (!m->keeps || same_key->record.message.keeps);
-  put->id = put->existed ? same_key->record.message.id : m->id;
-}
-
-int msg_channel_find_duplicate(msg_channel *channel, const msg_call *call, msg_put *put,
-                               msg_err *err) {
-  find_buffered(channel, put);
-  if (put->existed || msg_channel_offline(channel))
-    return MSG_OK;
-  int rc = msg_barrier_wait(channel, call, (msg_barrier){.kind = MSG_BARRIER_ALL}, err);
-  if (rc == MSG_OK)
-    rc = channel->session->ops->find_duplicate(channel->session, put, err);
-  return rc == MSG_UNAVAILABLE && call->buffered ? MSG_OK : rc; /* The send would succeed too. */
-}
-
+/* A send that the store will probably drop is buffered too, so that its delivery decides. */
 static int buffer_puts(msg_channel *channel, msg_put *puts, size_t n, msg_err *err) {
   msg_buffer *buffer = &channel->txn->buffer;
   int rc = MSG_OK;
   for (size_t i = 0; rc == MSG_OK && i < n; i++) {
     const msg_message *m = puts[i].message;
-    find_buffered(channel, &puts[i]);
-    if (puts[i].existed)
+    if (msg_channel_find_buffered_duplicate(channel, &puts[i]))
       continue;
     msg_write w = {.record.key_until_ms = puts[i].key_until_ms,
                    .record.is_grouped_event = msg_message_is_grouped_event(m),
                    .record.keep_ms = m->replaces ? puts[i].keep_ms : 0,
+                   .record.reports_drop = puts[i].reports_drop,
                    .channel = channel,
                    .store = channel->store,
+                   .knows_key = puts[i].knows_key,
+                   .duplicate_of = puts[i].existed ? puts[i].id : (msg_oid){{0}},
                    .repeats_id = msg_buffer_find_id(buffer, channel->store, &m->id, false) != NULL};
     rc = msg_message_copy(&w.record.message, m) == MSG_OK ? msg_buffer_add(buffer, &w, err)
                                                           : msg_err_nomem(err);
@@ -131,7 +113,7 @@ int msg_channel_discard(msg_channel *channel, int64_t file, int64_t seq, int64_t
     w.discard_file = w.discard_file->next;
   if (!w.discard_file)
     return MSG_NOTFOUND;
-  return end_call(channel->txn, first, msg_buffer_add(&channel->txn->buffer, &w, err), err);
+  return msg_txn_end_call(channel->txn, first, msg_buffer_add(&channel->txn->buffer, &w, err), err);
 }
 
 /* --- claims in the store ------------------------------------------------------------------- */
@@ -157,8 +139,11 @@ static const msg_message *find_claim(const msg_list *claims, const msg_settle_it
 
 /* --- settles ------------------------------------------------------------------------------- */
 
+/* Tells whether the open transaction has ended the claim, by a settlement or with its job. */
 static bool is_settled(const msg_channel *channel, const msg_oid *id) {
-  return msg_buffer_find_id(&channel->txn->buffer, channel->store, id, true) != NULL;
+  const msg_buffer *buffer = &channel->txn->buffer;
+  return msg_buffer_find_id(buffer, channel->store, id, true) ||
+         msg_buffer_removes(buffer, channel->store, id);
 }
 
 /* An extension has to protect the transaction that is still running, so it is never buffered. */
@@ -285,8 +270,9 @@ int msg_channel_write(msg_channel *channel, const msg_actor *actor, msg_unit *un
     rc = buffer_signal(channel, &unit->signals[i], err);
   /* A full outbox must not keep an operator from pausing a topic, or a worker from settling. */
   if (rc == MSG_OK && unit->put_count + unit->signal_count > 0)
-    rc = check_room(channel, actor->settings->outbox_max_bytes, err);
-  return end_call(channel->txn, first, rc, err);
+    rc = msg_channel_check_room(channel, actor->settings->outbox_max_bytes, "send less at once",
+                                err);
+  return msg_txn_end_call(channel->txn, first, rc, err);
 }
 
 static int lease_ended(const msg_oid *id, msg_err *err) {

@@ -4,7 +4,8 @@
 
 #include "base/mem.h"
 #include "engine/dispatch/handoff.h"
-#include "engine/outbox/channel.h"
+#include "engine/outbox/barrier.h"
+#include "engine/outbox/overlay.h"
 #include "model/unknown_task.h"
 
 /* No watch reports the end of a job, so a wait polls after a tenth of the time that it has lasted.
@@ -61,7 +62,9 @@ static msg_run run_so_far(const msg_message *job) {
 typedef struct search {
   const msg_oid *id;
   msg_job_status *out;
-  bool found;   /* This can be true without a state: the job is done, and keeps no history. */
+  bool found;     /* This can be true without a state: the job is done, and keeps no history. */
+  bool is_edited; /* The outbox has an edit of the job, whose result only the store can tell. */
+  const msg_call *call;
   bool durable; /* The store is asked only for what a failover cannot undo. */
   msg_err *err;
 } search;
@@ -78,6 +81,10 @@ static int note_unstored(void *arg, const msg_message *job) {
 static int note_record(search *s, const msg_record *record) {
   if (record->change.kind || record->step.name || msg_oid_cmp(&record->message.id, s->id) != 0)
     return MSG_OK;
+  if (record->is_edit || record->is_cancelled) {
+    s->is_edited = true;
+    return MSG_OK;
+  }
   if (!record->settles)
     return note_unstored(s, &record->message);
   if (record->how.verb != MSG_SETTLE_ACK)
@@ -96,6 +103,37 @@ static int note_entry(void *arg, const msg_pending *entry) {
   return note_record(arg, entry->record);
 }
 
+/* Gives the job the status of its cancelled run, if its topic keeps history. */
+static int note_cancelled(msg_session *session, const msg_message *job, const char *error,
+                          int64_t finished_ms, search *s) {
+  msg_policies *policies = NULL;
+  int rc = msg_policies_load(session, &policies, s->err);
+  bool keeps = msg_policies_keep_ms(policies, job->topic) > 0;
+  msg_policies_release(policies);
+  if (!keeps)
+    return rc;
+  msg_run run = run_so_far(job);
+  run.error = error;
+  run.finished_ms = finished_ms;
+  return set_status(s->out, msg_outcome_name(MSG_OUTCOME_CANCELLED), &run, s->err);
+}
+
+static int look_at_own_removal(msg_channel *channel, search *s) {
+  const msg_buffer *buffer = &channel->txn->buffer;
+  const msg_write *w =
+      msg_buffer_find_unapplied(buffer, channel->store, s->id, MSG_RECORD_CANCELLED);
+  if (!w && msg_buffer_removes(buffer, channel->store, s->id))
+    w = msg_buffer_find_unapplied(buffer, channel->store, s->id, MSG_RECORD_EDIT);
+  if (!w)
+    return MSG_OK;
+  const msg_message *job = w->scanned ? w->scanned : &w->record.message;
+  const bool has_run = job->exclusive && (w->record.is_cancelled || w->record.edit.records);
+  const int rc =
+      has_run ? note_cancelled(channel->session, job, NULL, msg_clock_now_ms(), s) : MSG_OK;
+  s->found = s->out->final = true;
+  return rc;
+}
+
 static int look_at_channel(msg_channel *channel, search *s) {
   const msg_buffer *buffer = &channel->txn->buffer;
   const msg_write *own = msg_buffer_find_id(buffer, channel->store, s->id, false);
@@ -103,9 +141,14 @@ static int look_at_channel(msg_channel *channel, search *s) {
     own = msg_buffer_find_id(buffer, channel->store, s->id, true);
   int rc = own ? note_record(s, &own->record) : MSG_OK;
   s->out->final = s->found && own && own->record.settles;
+  if (rc == MSG_OK && !s->found)
+    rc = look_at_own_removal(channel, s);
   if (rc != MSG_OK || s->found || !channel->settings.outbox)
     return rc;
-  return msg_channel_pending(channel, note_entry, s, s->err);
+  rc = msg_channel_pending(channel, note_entry, s, s->err);
+  if (rc != MSG_OK || s->found || !s->is_edited)
+    return rc;
+  return msg_barrier_wait(channel, s->call, (msg_barrier){.kind = MSG_BARRIER_ALL}, s->err);
 }
 
 /* --- in the store -------------------------------------------------------------------------- */
@@ -146,32 +189,31 @@ static int look_at_runs(msg_use *u, msg_session *session, const msg_message *job
   return rc == MSG_NOTFOUND ? MSG_OK : rc;
 }
 
-/* A job whose lifetime has ended looks as it will after the sweep. */
-static int note_expired(msg_session *session, const msg_message *job, search *s) {
-  msg_policies *policies = NULL;
-  int rc = msg_policies_load(session, &policies, s->err);
-  bool keeps = msg_policies_keep_ms(policies, job->topic) > 0;
-  msg_policies_release(policies);
-  if (!keeps)
-    return rc;
-  msg_run run = run_so_far(job);
-  run.error = MSG_RUN_EXPIRED;
-  run.finished_ms = job->delete_at_ms;
-  return set_status(s->out, msg_outcome_name(MSG_OUTCOME_CANCELLED), &run, s->err);
+static int read_job(msg_use *u, msg_session *session, const search *s, msg_message *job) {
+  if (!s->call->channel)
+    return MSG_STORE(u, session, get, s->id, job, s->err);
+  msg_filter filter;
+  msg_filter_init(&filter);
+  filter.bare = true;
+  filter.durable = s->durable;
+  filter.unused = MSG_FIELDS_PAYLOAD;
+  msg_node_count(u->node, MSG_STAT_STORE_CALLS, 1);
+  return msg_overlay_get(s->call, filter, s->id, job, s->err);
 }
 
 static int look_at_store(msg_use *u, msg_session *session, bool durable, search *s) {
   msg_message job = MSG_MESSAGE_INIT;
   msg_job_status_clear(s->out);
   s->durable = durable;
-  int rc = msg_use_get_state(u, session, s->id, durable, &job, s->err);
+  int rc = read_job(u, session, s, &job);
   if (rc != MSG_OK && rc != MSG_NOTFOUND)
     return rc;
   bool live = false;
   if (rc == MSG_NOTFOUND || !job.exclusive || job.state == MSG_STATE_PROCESSED) {
     rc = look_at_runs(u, session, NULL, s);
   } else if (job.state == MSG_STATE_EXPIRED) {
-    rc = note_expired(session, &job, s);
+    /* A job whose lifetime has ended looks as it will after the sweep. */
+    rc = note_cancelled(session, &job, MSG_RUN_EXPIRED, job.delete_at_ms, s);
   } else {
     const msg_run run = run_so_far(&job);
     live = true;
@@ -226,7 +268,7 @@ static int look_at_replica_set(msg_use *u, msg_session *session, search *s) {
 static int look(msg_use *u, const msg_call *call, search *s) {
   msg_store *store = u->node->store;
   msg_job_status_clear(s->out);
-  s->found = false;
+  s->found = s->is_edited = false;
   int rc = msg_handoff_find(u->node, s->id, note_unstored, s);
   if (rc == MSG_OK && !s->found && call->channel)
     rc = look_at_channel(call->channel, s);
@@ -250,7 +292,9 @@ static int look_until_final(const msg_wait *w, search *s) {
     if (!may_change || left_ms <= 0 || msg_health_forbids_wait(w->call->session))
       return rc;
     if (w->call->blind ||
-        (channel && msg_buffer_find_id(&channel->txn->buffer, channel->store, s->id, false)))
+        (channel && (msg_buffer_find_id(&channel->txn->buffer, channel->store, s->id, false) ||
+                     msg_buffer_find_unapplied(&channel->txn->buffer, channel->store, s->id,
+                                               MSG_RECORD_EDIT))))
       return msg_wait_blind(w->verb, w->topic, s->err);
     int64_t pause_ms = PAUSE_MIN_MS + (now_ms - w->begin_ms) / PAUSE_SHARE;
     pause_ms = pause_ms < PAUSE_MAX_MS ? pause_ms : PAUSE_MAX_MS;
@@ -272,7 +316,7 @@ int msg_node_job_status(msg_node *node, msg_call *call, const msg_oid *id, int64
   msg_oid_hex(id, hex);
   rc = msg_wait_begin(&wait, &u, call, "msg_status", hex, timeout_ms, err);
   if (rc == MSG_OK)
-    rc = look_until_final(&wait, &(search){.id = id, .out = out, .err = err});
+    rc = look_until_final(&wait, &(search){.id = id, .call = call, .out = out, .err = err});
   msg_use_end(&u);
   return rc;
 }

@@ -5,7 +5,9 @@
 #include "base/mem.h"
 #include "engine/flow/admission.h"
 #include "engine/outbox/barrier.h"
+#include "engine/outbox/edits.h"
 #include "engine/outbox/holds.h"
+#include "engine/write/edit.h"
 #include "engine/write/route.h"
 #include "engine/write/take_back.h"
 #include "store/hold.h"
@@ -15,8 +17,13 @@ typedef struct plan {
   msg_channel *channel; /* of those that wrote, the one with the strictest settings */
   size_t count, bytes;  /* of the writes that have not been sent directly yet */
   bool ordered;         /* A write must not overtake the outbox. */
-  bool follows_own_rows, given_ids, settles;
-  bool needs_server;       /* A claim or an id has to be confirmed. */
+  bool follows_own_rows, given_ids, keys, settles;
+  size_t edits;
+  bool sends, adds_members, removes, checks_edits;
+  /* The transaction does nothing but this edit. That is atomic by itself, and only the server can
+   * tell whether it meets another client's. */
+  const msg_record *lone_edit;
+  bool needs_server;       /* A claim, a job or an id has to be confirmed. */
   bool offline;            /* Every writing node is offline, and no write needs the server. */
   bool is_in_outage;       /* The server has not answered, so the commit does not wait for it. */
   msg_channel_file *file;  /* where the writes are recorded */
@@ -33,8 +40,18 @@ static int build_unit(const msg_channel *channel, size_t from, bool applied, msg
   const msg_buffer *buffer = &channel->txn->buffer;
   int rc = MSG_OK;
   for (size_t i = from; rc == MSG_OK && i < buffer->n; i++)
-    if (belongs(buffer->at[i], channel->store, applied))
+    if (belongs(buffer->at[i], channel->store, applied) && !buffer->at[i]->record.is_edit)
       rc = msg_unit_builder_add(out, &buffer->at[i]->record, err);
+  return rc;
+}
+
+static int add_edits(const msg_channel *channel, msg_unit_builder *out, msg_err *err) {
+  msg_write **edits;
+  size_t n;
+  int rc = msg_channel_order_edits(channel, &edits, &n, err);
+  for (size_t i = 0; rc == MSG_OK && i < n; i++)
+    rc = msg_unit_builder_add(out, &edits[i]->record, err);
+  msg_free(edits);
   return rc;
 }
 
@@ -70,13 +87,16 @@ static int apply(msg_channel *channel, msg_err *err) {
   msg_unit *unit = &builder.unit;
   msg_use use;
   int rc = build_unit(channel, 0, false, &builder, err);
-  if (rc != MSG_OK || (rc = msg_channel_check_steps(channel, unit, err)) != MSG_OK ||
+  if (rc != MSG_OK || (rc = add_edits(channel, &builder, err)) != MSG_OK ||
+      (rc = msg_channel_check_steps(channel, unit, err)) != MSG_OK ||
       (rc = msg_use_begin(&use, channel->node, err)) != MSG_OK)
     goto done;
   rc = MSG_STORE(&use, channel->session, transaction.apply, &use.actor, unit, err);
   msg_use_end(&use);
   if (rc == MSG_OK)
     msg_deliver_put(channel->store, unit);
+  if (unit->edit_count > 0)
+    msg_deliver_doubt(channel->store);
   if (rc == MSG_OK || unit->reached)
     mark_applied(channel, 0, true);
   /* A server without transactions also keeps a part of what it refuses, but leaves no doubt. */
@@ -94,6 +114,14 @@ static bool ends_job(const msg_txn *txn) {
   return false;
 }
 
+static bool has_removed(const msg_channel *channel) {
+  const msg_buffer *buffer = &channel->txn->buffer;
+  for (size_t i = 0; i < buffer->n; i++)
+    if (belongs(buffer->at[i], channel->store, true) && buffer->at[i]->record.edit.removes)
+      return true;
+  return false;
+}
+
 /* Takes back the queue's applied writes from index `from` on. */
 static int undo(msg_channel *channel, size_t from, msg_err *err) {
   const msg_txn *txn = channel->txn;
@@ -103,6 +131,8 @@ static int undo(msg_channel *channel, size_t from, msg_err *err) {
   int rc = build_unit(channel, from, true, &builder, err);
   if (rc != MSG_OK || (rc = msg_use_begin(&use, channel->node, err)) != MSG_OK)
     goto done;
+  if (has_removed(channel)) /* The sends may be all that is left of the removed jobs. */
+    unit->put_count = 0;
   /* The store undoes each run of items with the same token by one set of writes. */
   for (size_t i = 0; i < unit->settle_count; i++)
     qsort(unit->settles[i].items, unit->settles[i].n, sizeof(msg_settle_item), compare_tokens);
@@ -132,9 +162,20 @@ static int send_directly(const plan *p, msg_err *err) {
     rc = msg_barrier_wait(p->channel, NULL, (msg_barrier){.kind = MSG_BARRIER_ALL}, err);
   else if (rc == MSG_OK && p->follows_own_rows)
     rc = msg_barrier_wait(p->channel, NULL, (msg_barrier){.kind = MSG_BARRIER_OWN_ROWS}, err);
-  if (rc == MSG_OK)
-    rc = apply(p->channel, err);
-  if (rc == MSG_LOCKED)
+  if (rc == MSG_OK && (p->keys || p->given_ids))
+    rc = msg_barrier_wait(p->channel, NULL, (msg_barrier){.kind = MSG_BARRIER_EDITS}, err);
+  if (rc == MSG_OK && p->settles && p->channel->settings.outbox) {
+    msg_channel_refresh(p->channel, MSG_REFRESH_ADDED, NULL);
+    rc = msg_barrier_wait(p->channel, NULL, (msg_barrier){.kind = MSG_BARRIER_CLAIMS}, err);
+  }
+  if (rc == MSG_OK && p->lone_edit) {
+    if ((rc = msg_edit_commit(p->channel, p->lone_edit, err)) == MSG_OK)
+      mark_applied(p->channel, 0, true);
+    return rc; /* Nothing was written on MSG_BUSY, so the host may retry the commit. */
+  }
+  if (rc == MSG_OK && p->checks_edits)
+    rc = msg_channel_check_edits(p->channel, err);
+  if (rc == MSG_OK && (rc = apply(p->channel, err)) == MSG_LOCKED)
     rc = retry_lapsed(p->channel, err);
   return rc == MSG_BUSY ? MSG_UNAVAILABLE : rc; /* On BUSY the host would retry the commit. */
 }
@@ -146,6 +187,8 @@ static bool endings_stand(msg_txn *txn, const msg_store *failed) {
   bool ends = false, ends_elsewhere = false, sends_in_doubt = false;
   for (size_t i = 0; i < txn->buffer.n; i++) {
     const msg_write *w = txn->buffer.at[i];
+    if (w->is_obsolete)
+      continue;
     if (!w->record.settles && !w->applied)
       return false;
     if (!w->record.settles) {
@@ -160,10 +203,28 @@ static bool endings_stand(msg_txn *txn, const msg_store *failed) {
   return ends && !has_changes(txn);
 }
 
+/* A failure between the removals and the sends would lose the jobs that a transaction moves. */
+static int check_direct_removals(const plan *plans, size_t n, msg_err *err) {
+  for (const plan *p = plans; p < plans + n; p++) {
+    const bool is_atomic =
+        msg_store_has(p->channel->store, MSG_CAP_WHOLE) && p->edits <= MSG_ATOMIC_EDITS_MAX;
+    for (const plan *other = plans; p->removes && !p->recorded && other < plans + n; other++)
+      if (other->sends && (other != p || !is_atomic))
+        return msg_err_set(err, MSG_UNSUPPORTED,
+                           "commit: without an outbox, a transaction can remove and send only on "
+                           "one queue of a replica set, with at most %d edits: open a database "
+                           "file and leave the setting outbox on, or commit the sends first",
+                           MSG_ATOMIC_EDITS_MAX);
+  }
+  return MSG_OK;
+}
+
 /* Queues with settlements go last, so that another queue's failure finds no job ended. */
 static int send_unrecorded(msg_txn *txn, const plan *plans, size_t n, msg_err *err) {
   const msg_store *failed = NULL;
-  int rc = MSG_OK;
+  int rc = check_direct_removals(plans, n, err);
+  if (rc != MSG_OK)
+    return rc;
   for (size_t turn = 0; !failed && turn < 2 * n; turn++) {
     const plan *p = &plans[turn % n];
     if (!p->recorded && p->settles == (turn >= n) && (rc = send_directly(p, err)) != MSG_OK)
@@ -207,10 +268,19 @@ static int make_plans(const msg_buffer *buffer, plan *plans, size_t *n, msg_err 
                            msg_route_follows_own_rows(&w->record.message);
     p->settles = p->settles || w->record.settles;
     p->given_ids = p->given_ids || w->record.message.id_given;
-    p->needs_server |= w->record.settles || w->record.message.id_given ||
+    const bool sends = msg_record_kind(&w->record) == MSG_RECORD_SEND;
+    p->sends |= sends;
+    p->keys |= sends && w->record.message.key;
+    p->adds_members |= sends && w->record.message.part_of;
+    p->edits += w->record.is_edit;
+    p->removes |= w->record.edit.removes;
+    p->checks_edits |= w->record.is_checked;
+    p->lone_edit = w->record.is_edit ? &w->record : NULL;
+    p->needs_server |= w->record.settles || w->record.is_checked || w->record.message.id_given ||
                        msg_record_kind(&w->record) == MSG_RECORD_STEP;
     if (!msg_record_ends_hold(&w->record)) /* A discard also has to work during an outage. */
-      p->offline = p->offline && settings->offline && !w->record.change.kind && !w->needs_check;
+      p->offline = p->offline && settings->offline && !w->record.change.kind && !w->needs_check &&
+                   !w->record.is_checked;
   }
   return MSG_OK;
 }
@@ -239,6 +309,9 @@ static int check(const plan *p, msg_err *err) {
     return rc;
   msg_node_count(channel->node, MSG_STAT_STORE_CALLS, 1);
   rc = build_unit(channel, 0, false, &builder, err);
+  for (size_t i = 0; p->removes && i < builder.unit.put_count; i++)
+    builder.unit.puts[i].reuses_id =
+        msg_buffer_removes(&channel->txn->buffer, channel->store, &builder.unit.puts[i].id);
   if (rc == MSG_OK)
     rc = channel->session->ops->transaction.check(channel->session, &builder.unit, err);
   /* A statement's read of a claim may outlast write_timeout_ms, so that the driver can repeat it
@@ -248,6 +321,8 @@ static int check(const plan *p, msg_err *err) {
     rc = msg_channel_check_steps(channel, &builder.unit, err);
   if (rc == MSG_OK)
     rc = msg_channel_check_leases(channel, builder.unit.settles, builder.unit.settle_count, err);
+  if (rc == MSG_OK && p->checks_edits)
+    rc = msg_channel_check_edits(channel, err);
   channel->session->checks_commit = false;
   if (rc == MSG_OK)
     skip_repeated(&channel->txn->buffer, &builder.unit);
@@ -258,13 +333,23 @@ static int check(const plan *p, msg_err *err) {
   return rc;
 }
 
-/* Turns to direct sending if `rc` says that the host does not let us use the table. */
-static int fall_back(plan *p, int rc, const msg_err *err) {
+/* Turns to direct sending if `rc` says that the host does not let us use the table, and there are
+ * no rows that the writes must be atomic with. */
+static int fall_back(plan *p, int rc, msg_err *err) {
   p->channel->fallback.rc = MSG_OK;
   if (p->offline || p->file->added.first ||
       (rc != MSG_AUTH && rc != MSG_READONLY && rc != MSG_BUSY))
     return rc;
   p->channel->fallback = *err;
+  if (has_changes(p->channel->txn))
+    return rc == MSG_BUSY
+               ? rc
+               : msg_err_set(
+                     err, rc,
+                     "commit: the changes of the file and of the queue can only commit together "
+                     "through the table msg_store_outbox: allow that table, or accept the risk "
+                     "with the setting outbox: false (%.200s)",
+                     p->channel->fallback.text);
   if (p->table)
     p->channel->txn->ops->close(p->table);
   p->table = NULL;
@@ -272,10 +357,10 @@ static int fall_back(plan *p, int rc, const msg_err *err) {
 }
 
 /* Locks the file, loads what was committed to it before, and then checks the writes against it. */
-static int begin_recording(plan *p, msg_err *err) {
+static int begin_recording(plan *p, bool edits, msg_err *err) {
   msg_outbox_file file;
   bool large = p->count > MSG_BATCH_RECORDS || (p->count > 1 && p->bytes > MSG_BATCH_BYTES);
-  int rc = msg_route_outbox_file(p->channel, p->offline || large, &file, err);
+  int rc = msg_route_outbox_file(p->channel, p->offline || large || edits, &file, err);
   if (rc != MSG_OK)
     return rc == MSG_NOTFOUND ? MSG_OK : rc;
   rc = msg_channel_attach(p->channel, &file, &p->file, err);
@@ -298,46 +383,80 @@ static int begin_recording(plan *p, msg_err *err) {
 
 /* --- recording ----------------------------------------------------------------------------- */
 
+/* The batch that a commit is filling. With a count of 0, the next record begins a new one. */
+typedef struct batch {
+  msg_outbox_row row;
+  size_t count, bytes;
+  msg_batch_topics topics;
+} batch;
+
+static int add_row(const plan *p, batch *open, const msg_record *record, size_t size,
+                   msg_err *err) {
+  msg_backlog *b = msg_relay_backlog(p->file->relay);
+  if (open->count == 0 || open->count >= MSG_BATCH_RECORDS || open->bytes >= MSG_BATCH_BYTES ||
+      open->topics.n == MSG_BATCH_TOPICS) {
+    open->row.batch = msg_backlog_next_batch(b);
+    open->count = open->bytes = open->topics.n = 0;
+  }
+  /* Sends become visible together, whatever their topics. Edits have their own transactions. */
+  if (msg_record_kind(record) != MSG_RECORD_SEND && !record->is_edit)
+    msg_batch_topics_add(&open->topics, &p->channel->settings, record);
+  open->count++;
+  open->bytes += size;
+  open->row.size = size;
+  msg_entry *entry = msg_entry_new(&open->row);
+  if (!entry)
+    return msg_err_nomem(err);
+  msg_record_encode(record, entry->body);
+  const int rc = b->ops->insert(p->table, &entry->row, err);
+  if (rc != MSG_OK) {
+    msg_free(entry);
+    return rc;
+  }
+  msg_entries_push(&p->file->added, entry);
+  if (!p->file->first_batch)
+    p->file->first_batch = open->row.batch;
+  return MSG_OK;
+}
+
+/* The relay writes the holds of a transaction's members with the receipt of its first batch. That
+ * must precede the edits, which could finish a set, so a row that changes nothing goes first. */
+static int add_edit_rows(const plan *p, batch *open, msg_err *err) {
+  const msg_record nothing = {.change = {.kind = MSG_HOLD_KIND, .name = "none"}};
+  msg_write **edits;
+  size_t n;
+  int rc = msg_channel_order_edits(p->channel, &edits, &n, err);
+  if (rc == MSG_OK && n > 0 && p->adds_members)
+    rc = add_row(p, open, &nothing, msg_record_encode(&nothing, NULL), err);
+  open->count = 0;
+  for (size_t i = 0; rc == MSG_OK && i < n; i++)
+    rc = add_row(p, open, &edits[i]->record, msg_record_encode(&edits[i]->record, NULL), err);
+  msg_free(edits);
+  return rc;
+}
+
 static int record(const plan *p, msg_err *err) {
   msg_txn *txn = p->channel->txn;
   msg_backlog *b = msg_relay_backlog(p->file->relay);
-  msg_outbox_row row = {.writer = b->writer, .created_ms = msg_clock_now_ms()};
+  batch open = {.row = {.writer = b->writer, .created_ms = msg_clock_now_ms()}};
   txn->recorded = true;
-  p->file->awaited = !p->is_in_outage && (!p->offline || !p->channel->settings.offline);
+  /* A claim after the commit must not get a job that it has removed. */
+  p->file->awaited =
+      !p->is_in_outage && (!p->offline || !p->channel->settings.offline || p->edits > 0);
   /* Deleting delivered rows here saves them a transaction of their own. */
   int rc = msg_backlog_clean(b, p->table, p->count + MSG_BATCH_RECORDS, err);
   /* Steps go first, because a retry needs them, and then settles, whose leases are running. Each
    * kind gets batches of its own, so that a refused send cannot hold back an ack and make its
-   * finished job run again. Signals go last, because their jobs may be among the sends. */
-  for (unsigned kind = 0; kind < MSG_RECORD_KINDS; kind++) {
-    size_t count = 0, bytes = 0;
-    msg_batch_topics topics = {0};
-    for (size_t i = 0; rc == MSG_OK && i < txn->buffer.n; i++) {
+   * finished job run again. Edits precede the sends, which may use the keys and ids that they
+   * free. Signals follow the sends, because their jobs may be among those. */
+  for (unsigned kind = 0; rc == MSG_OK && kind < MSG_RECORD_KINDS; kind++) {
+    open.count = 0;
+    if (kind == MSG_RECORD_EDIT)
+      rc = add_edit_rows(p, &open, err);
+    for (size_t i = 0; rc == MSG_OK && kind != MSG_RECORD_EDIT && i < txn->buffer.n; i++) {
       const msg_write *w = txn->buffer.at[i];
-      if (!belongs(w, p->channel->store, false) || msg_record_kind(&w->record) != kind)
-        continue;
-      if (count == 0 || count >= MSG_BATCH_RECORDS || bytes >= MSG_BATCH_BYTES ||
-          topics.n == MSG_BATCH_TOPICS) {
-        row.batch = msg_backlog_next_batch(b);
-        count = bytes = topics.n = 0;
-      }
-      if (kind != MSG_RECORD_SEND) /* Sends become visible together, whatever their topics. */
-        msg_batch_topics_add(&topics, &p->channel->settings, &w->record);
-      count++;
-      bytes += w->size;
-      row.size = w->size;
-      msg_entry *entry = msg_entry_new(&row);
-      if (!entry)
-        return msg_err_nomem(err);
-      msg_record_encode(&w->record, entry->body);
-      rc = b->ops->insert(p->table, &entry->row, err);
-      if (rc != MSG_OK) {
-        msg_free(entry);
-        return rc;
-      }
-      msg_entries_push(&p->file->added, entry);
-      if (!p->file->first_batch)
-        p->file->first_batch = row.batch;
+      if (belongs(w, p->channel->store, false) && msg_record_kind(&w->record) == kind)
+        rc = add_row(p, &open, &w->record, w->size, err);
     }
   }
   return rc;
@@ -438,8 +557,14 @@ int msg_txn_prepare(msg_txn *txn, msg_err *err) {
   /* Every backlog is loaded before the first insert, so that none takes in an uncommitted row.
    * Direct sends come last, because they are the only step that a rollback cannot fully undo. */
   rc = make_plans(&txn->buffer, plans, &n, err);
-  for (size_t i = 0; rc == MSG_OK && i < n; i++)
-    rc = begin_recording(&plans[i], err);
+  bool edits = false;
+  for (plan *p = plans; rc == MSG_OK && p < plans + n; p++) {
+    edits |= p->edits > 0;
+    if (p->lone_edit && (n > 1 || p->count > 1 || has_changes(txn)))
+      p->lone_edit = NULL;
+  }
+  for (size_t i = 0; rc == MSG_OK && i < n && !plans[i].lone_edit; i++)
+    rc = begin_recording(&plans[i], edits, err);
   for (size_t i = 0; rc == MSG_OK && i < n; i++)
     if (plans[i].table)
       rc = fall_back(&plans[i], record(&plans[i], err), err);
@@ -506,10 +631,15 @@ void msg_txn_commit(msg_txn *txn) {
 }
 
 void msg_txn_rollback_to(msg_txn *txn, size_t writes) {
+  bool has_warned = false;
   for (size_t i = writes; !txn->stands && i < txn->buffer.n; i++) {
     const msg_write *w = txn->buffer.at[i];
     msg_err cause, warning;
-    if (w->applied && undo(w->channel, i, &cause) != MSG_OK) {
+    if (w->applied && w->record.is_edit && !has_warned) {
+      txn->warn("rolled back, but jobs were edited without the outbox, and may stay so");
+      has_warned = true;
+    }
+    if (w->applied && !w->record.is_edit && undo(w->channel, i, &cause) != MSG_OK) {
       msg_err_set(&warning, cause.rc, "rolled back, but what was sent may stay: %s", cause.text);
       txn->warn(warning.text);
     }

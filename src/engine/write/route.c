@@ -106,14 +106,13 @@ static int defer_send(msg_use *u, const msg_call *call, const msg_unit *unit, bo
 }
 
 /* A release or rejection could kill a job whose acknowledgement waits in the outbox, or hand it to
- * another machine before its steps. */
+ * another machine before its steps. No settlement may overtake the removal of its job. */
 static int await_outbox(const msg_call *call, const struct msg_unit_settle *s, msg_err *err) {
   if (s->how.verb == MSG_SETTLE_EXTEND)
     return MSG_OK;
   const msg_barrier claims = {MSG_BARRIER_CLAIMS, .items = s->items, .n = s->n};
   const msg_barrier members = {MSG_BARRIER_MEMBERS, .items = s->items, .n = s->n};
-  if (call->channel->settings.outbox &&
-      (s->how.verb == MSG_SETTLE_RELEASE || s->how.verb == MSG_SETTLE_REJECT)) {
+  if (call->channel->settings.outbox) {
     msg_channel_refresh(call->channel, MSG_REFRESH_ADDED, NULL);
     int rc = msg_barrier_wait(call->channel, NULL, claims, err);
     if (rc != MSG_OK)
@@ -147,9 +146,13 @@ static int dispatch_or_drain(msg_use *u, const msg_call *call, const msg_unit *u
   if (rc != MSG_OK || *taken || unit->put_count == 0)
     return rc;
   rc = msg_producer_bypass(call, err);
-  for (size_t i = 0; rc == MSG_OK && call->channel && !call->buffered && i < unit->put_count; i++)
-    if (msg_route_is_ordered(unit->puts[i].message))
+  for (size_t i = 0; rc == MSG_OK && call->channel && !call->buffered && i < unit->put_count; i++) {
+    const msg_message *m = unit->puts[i].message;
+    if (msg_route_is_ordered(m))
       return msg_barrier_wait(call->channel, call, (msg_barrier){.kind = MSG_BARRIER_ALL}, err);
+    if (m->key || m->id_given)
+      rc = msg_barrier_wait(call->channel, call, (msg_barrier){.kind = MSG_BARRIER_EDITS}, err);
+  }
   return rc;
 }
 
@@ -179,7 +182,9 @@ static int write_when_admitted(msg_use *u, const msg_call *call, msg_session *se
     int rc = msg_admission_begin(&w.admission, err);
     for (msg_put *put = unit->puts; put && put < unit->puts + unit->put_count; put++)
       if (put->message->replaces)
-        put->keep_ms = msg_policies_keep_ms(w.admission.policies, put->message->topic);
+        put->keep_ms = call->channel
+                           ? msg_policies_current_keep_ms(u->node, put->message->topic)
+                           : msg_policies_keep_ms(w.admission.policies, put->message->topic);
     if (rc == MSG_OK)
       rc = w.admission.limited || msg_unit_is_compound(unit)
                ? msg_session_run(session, admit_and_write, &w, err)

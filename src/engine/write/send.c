@@ -130,6 +130,26 @@ int msg_node_fill(msg_node *node, msg_message *m, const msg_options *options, ms
 
 /* --- putting ------------------------------------------------------------------------------- */
 
+/* A claim is another node's only while its lease holds. A late worker may still settle its job. */
+static int forget_own_claim(msg_use *u, msg_session *session, msg_put *put, msg_err *err) {
+  msg_message job;
+  int rc = MSG_STORE(u, session, get, &put->id, &job, err);
+  put->existed = rc == MSG_OK && job.state == MSG_STATE_CLAIMED && job.owner &&
+                 strcmp(job.owner, u->node->id) != 0;
+  if (rc == MSG_OK)
+    msg_message_clear(&job);
+  return rc == MSG_NOTFOUND ? MSG_OK : rc;
+}
+
+static int find_duplicate(msg_use *u, const msg_call *call, msg_put *put, msg_err *err) {
+  if (!put->message->key || put->message->replaces)
+    return MSG_OK;
+  const int rc = call->channel ? msg_channel_find_duplicate(call->channel, call, put, err)
+                               : MSG_STORE(u, call->session, find_duplicate, put, err);
+  return rc == MSG_OK && put->existed && put->claimed ? forget_own_claim(u, call->session, put, err)
+                                                      : rc;
+}
+
 int msg_send_one(msg_use *u, const msg_call *call, msg_session *session, const msg_message *m,
                  msg_oid *id, msg_err *err) {
   int rc = msg_store_has(session->store, MSG_CAP_SERVER)
@@ -142,11 +162,19 @@ int msg_send_one(msg_use *u, const msg_call *call, msg_session *session, const m
   msg_put put = {.message = m, .id = m->id};
   if (m->key)
     put.key_until_ms = msg_clock_add(m->timestamp_ms, u->policy->settings.key_window_ms);
+  /* A server sees a buffered send only after the caller has got its id. */
+  if (id && call->buffered && m->key && !m->copied) {
+    if ((rc = find_duplicate(u, call, &put, err)) != MSG_OK)
+      return rc;
+    put.reports_drop = !put.existed && m->exclusive && !m->replaces;
+    put.id = put.existed ? put.id : m->id;
+  }
   rc = msg_route_write(u, call, session, &(msg_unit){.puts = &put, .put_count = 1}, err);
   if (rc != MSG_OK || (rc = msg_keep_remember(u, call, &put, err)) != MSG_OK)
     return rc;
   msg_node_count(u->node, put.existed ? MSG_STAT_DEDUPLICATED : MSG_STAT_SENT, 1);
-  *id = put.id;
+  if (id)
+    *id = put.id;
   return MSG_OK;
 }
 
@@ -173,17 +201,6 @@ int msg_node_send(msg_node *node, msg_call *call, const msg_message *m, msg_oid 
   return rc;
 }
 
-/* A claim is another node's only while its lease holds. A late worker may still settle its job. */
-static int forget_own_claim(msg_use *u, msg_session *session, msg_put *put, msg_err *err) {
-  msg_message job;
-  int rc = MSG_STORE(u, session, get, &put->id, &job, err);
-  put->existed = rc == MSG_OK && job.state == MSG_STATE_CLAIMED && job.owner &&
-                 strcmp(job.owner, u->node->id) != 0;
-  if (rc == MSG_OK)
-    msg_message_clear(&job);
-  return rc == MSG_NOTFOUND ? MSG_OK : rc;
-}
-
 int msg_node_find_duplicate(msg_node *node, msg_call *call, const msg_message *m, msg_oid *id,
                             msg_err *err) {
   msg_use u;
@@ -192,11 +209,7 @@ int msg_node_find_duplicate(msg_node *node, msg_call *call, const msg_message *m
   if (rc != MSG_OK)
     return rc;
   put.key_until_ms = msg_clock_add(m->timestamp_ms, u.policy->settings.key_window_ms);
-  if (m->key && !m->replaces)
-    rc = call->channel ? msg_channel_find_duplicate(call->channel, call, &put, err)
-                       : MSG_STORE(&u, call->session, find_duplicate, &put, err);
-  if (rc == MSG_OK && put.existed && put.claimed)
-    rc = forget_own_claim(&u, call->session, &put, err);
+  rc = find_duplicate(&u, call, &put, err);
   *id = put.existed ? put.id : (msg_oid){0};
   msg_use_end(&u);
   return rc;

@@ -100,7 +100,8 @@ static int read_job(msg_use *u, const msg_call *call, const msg_oid *id, msg_mes
   msg_channel *channel = call->channel;
   const msg_write *own =
       channel ? msg_buffer_find_id(&channel->txn->buffer, channel->store, id, true) : NULL;
-  if (own && own->record.how.verb == MSG_SETTLE_ACK)
+  if (own ? own->record.how.verb == MSG_SETTLE_ACK
+          : channel && msg_buffer_removes(&channel->txn->buffer, channel->store, id))
     return MSG_NOTFOUND;
   int rc = msg_handoff_store(u->node, call, id, err);
   if (rc == MSG_OK && !own)
@@ -123,22 +124,18 @@ static int read_job(msg_use *u, const msg_call *call, const msg_oid *id, msg_mes
 
 /* Sets signal->job if the open transaction sends the job to a server. If the server will drop that
  * send for its key, the signal gets the id of the earlier job, which a local send returns. */
-static int find_own_send(msg_use *u, const msg_call *call, msg_signal *signal, msg_err *err) {
+static int find_own_send(const msg_call *call, msg_signal *signal, msg_err *err) {
   msg_channel *channel = call->channel;
   const msg_write *own =
       channel ? msg_buffer_find_id(&channel->txn->buffer, channel->store, &signal->step.id, false)
               : NULL;
   if (!own)
     return MSG_OK;
-  msg_put put = {.message = &own->record.message};
-  int rc = MSG_OK;
-  if (put.message->key && !put.message->replaces &&
-      (rc = msg_barrier_wait(channel, call, (msg_barrier){.kind = MSG_BARRIER_ALL}, err)) == MSG_OK)
-    rc = MSG_STORE(u, call->session, find_duplicate, &put, err);
-  if (put.existed)
-    signal->step.id = put.id;
+  const int rc = msg_channel_resolve_keys(channel, call, err);
+  if (msg_oid_is_zero(&own->duplicate_of))
+    signal->job = &own->record.message;
   else
-    signal->job = put.message;
+    signal->step.id = own->duplicate_of;
   return rc;
 }
 
@@ -147,7 +144,7 @@ static int find_own_send(msg_use *u, const msg_call *call, msg_signal *signal, m
 /* A repeated signal is written too, because the first may not have reached a majority yet. */
 static int send_signal(msg_use *u, const msg_call *call, msg_signal signal, msg_err *err) {
   msg_message stored = MSG_MESSAGE_INIT;
-  int rc = find_own_send(u, call, &signal, err);
+  int rc = find_own_send(call, &signal, err);
   if (rc == MSG_OK && !signal.job) {
     rc = read_job(u, call, &signal.step.id, &stored, err);
     signal.job = &stored;

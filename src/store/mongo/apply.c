@@ -3,8 +3,10 @@
 #include <string.h>
 
 #include "base/clock.h"
+#include "store/mongo/admin/edit_batch.h"
 #include "store/mongo/admin/records.h"
 #include "store/mongo/apply.h"
+#include "store/mongo/catalog/lease_migration.h"
 #include "store/mongo/catalog/settle_split.h"
 #include "store/mongo/client/events.h"
 #include "store/mongo/client/fail.h"
@@ -12,11 +14,11 @@
 #include "store/mongo/consumer/settle.h"
 #include "store/mongo/lifecycle/compensation.h"
 #include "store/mongo/lifecycle/ending.h"
+#include "store/mongo/lifecycle/outbox_receipt.h"
 #include "store/mongo/lifecycle/steps.h"
 #include "store/mongo/lifecycle/timers.h"
 #include "store/mongo/lifecycle/transaction.h"
 #include "store/mongo/producer/check.h"
-#include "store/mongo/producer/outbox_receipt.h"
 #include "store/mongo/producer/producer.h"
 #include "store/mongo/producer/publish.h"
 #include "store/mongo/producer/put.h"
@@ -33,8 +35,27 @@ struct applying {
   msg_fanout *jobs;
   msg_mongo_routes routes; /* of its puts */
   msg_mongo_split settled; /* The items of all its settlements, by collection. */
-  bool worked;             /* the work was done: what fails then is the commit */
+  bool has_edits;          /* The transaction also makes the edits. */
+  msg_mongo_edited edited;
+  bool worked; /* the work was done: what fails then is the commit */
 };
+
+/* Gives a run to each id that a sender knows, although no job is stored under it. */
+static int record_unstored(msg_mongo_session *s, msg_mongo_use *u, const msg_unit *unit,
+                           msg_err *err) {
+  msg_put *sends = bson_malloc((unit->cancelled_count + unit->put_count) * sizeof *sends);
+  size_t n = 0;
+  for (size_t i = 0; i < unit->cancelled_count; i++)
+    sends[n++] = (msg_put){.message = unit->cancelled[i]};
+  for (size_t i = 0; i < unit->put_count; i++) {
+    const msg_put *put = &unit->puts[i];
+    if (put->reports_drop && msg_oid_cmp(&put->id, &put->message->id) != 0)
+      sends[n++] = *put;
+  }
+  const int rc = msg_mongo_runs_add_unstored(s, u, sends, n, err);
+  bson_free(sends);
+  return rc;
+}
 
 static int work(msg_mongo_session *s, msg_mongo_use *u, void *arg, msg_err *err) {
   struct applying *a = arg;
@@ -56,10 +77,14 @@ static int work(msg_mongo_session *s, msg_mongo_use *u, void *arg, msg_err *err)
     rc = msg_mongo_settle_unit(s, u, a->unit, &a->settled, err);
   if (rc == MSG_OK)
     rc = msg_mongo_records_change(s, u, a->unit->changes, a->unit->change_count, false, err);
+  if (rc == MSG_OK && a->has_edits)
+    rc = msg_mongo_edit_within(s, u, a->unit, &a->edited, err);
   if (rc == MSG_OK && p.n > 0)
     rc = msg_mongo_put_work(s, u, &p, err);
   if (rc == MSG_OK)
     rc = msg_mongo_signals_add(s, u, a->unit, err);
+  if (rc == MSG_OK)
+    rc = record_unstored(s, u, a->unit, err);
   if (rc == MSG_OK && receipt && !u->attempt.session)
     rc = msg_mongo_outbox_receipt_write(s, u, receipt, err);
   a->worked = a->worked || rc == MSG_OK; /* An earlier run may have committed. */
@@ -89,10 +114,14 @@ static int probe_records(msg_mongo_session *s, msg_mongo_use *u, void *arg, msg_
   return msg_mongo_records_change(s, u, probe, 2, false, err);
 }
 
-/* Where everything is and goes, before the transaction. */
+/* Makes the edits of a delivery, and finds where everything else is and goes. */
 static int prepare(msg_mongo_session *s, msg_mongo_use *u, struct applying *a, msg_err *err) {
   const msg_unit *unit = a->unit;
-  int rc = msg_mongo_routes_of(s, unit->puts, unit->put_count, &a->routes, err);
+  int rc = unit->edit_count > 0 ? msg_mongo_migrate_leases(s, u, err) : MSG_OK;
+  if (rc == MSG_OK && unit->edit_count > 0 && unit->receipt)
+    rc = msg_mongo_edit_in_parts(s, u, unit, err);
+  if (rc == MSG_OK)
+    rc = msg_mongo_routes_of(s, unit->puts, unit->put_count, &a->routes, err);
   if (rc == MSG_OK)
     rc = msg_mongo_routes_add_jobs(s, a->jobs, &a->routes, err);
   if (rc == MSG_OK)
@@ -132,9 +161,20 @@ static void expect_upload(const msg_mongo_session *s, msg_mongo_use *u, const ms
     msg_mongo_runs_expect(s, u);
 }
 
+static size_t count_other_writes(const msg_unit *unit) {
+  return unit->step_count + unit->settle_count + unit->change_count + unit->put_count +
+         unit->signal_count + unit->cancelled_count;
+}
+
 static int write_unit(msg_mongo_session *s, const msg_actor *actor, msg_unit *unit,
                       msg_fanout *jobs, msg_err *err) {
-  struct applying a = {.actor = actor, .unit = unit, .jobs = jobs};
+  const bool only_edits = unit->edit_count > 0 && count_other_writes(unit) == 0;
+  const bool edits_directly = unit->edit_count > 0 && !unit->receipt;
+  struct applying a = {.actor = actor,
+                       .unit = unit,
+                       .jobs = jobs,
+                       .has_edits = edits_directly && !only_edits && s->store->replicated &&
+                                    unit->edit_count <= MSG_ATOMIC_EDITS_MAX};
   msg_mongo_use u;
   int rc = msg_mongo_take_bounded(s, "commit", &u, err);
   if (rc != MSG_OK)
@@ -144,7 +184,8 @@ static int write_unit(msg_mongo_session *s, const msg_actor *actor, msg_unit *un
   u.timeout.shared_progress_ms = unit->progress_ms;
   rc = prepare(s, &u, &a, err);
   if (rc == MSG_OK) {
-    rc = msg_mongo_transact(s, &u, "commit", work, &a, err);
+    rc = only_edits ? msg_mongo_alone(s, &u, work, &a, err) /* At most a receipt is left. */
+                    : msg_mongo_transact(s, &u, "commit", work, &a, err);
     unit->reached = rc != MSG_OK && (a.worked || !s->store->replicated);
     unit->contended = msg_mongo_is_conflict(rc, err);
   }
@@ -154,6 +195,11 @@ static int write_unit(msg_mongo_session *s, const msg_actor *actor, msg_unit *un
     msg_mongo_settle_follow_up(s, &u, unit, &a.settled);
     msg_mongo_note_applied(s, unit);
   }
+  msg_mongo_edit_finish(s, &u, &a.edited, rc == MSG_OK);
+  if (rc == MSG_OK && edits_directly && !a.has_edits) {
+    rc = msg_mongo_edit_in_parts(s, &u, unit, err);
+    unit->reached = rc != MSG_OK;
+  }
   msg_mongo_split_clear(&a.settled);
   msg_mongo_routes_clear(&a.routes);
   msg_mongo_give(&u);
@@ -162,8 +208,8 @@ static int write_unit(msg_mongo_session *s, const msg_actor *actor, msg_unit *un
 
 static int apply_now(msg_mongo_session *s, const msg_actor *actor, msg_unit *unit, msg_err *err) {
   unit->reached = false;
-  if (!unit->receipt && unit->step_count + unit->settle_count + unit->change_count == 0 &&
-      unit->signal_count == 0 && unit->put_count == 1 && msg_mongo_is_plain(unit->puts[0].message))
+  if (!unit->receipt && count_other_writes(unit) + unit->edit_count == 1 && unit->put_count == 1 &&
+      msg_mongo_is_plain(unit->puts[0].message))
     return put_alone(s, actor, unit, err);
   int rc = msg_mongo_compensate_before(s, unit, err);
   return rc == MSG_OK ? msg_mongo_publish(s, actor, unit, write_unit, err) : rc;

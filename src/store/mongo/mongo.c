@@ -20,6 +20,7 @@
 #include "store/mongo/consumer/consumer.h"
 #include "store/mongo/lifecycle/compensation.h"
 #include "store/mongo/lifecycle/deadline.h"
+#include "store/mongo/lifecycle/outbox_receipt.h"
 #include "store/mongo/lifecycle/seen_marks.h"
 #include "store/mongo/lifecycle/steps.h"
 #include "store/mongo/lifecycle/sweep.h"
@@ -28,7 +29,6 @@
 #include "store/mongo/open.h"
 #include "store/mongo/ops.h"
 #include "store/mongo/producer/copy_events.h"
-#include "store/mongo/producer/outbox_receipt.h"
 #include "store/mongo/producer/producer.h"
 #include "store/mongo/producer/put_combine.h"
 #include "store/mongo/producer/subscriptions.h"
@@ -141,6 +141,7 @@ static const struct msg_session_ops SESSION_OPS = {
     .transaction.undo = msg_mongo_undo,
     .transaction.undo_claim = msg_mongo_undo_claim,
     .transaction.check = msg_mongo_check_unit,
+    .transaction.find_duplicates = msg_mongo_find_duplicates,
     .transaction.receipt = msg_mongo_outbox_receipt_read,
     .membership.listen = msg_mongo_listen_to,
     .membership.unlisten = msg_mongo_unlisten,
@@ -157,7 +158,7 @@ static const struct msg_session_ops SESSION_OPS = {
     .admin.find = msg_mongo_find,
     .admin.update = msg_mongo_change,
     .admin.remove = msg_mongo_remove,
-    .admin.edit_batch = msg_mongo_edit_batch,
+    .admin.check_edit = msg_mongo_check_edit,
     .admin.purge = msg_mongo_purge,
     .admin.redrive = msg_mongo_redrive,
     .admin.topics = msg_mongo_topics,

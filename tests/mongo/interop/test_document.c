@@ -370,7 +370,7 @@ static void seq_follows_the_ids(void **state) {
   (void)state;
   for (int i = 0; i < 1000; i++) {
     msg_oid id = msg_oid_new();
-    int64_t seq = msg_mongo_seq(&id);
+    int64_t seq = msg_oid_seq(&id);
     assert_true(seq > last);
     last = seq;
   }

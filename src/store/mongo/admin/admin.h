@@ -13,13 +13,9 @@ int msg_mongo_get(msg_session *, const msg_oid *, msg_message *, msg_err *);
 int msg_mongo_change(msg_session *, const msg_actor *, const msg_oid *, const msg_update *,
                      msg_err *);
 int msg_mongo_remove(msg_session *, const msg_actor *, const msg_oid *, msg_expect, msg_err *);
-int msg_mongo_edit_batch(msg_session *, const msg_actor *, const msg_edit *, size_t, msg_err *);
+int msg_mongo_check_edit(msg_session *, const msg_edit *, const msg_message *, msg_err *);
 int msg_mongo_purge(msg_session *, const msg_actor *, const msg_pattern *, int64_t *, msg_err *);
 int msg_mongo_redrive(msg_session *, const msg_actor *, const msg_pattern *, int64_t *, msg_err *);
-/** Redrives the dead letters of the session's collection that match `filter`.
- *  Their number is added to *count. */
-int msg_mongo_redrive_matching(msg_mongo_session *, msg_mongo_use *, const bson_t *filter,
-                               int64_t *count, msg_err *);
 int msg_mongo_topics(msg_session *, const char *topic, msg_count_fn, void *, msg_err *);
 int msg_mongo_queues(msg_session *, msg_count_fn, void *, msg_err *);
 int msg_mongo_describe(msg_session *, msg_describe_fn, void *, msg_err *);

@@ -3,21 +3,21 @@
  * One transaction reads the messages of a collection, tests each expectation, and writes those that
  * meet it. The server aborts it if somebody else changes one of them in between. Busy workers would
  * do that to every attempt, so the batch is then divided, and its last edits are made singly. */
+#include "store/mongo/admin/edit_batch.h"
+
 #include <string.h>
 
-#include "base/clock.h"
 #include "store/in_transit.h"
-#include "store/mongo/admin/admin.h"
 #include "store/mongo/admin/update.h"
 #include "store/mongo/admin/update_content.h"
 #include "store/mongo/catalog/lease_migration.h"
 #include "store/mongo/catalog/place_where.h"
 #include "store/mongo/client/clock.h"
 #include "store/mongo/client/fail.h"
-#include "store/mongo/format/change.h"
 #include "store/mongo/lifecycle/ending.h"
 #include "store/mongo/lifecycle/follow_up.h"
 #include "store/mongo/lifecycle/locks.h"
+#include "store/mongo/lifecycle/outbox_receipt.h"
 #include "store/mongo/lifecycle/sweep.h"
 #include "store/mongo/lifecycle/timers.h"
 
@@ -37,18 +37,19 @@ typedef struct item {
 /* The edits of one collection. */
 typedef struct part {
   msg_mongo_session at;
-  const msg_actor *actor;
+  const msg_policies *policies;
+  const msg_receipt *receipt;
   const char *what;
   item **items; /* These are in the order of `ids`. */
   const msg_oid *ids;
   size_t n;
   bool needs_payload; /* An edit compares or checks a value or a map. */
-  msg_oid edit;       /* This marks the new content. */
+  bool is_whole;      /* The edits belong to a larger transaction, so none can be made singly. */
   msg_mongo_affected *affected;
   msg_mongo_locks locks;
   /* Each attempt of a transaction collects its writes here. */
   msg_mongo_bulk updates;
-  msg_mongo_ids removed, revived;
+  msg_mongo_ids removed;
   bson_t *keys;
   int64_t bytes;
 } part;
@@ -61,33 +62,30 @@ static int add_removal(part *p, const msg_message *m) {
   return msg_mongo_ids_add(&p->removed, &m->id);
 }
 
-/* Returns MSG_MISUSE for an update that has to be made singly, either to report its error, or
- * because the job would come back delayed and need a second change. */
-static int add_update(part *p, msg_mongo_target *t, bool revives) {
-  if (msg_mongo_target_prepare(t, NULL) != MSG_OK ||
-      (revives && !t->update.has_deliver_at && t->m.deliver_at_ms > msg_clock_now_ms()))
-    return MSG_MISUSE;
-  msg_auto_bson *filter = MSG_BSON({"_id": ObjectId(&t->m.id)}),
-                                   *change = msg_mongo_target_change(t);
+static int add_update(part *p, msg_mongo_target *t, msg_err *err) {
+  const int rc = msg_mongo_target_prepare(t, err);
+  if (rc != MSG_OK)
+    return rc;
+  msg_auto_bson *filter = MSG_BSON({"_id": ObjectId(&t->m.id)});
+  msg_auto_bson *change = msg_mongo_target_change(t);
   if (change)
     msg_mongo_bulk_add(&p->updates, filter, change, MSG_MONGO_WRITE_MANY);
   msg_mongo_note_update_due(&p->at, &t->update);
-  return revives ? msg_mongo_ids_add(&p->revived, &t->m.id) : MSG_OK;
+  return MSG_OK;
 }
 
-static int add_write(part *p, item *one, msg_mongo_target *t) {
+/* Returns MSG_MISUSE if the message is no longer in a state that admits the update. */
+static int add_write(part *p, const item *one, msg_mongo_target *t, msg_err *err) {
   const msg_message *m = &t->m;
   const bool is_locked = msg_mongo_locks_find(&p->locks, m);
-  if (!msg_mongo_target_meets(t, is_locked ? MSG_STATE_CLAIMED : m->state, t->given->expect))
-    return MSG_OK;
-  if (msg_message_uses_sets(m) || (is_locked && t->given->content_fields))
+  if (!msg_mongo_target_meets(t, is_locked ? MSG_STATE_CLAIMED : m->state, t->given->expect) ||
+      (is_locked && t->given->content_fields))
     return MSG_MISUSE;
-  const bool revives = t->given->makes_ready && m->state == MSG_STATE_DEAD;
-  p->affected->revives |= revives;
-  if (m->group && (revives || one->edit->removes) &&
-      !msg_mongo_groups_add(&p->affected->groups, m->topic, m->group))
-    return MSG_NOMEM;
-  return one->edit->removes ? add_removal(p, m) : add_update(p, t, revives);
+  const bool removes = one->edit->removes;
+  if (msg_mongo_target_note(t, removes, p->affected) != MSG_OK ||
+      (removes && add_removal(p, m) != MSG_OK))
+    return msg_err_nomem(err);
+  return removes ? MSG_OK : add_update(p, t, err);
 }
 
 static int read_message(void *arg, const bson_t *doc, msg_err *err) {
@@ -96,18 +94,17 @@ static int read_message(void *arg, const bson_t *doc, msg_err *err) {
   const size_t i = msg_mongo_get_oid(doc, "_id", &id) ? msg_oid_index(p->ids, p->n, &id) : p->n;
   if (i == p->n)
     return MSG_OK;
-  if ((p->bytes += msg_mongo_get_int(doc, "sq_bytes", 0)) > MAX_BYTES)
+  if (!p->is_whole && (p->bytes += msg_mongo_get_int(doc, "sq_bytes", 0)) > MAX_BYTES)
     return msg_err_set(err, MSG_TOOBIG, "%s: the batch is too large", p->what);
   item *one = p->items[i];
-  msg_mongo_target t = {
-      .s = &p->at, .u = p->updates.u, .id = &id, .given = &one->edit->update, .edit = p->edit};
+  msg_mongo_target t = {.s = &p->at, .u = p->updates.u, .id = &id, .given = &one->edit->update};
   int rc = msg_mongo_target_read(&t, doc, err);
   if (!t.there)
     return rc;
-  rc = add_write(p, one, &t);
-  one->outcome = rc == MSG_MISUSE ? SINGLE : DONE;
+  rc = add_write(p, one, &t, err);
+  one->outcome = DONE;
   msg_mongo_target_clear(&t);
-  return rc == MSG_NOMEM ? msg_err_nomem(err) : MSG_OK;
+  return rc == MSG_MISUSE ? MSG_OK : rc;
 }
 
 static int read_messages(part *p, msg_mongo_use *u, msg_err *err) {
@@ -124,7 +121,7 @@ static int read_messages(part *p, msg_mongo_use *u, msg_err *err) {
 
 static int write_removals(part *p, msg_mongo_use *u, msg_err *err) {
   msg_auto_bson *filter = MSG_BSON({"_id": {"$in": ObjectIds(p->removed.at, p->removed.n)}});
-  const msg_mongo_ending ending = {p->what, filter, .policies = p->actor->policies};
+  const msg_mongo_ending ending = {p->what, filter, .policies = p->policies};
   const int rc = msg_mongo_end(&p->at, u, &ending, 1, NULL, err);
   if (rc != MSG_OK || bson_empty(p->keys))
     return rc;
@@ -134,12 +131,8 @@ static int write_removals(part *p, msg_mongo_use *u, msg_err *err) {
   return msg_mongo_update(u, p->at.names.keys, p->what, keys, NULL, NULL, err);
 }
 
-static int write_revivals(const part *p, msg_mongo_use *u, msg_err *err) {
-  msg_auto_bson *filter = MSG_BSON({"_id": {"$in": ObjectIds(p->revived.at, p->revived.n)}});
-  msg_auto_bson *change = msg_mongo_change_redrive(p->at.place->kind == MSG_MONGO_APART);
-  return msg_mongo_update(u, p->at.names.messages, p->what, filter, change, NULL, err);
-}
-
+/* A delivery that finds no receipt here may still be late, but any later write of one of its
+ * messages then conflicts with this transaction. */
 static int edit_work(msg_mongo_session *at, msg_mongo_use *u, void *arg, msg_err *err) {
   part *p = arg;
   p->updates = msg_mongo_bulk_begin(u, at->names.messages, p->what);
@@ -147,16 +140,15 @@ static int edit_work(msg_mongo_session *at, msg_mongo_use *u, void *arg, msg_err
   p->bytes = 0;
   for (size_t i = 0; i < p->n; i++)
     p->items[i]->outcome = NOT_FOUND;
-  int rc = read_messages(p, u, err);
+  int rc = msg_mongo_outbox_receipt_check(at, u, p->receipt, err);
+  if (rc == MSG_OK)
+    rc = read_messages(p, u, err);
   if (rc == MSG_OK)
     rc = msg_mongo_bulk_finish(&p->updates, err);
   else
     msg_mongo_bulk_discard(&p->updates);
-  if (rc == MSG_OK && p->revived.n > 0)
-    rc = write_revivals(p, u, err);
   if (rc == MSG_OK && p->removed.n > 0)
     rc = write_removals(p, u, err);
-  msg_mongo_ids_clear(&p->revived);
   msg_mongo_ids_clear(&p->removed);
   bson_destroy(p->keys);
   return rc;
@@ -168,9 +160,10 @@ static int edit_work(msg_mongo_session *at, msg_mongo_use *u, void *arg, msg_err
 static int transact(part *p, msg_mongo_use *u, msg_err *err) {
   const msg_mongo_places place = {&p->at.place, 1, 1};
   int rc = msg_mongo_locks_read(u, &place, NULL, msg_mongo_now_ms(p->at.store), &p->locks, err);
-  u->yields = true;
+  u->yields = !p->is_whole;
   if (rc == MSG_OK)
-    rc = msg_mongo_transact(&p->at, u, p->what, edit_work, p, err);
+    rc = p->is_whole ? edit_work(&p->at, u, p, err)
+                     : msg_mongo_transact(&p->at, u, p->what, edit_work, p, err);
   u->yields = false;
   msg_mongo_locks_clear(&p->locks);
   return rc;
@@ -188,8 +181,8 @@ static int edit_part(const part *whole, msg_mongo_use *u, msg_err *err) {
     p.ids += end - p.n;
     const bool is_small = p.n < MIN_MESSAGES;
     const int rc = is_small ? MSG_OK : transact(&p, u, err);
-    if (rc != MSG_OK && rc != MSG_LOCKED && rc != MSG_TOOBIG && rc != MSG_EXISTS &&
-        err->native != MSG_MONGO_CACHE_FULL)
+    if (rc != MSG_OK && rc != MSG_TOOBIG && rc != MSG_EXISTS &&
+        err->native != MSG_MONGO_WRITE_CONFLICT && err->native != MSG_MONGO_CACHE_FULL)
       return rc;
     /* After a success, the obstacle is among the older messages. */
     size = rc == MSG_OK ? 2 * p.n : p.n / 2;
@@ -203,86 +196,147 @@ static int edit_part(const part *whole, msg_mongo_use *u, msg_err *err) {
 
 /* --- the collections ------------------------------------------------------------------------- */
 
+static bool may_be_due(const msg_edit *edit) {
+  return edit->update.has_deliver_at || edit->update.makes_ready;
+}
+
+static int edit_singly(const part *p, msg_mongo_session *s, msg_mongo_use *u, const msg_edit *edit,
+                       msg_err *err) {
+  const int rc = msg_mongo_edit_one(s, u, p->policies, p->receipt, edit, err);
+  return rc == MSG_NOTFOUND || rc == MSG_MISUSE ? MSG_OK : rc;
+}
+
 /* The groups go on only when all their jobs are written, so that revived jobs keep their order. */
 static int edit_collection(part *p, msg_mongo_session *s, msg_mongo_use *u, msg_err *err) {
   int rc = edit_part(p, u, err);
-  bool may_be_due = false;
+  bool sweeps = false;
   for (size_t i = 0; rc == MSG_OK && i < p->n; i++) {
     item *one = p->items[i];
-    if (one->outcome == SINGLE &&
-        (rc = msg_mongo_edit_one(s, u, p->actor, one->edit, err)) == MSG_NOTFOUND)
-      rc = MSG_OK;
+    if (one->outcome == SINGLE)
+      rc = edit_singly(p, s, u, one->edit, err);
     one->was_found |= one->outcome != NOT_FOUND;
-    may_be_due |= one->edit->update.has_deliver_at || one->edit->update.makes_ready;
+    sweeps |= may_be_due(one->edit);
   }
   const int followed = msg_mongo_follow_up(&p->at, u, p->affected, rc == MSG_OK ? err : NULL);
   if (rc == MSG_OK && p->affected->revives)
     rc = followed;
-  if (rc == MSG_OK && may_be_due && p->at.place->kind == MSG_MONGO_APART)
+  if (rc == MSG_OK && sweeps && p->at.place->kind == MSG_MONGO_APART)
     rc = msg_mongo_sweep(&p->at, u, NULL, err);
   return rc;
 }
 
 /* Finds the collections of the messages that no earlier round has found, and edits them there. */
 static int edit_round(msg_mongo_session *s, msg_mongo_use *u, const part *common, item *items,
-                      size_t n, msg_err *err) {
+                      size_t n, msg_mongo_edited *out, msg_err *err) {
   msg_oid *ids = bson_malloc(n * sizeof *ids);
   item **wanted = bson_malloc(2 * n * sizeof(item *)), **here = wanted + n;
-  msg_mongo_spots spots = {0};
   size_t count = 0;
   for (item *one = items; one < items + n; one++) {
     ids[count] = one->edit->id;
     wanted[count] = one;
     count += !one->was_found;
   }
-  int rc = count > 0 ? msg_mongo_locate(s, u, ids, count, &spots, err) : MSG_OK;
-  for (size_t k = 0; rc == MSG_OK && k < spots.n; k++) {
-    msg_mongo_affected affected = {0};
+  msg_mongo_edit_finish(s, u, out, false);
+  const msg_mongo_attempt work = msg_mongo_suspend(u); /* No transaction can list collections. */
+  int rc = count > 0 ? msg_mongo_locate(s, u, ids, count, &out->spots, err) : MSG_OK;
+  u->attempt = work;
+  out->affected = bson_malloc0(out->spots.n * sizeof *out->affected);
+  for (size_t k = 0; rc == MSG_OK && k < out->spots.n; k++) {
     part p = *common;
-    p.at = msg_mongo_session_at(s, spots.at[k].place);
-    p.affected = &affected;
+    p.at = msg_mongo_session_at(s, out->spots.at[k].place);
+    p.affected = &out->affected[k];
     p.items = here;
-    p.ids = spots.at[k].ids.at;
-    p.n = spots.at[k].ids.n;
+    p.ids = out->spots.at[k].ids.at;
+    p.n = out->spots.at[k].ids.n;
     for (size_t i = 0; i < p.n; i++)
       here[i] = wanted[msg_oid_index(ids, count, &p.ids[i])];
-    rc = edit_collection(&p, s, u, err);
+    rc = p.is_whole ? transact(&p, u, err) : edit_collection(&p, s, u, err);
   }
-  msg_mongo_spots_clear(&spots);
   bson_free(wanted);
   bson_free(ids);
   return rc;
 }
 
-static int edit_many(msg_mongo_session *s, msg_mongo_use *u, const part *common,
-                     const msg_edit *edits, size_t n, msg_err *err) {
+static int edit_many(msg_mongo_session *s, msg_mongo_use *u, part common, const msg_edit *edits,
+                     size_t n, msg_mongo_edited *out, msg_err *err) {
   item *items = bson_malloc(n * sizeof *items);
-  for (size_t i = 0; i < n; i++)
+  common.what = edits->removes ? "delete" : "update";
+  for (size_t i = 0; i < n; i++) {
+    const msg_update *update = &edits[i].update;
     items[i] = (item){.edit = &edits[i]};
-  int rc = edit_round(s, u, common, items, n, err);
+    common.needs_payload |= ((update->content_fields | msg_content_hashed(update->expect.content)) &
+                             MSG_FIELDS_PAYLOAD) != 0;
+  }
+  int rc = edit_round(s, u, &common, items, n, out, err);
   /* A sweep may have moved a delayed message to its topic's collection meanwhile. */
-  if (rc == MSG_OK && s->queue->layout->apart)
-    rc = edit_round(s, u, common, items, n, err);
+  if (rc == MSG_OK && s->queue->layout->apart && !common.is_whole)
+    rc = edit_round(s, u, &common, items, n, out, err);
   bson_free(items);
+  return msg_mongo_content_explain(s->store, &edits->update, rc, err);
+}
+
+/* --- a unit ---------------------------------------------------------------------------------- */
+
+/* A removal fails if the policies cannot be read, because its job would leave no run. */
+static int read_policies(msg_mongo_session *s, msg_mongo_use *u, const msg_unit *unit,
+                         msg_policies **out, msg_err *err) {
+  for (size_t i = 0; i < unit->edit_count; i++)
+    if (unit->edits[i].records)
+      return msg_mongo_policies_load(s, u, out, err);
+  return MSG_OK;
+}
+
+/* Returns how many edits from the first on can be written in any order, with the same policies. */
+static size_t batch_length(const msg_mongo_session *s, const msg_edit *first, const msg_edit *end) {
+  const msg_edit *e = first;
+  while (s->store->replicated && e < end && e < first + MSG_ATOMIC_EDITS_MAX && !e->uses_sets &&
+         e->records == first->records)
+    e++;
+  return (size_t)(e - first);
+}
+
+int msg_mongo_edit_in_parts(msg_mongo_session *s, msg_mongo_use *u, const msg_unit *unit,
+                            msg_err *err) {
+  const msg_edit *end = unit->edits + unit->edit_count;
+  msg_policies *policies = NULL;
+  msg_mongo_edited edited = {0};
+  int rc = read_policies(s, u, unit, &policies, err);
+  for (const msg_edit *e = unit->edits; rc == MSG_OK && e < end;) {
+    const part common = {.policies = e->records ? policies : NULL, .receipt = unit->receipt};
+    const size_t n = batch_length(s, e, end);
+    rc = n > 1 ? edit_many(s, u, common, e, n, &edited, err) : edit_singly(&common, s, u, e, err);
+    e += BSON_MAX(n, 1);
+  }
+  msg_mongo_edit_finish(s, u, &edited, false);
+  msg_policies_release(policies);
   return rc;
 }
 
-int msg_mongo_edit_batch(msg_session *base, const msg_actor *actor, const msg_edit *edits, size_t n,
-                         msg_err *err) {
-  msg_mongo_session *s = (msg_mongo_session *)base;
-  part common = {
-      .actor = actor, .what = edits->removes ? "delete" : "update", .edit = msg_oid_new()};
-  for (const msg_edit *e = edits; e < edits + n; e++)
-    common.needs_payload |=
-        ((e->update.content_fields | msg_content_hashed(e->update.expect.content)) &
-         MSG_FIELDS_PAYLOAD) != 0;
-  msg_mongo_use u;
-  int rc = msg_mongo_take_bounded(s, common.what, &u, err);
-  if (rc != MSG_OK)
-    return rc;
-  if ((rc = msg_mongo_migrate_leases(s, &u, err)) == MSG_OK)
-    rc = n == 1 ? msg_mongo_edit_one(s, &u, actor, edits, err)
-                : edit_many(s, &u, &common, edits, n, err);
-  msg_mongo_give(&u);
-  return rc == MSG_NOTFOUND ? MSG_OK : msg_mongo_content_explain(s->store, &edits->update, rc, err);
+int msg_mongo_edit_within(msg_mongo_session *s, msg_mongo_use *u, const msg_unit *unit,
+                          msg_mongo_edited *edited, msg_err *err) {
+  msg_policies *policies = NULL;
+  int rc = read_policies(s, u, unit, &policies, err);
+  if (rc == MSG_OK)
+    rc = edit_many(s, u, (part){.policies = policies, .is_whole = true}, unit->edits,
+                   unit->edit_count, edited, err);
+  for (size_t i = 0; i < unit->edit_count; i++)
+    edited->may_be_due |= may_be_due(&unit->edits[i]);
+  msg_policies_release(policies);
+  return rc;
+}
+
+void msg_mongo_edit_finish(msg_mongo_session *s, msg_mongo_use *u, msg_mongo_edited *edited,
+                           bool has_committed) {
+  for (size_t k = 0; k < edited->spots.n; k++) {
+    msg_mongo_session at = msg_mongo_session_at(s, edited->spots.at[k].place);
+    if (has_committed)
+      (void)msg_mongo_follow_up(&at, u, &edited->affected[k], NULL);
+    if (has_committed && edited->may_be_due && at.place->kind == MSG_MONGO_APART)
+      (void)msg_mongo_sweep(&at, u, NULL, NULL);
+    msg_mongo_groups_clear(&edited->affected[k].groups);
+    msg_texts_clear(&edited->affected[k].sets);
+  }
+  bson_free(edited->affected);
+  msg_mongo_spots_clear(&edited->spots);
+  *edited = (msg_mongo_edited){0};
 }

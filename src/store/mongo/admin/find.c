@@ -68,7 +68,7 @@ static int read_tie(struct msg_mongo_find *f, msg_err *err) {
     }
     rc = keep(f, &m, err);
   }
-  msg_mongo_scan_sort(&f->filter, &f->tied);
+  msg_filter_sort(&f->filter, &f->tied);
   return rc == MSG_NOTFOUND && f->tied.n ? MSG_OK : rc;
 }
 

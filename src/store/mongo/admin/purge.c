@@ -111,8 +111,8 @@ static int purge(msg_mongo_session *s, msg_mongo_use *u, const msg_actor *actor,
 
 /* ---- redrive ---- */
 
-int msg_mongo_redrive_matching(msg_mongo_session *s, msg_mongo_use *u, const bson_t *filter,
-                               int64_t *count, msg_err *err) {
+static int redrive_matching(msg_mongo_session *s, msg_mongo_use *u, const bson_t *filter,
+                            int64_t *count, msg_err *err) {
   msg_mongo_affected revived = {.revives = true};
   msg_auto_bson *dead = MSG_BSON({...Doc(filter), "sq.state": "dead"});
   msg_auto_bson *change = msg_mongo_change_redrive(s->place->kind == MSG_MONGO_APART);
@@ -123,8 +123,7 @@ int msg_mongo_redrive_matching(msg_mongo_session *s, msg_mongo_use *u, const bso
     msg_mongo_groups_clear(&revived.groups);
     return rc;
   }
-  rc = bson_has_field(filter, "_id") ? msg_mongo_end_all(s, u, &revival, 0, &matched, err)
-                                     : write_in_steps(s, u, revival, &matched, err);
+  rc = write_in_steps(s, u, revival, &matched, err);
   *count += matched;
   const int followed = msg_mongo_follow_up(s, u, &revived, rc == MSG_OK ? err : NULL);
   return rc == MSG_OK ? followed : rc;
@@ -137,7 +136,7 @@ static int redrive(msg_mongo_session *s, msg_mongo_use *u, const msg_actor *acto
   for (size_t i = 0; rc == MSG_OK && i < topics->n; i += MSG_MONGO_TOPICS_MAX) {
     size_t n = topics->n - i < MSG_MONGO_TOPICS_MAX ? topics->n - i : MSG_MONGO_TOPICS_MAX;
     msg_auto_bson *filter = MSG_BSON({"topic": {"$in": Texts(topics->at + i, n)}});
-    rc = msg_mongo_redrive_matching(s, u, filter, count, err);
+    rc = redrive_matching(s, u, filter, count, err);
   }
   return rc;
 }

@@ -4,7 +4,6 @@
 #include <string.h>
 
 #include "base/mem.h"
-#include "base/sort.h"
 #include "store/mongo/admin/count.h"
 #include "store/mongo/admin/find_browse.h"
 #include "store/mongo/catalog/lease_migration.h"
@@ -333,38 +332,4 @@ bool msg_mongo_scan_ties(const msg_filter *f, const msg_message *a, const msg_me
          (f->order != MSG_ORDER_TIMESTAMP || a->timestamp_ms == b->timestamp_ms) &&
          (f->order < MSG_ORDER_DELIVER_AT || a->deliver_at_ms == b->deliver_at_ms) &&
          (f->order != MSG_ORDER_DELIVERY || a->priority == b->priority);
-}
-
-static int by_seq(const void *left, const void *right) {
-  const msg_message *a = left, *b = right;
-  return a->seq == b->seq ? msg_oid_cmp(&a->id, &b->id) : a->seq < b->seq ? -1 : 1;
-}
-
-static int by_timestamp(const void *left, const void *right) {
-  const msg_message *a = left, *b = right;
-  return a->timestamp_ms == b->timestamp_ms  ? by_seq(a, b)
-         : a->timestamp_ms < b->timestamp_ms ? -1
-                                             : 1;
-}
-
-static int by_deliver_at(const void *left, const void *right) {
-  const msg_message *a = left, *b = right;
-  return a->deliver_at_ms == b->deliver_at_ms  ? by_seq(a, b)
-         : a->deliver_at_ms < b->deliver_at_ms ? -1
-                                               : 1;
-}
-
-void msg_mongo_scan_sort(const msg_filter *f, msg_list *list) {
-  if (f->order == MSG_ORDER_DELIVERY)
-    msg_list_sort(list);
-  else
-    msg_sort(list->at, list->n, sizeof *list->at,
-             f->order == MSG_ORDER_SEQ         ? by_seq
-             : f->order == MSG_ORDER_TIMESTAMP ? by_timestamp
-                                               : by_deliver_at);
-  for (size_t i = 0; f->descending && i < list->n / 2; i++) {
-    msg_message m = list->at[i];
-    list->at[i] = list->at[list->n - 1 - i];
-    list->at[list->n - 1 - i] = m;
-  }
 }

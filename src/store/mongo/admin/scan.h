@@ -55,8 +55,6 @@ int msg_mongo_scan_next(msg_mongo_scan *scan, const msg_filter *f, msg_message *
 void msg_mongo_scan_end(msg_mongo_scan *scan);
 
 bool msg_mongo_scan_ties(const msg_filter *f, const msg_message *a, const msg_message *b);
-/** Sorts messages in the filter's order, which must be one that has ties. */
-void msg_mongo_scan_sort(const msg_filter *f, msg_list *list);
 
 /** Reads the first f->limit messages in such an order into an empty list (scan_first.c). */
 int msg_mongo_scan_first(msg_mongo_scan *scan, const msg_filter *f, msg_list *out, msg_err *err);

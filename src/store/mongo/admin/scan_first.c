@@ -33,7 +33,7 @@ static int read_page(msg_mongo_scan *scan, const msg_filter *f, const msg_mongo_
       else
         first->at[first->n++] = m;
     }
-    msg_mongo_scan_sort(f, first);
+    msg_filter_sort(f, first);
     msg_list_truncate(first, (size_t)f->limit);
     if (rc != MSG_NOTFOUND || scan->read < most)
       return rc;

@@ -16,6 +16,7 @@
 #include "store/mongo/lifecycle/ending.h"
 #include "store/mongo/lifecycle/follow_up.h"
 #include "store/mongo/lifecycle/locks.h"
+#include "store/mongo/lifecycle/outbox_receipt.h"
 #include "store/mongo/lifecycle/sweep.h"
 #include "store/mongo/lifecycle/timers.h"
 #include "store/mongo/lifecycle/transaction.h"
@@ -33,10 +34,10 @@ int msg_mongo_target_read(void *arg, const bson_t *doc, msg_err *err) {
     w->s->queue->uses_sets = true;
   w->there = rc == MSG_OK;
   const unsigned expected = msg_content_hashed(w->given->expect.content);
-  w->unchanged = w->there && expected ? msg_mongo_content_guard(doc, expected) : NULL;
+  w->unchanged = w->there ? msg_mongo_content_guard(doc, expected) : NULL;
   msg_oid edit;
   const char *mark = msg_mongo_get_text(doc, "sq.edit");
-  w->has_content = mark && msg_oid_parse(mark, &edit) && msg_oid_cmp(&edit, &w->edit) == 0;
+  w->is_written = mark && msg_oid_parse(mark, &edit) && msg_oid_cmp(&edit, &w->given->mark) == 0;
   return rc;
 }
 
@@ -47,11 +48,25 @@ void msg_mongo_target_clear(msg_mongo_target *w) {
 }
 
 bool msg_mongo_target_meets(const msg_mongo_target *w, enum msg_state state, msg_expect expect) {
-  msg_oid token;
-  return msg_expect_admits(expect, state) && (w->m.exclusive || !expect.is_job) &&
-         (w->has_content || msg_content_matches(&w->m, expect.content)) &&
-         (msg_oid_is_zero(&expect.token) ||
-          (msg_oid_parse(w->m.token, &token) && msg_oid_cmp(&token, &expect.token) == 0));
+  return w->is_written || msg_expect_is_met(expect, &w->m, state);
+}
+
+static bool revives(const msg_mongo_target *w) {
+  return w->given->makes_ready && w->m.state == MSG_STATE_DEAD && !w->is_written;
+}
+
+int msg_mongo_target_note(const msg_mongo_target *w, bool removes, msg_mongo_affected *affected) {
+  const msg_message *m = &w->m;
+  /* An earlier delivery may have revived the job, and died before the follow-up. */
+  const bool is_revived = revives(w) || (w->given->makes_ready && w->is_written);
+  if (!removes && !is_revived)
+    return MSG_OK;
+  affected->revives |= is_revived;
+  if ((m->part_of && msg_texts_note(&affected->sets, m->part_of) != MSG_OK) ||
+      (is_revived && m->wait_for && msg_texts_note(&affected->sets, m->wait_for) != MSG_OK) ||
+      (m->topic && m->group && !msg_mongo_groups_add(&affected->groups, m->topic, m->group)))
+    return MSG_NOMEM;
+  return MSG_OK;
 }
 
 /* A job is claimed while a Java node has its lock, whatever its document says. The lock is read
@@ -92,7 +107,7 @@ static int read_it(msg_mongo_target *w, msg_expect expect, msg_err *err) {
   bson_destroy(&filter);
   if (rc == MSG_OK)
     rc = w->there ? check_expected(w, expect, err) : MSG_NOTFOUND;
-  if (rc == MSG_NOTFOUND && w->there && w->given->reports_conflict && !w->has_content &&
+  if (rc == MSG_NOTFOUND && w->there && w->given->reports_conflict &&
       !msg_content_matches(&w->m, expect.content))
     rc = msg_err_set(err, MSG_LOCKED,
                      "update: another client has changed the job meanwhile: repeat the statement");
@@ -103,13 +118,13 @@ static int read_it(msg_mongo_target *w, msg_expect expect, msg_err *err) {
 
 int msg_mongo_target_prepare(msg_mongo_target *w, msg_err *err) {
   msg_update *u = &w->update;
-  *u = *w->given;
-  if (w->has_content)
-    u->content_fields = 0;
+  *u = w->is_written ? (msg_update){0} : *w->given;
   const int rc = u->content_fields ? msg_mongo_content_check(w->s, &w->m, u, err) : MSG_OK;
   if (rc != MSG_OK)
     return rc;
-  if (u->makes_ready && !u->has_deliver_at && w->m.state == MSG_STATE_DELAYED) {
+  const bool is_delayed = w->m.state == MSG_STATE_DELAYED ||
+                          (revives(w) && !w->m.wait_for && w->m.deliver_at_ms > msg_clock_now_ms());
+  if (u->makes_ready && !u->has_deliver_at && is_delayed) {
     u->has_deliver_at = true;
     u->deliver_at_ms = msg_clock_now_ms();
   }
@@ -183,23 +198,31 @@ static bson_t *extend_life_stage(const msg_mongo_target *w, int64_t min_delete_a
                           {"$max": ["$sq.life", Date(at_ms)]}, "$$REMOVE"]}}});
 }
 
+/* The revival comes last, because it starts the lifetime from the new times. */
 bson_t *msg_mongo_target_change(const msg_mongo_target *w) {
   const msg_update *u = &w->update;
-  msg_auto_bson *content = u->content_fields ? msg_mongo_content_stage(u, &w->edit) : NULL;
-  if (!u->has_priority && !u->has_deliver_at && !u->has_ttl)
-    return u->content_fields ? MSG_BSON([Doc(content)]) : NULL;
-  msg_auto_bson *set = MSG_BSON({If(u->has_priority) "priority": Int32(u->priority)});
+  if (!u->has_priority && !u->has_deliver_at && !u->has_ttl && !u->content_fields && !revives(w))
+    return NULL;
+  char mark[MSG_OID_HEX + 1];
+  msg_oid_hex(&u->mark, mark);
+  msg_auto_bson *set =
+      MSG_BSON({"sq.edit": Name(mark), If(u->has_priority) "priority": Int32(u->priority)});
+  msg_auto_bson *content = u->content_fields ? msg_mongo_content_stage(u) : NULL;
+  msg_auto_bson *revival =
+      revives(w) ? msg_mongo_change_redrive(w->s->place->kind == MSG_MONGO_APART) : NULL;
   const int64_t min_delete_at_ms = msg_update_min_delete_at(u, &w->m, msg_clock_now_ms());
   bool goes_out = false;
   if (u->has_ttl)
     append_life(w, set);
   if (u->has_deliver_at)
     append_standing(w, set, &goes_out);
-  return MSG_BSON([{"$set": Doc(set)},
-                   If(u->content_fields) Doc(content),
-                   If(goes_out) {"$unset": ["sq.state", "sq.until", "sq.to"]},
-                   If(!goes_out && u->has_ttl && !is_life_deferred(w)) {"$unset": "sq.life"},
-                   If(min_delete_at_ms) Take(extend_life_stage(w, min_delete_at_ms))]);
+  return MSG_BSON([
+    {"$set": Doc(set)},
+    If(u->content_fields) Doc(content),
+    If(goes_out) {"$unset": ["sq.state", "sq.until", "sq.to"]},
+    If(!goes_out && u->has_ttl && !is_life_deferred(w)) {"$unset": "sq.life"},
+    If(min_delete_at_ms) Take(extend_life_stage(w, min_delete_at_ms)),
+    If(revives(w)) ...Doc(revival)]);
 }
 
 /* ---- the change ---- */
@@ -214,21 +237,24 @@ static bson_t *guard_of(const msg_mongo_target *w) {
   return filter;
 }
 
+/* If the receipt is not there after the message was read, no later batch had edited the message by
+ * then. One that does so afterwards changes sq.edit, which the guard detects. */
 static int change(msg_mongo_target *w, int64_t *matched, msg_err *err) {
   msg_auto_bson *filter = guard_of(w), *how = msg_mongo_target_change(w);
   *matched = !how;
   if (!how)
     return MSG_OK;
-  return msg_mongo_update(w->u, w->s->names.messages, "update", filter, how, matched, err);
+  const int rc = msg_mongo_outbox_receipt_check(w->s, w->u, w->receipt, err);
+  return rc == MSG_OK
+             ? msg_mongo_update(w->u, w->s->names.messages, "update", filter, how, matched, err)
+             : rc;
 }
 
-static int redrive(const msg_mongo_target *w, int64_t *count, msg_err *err) {
-  msg_auto_bson *filter = MSG_BSON({"_id": ObjectId(w->id)});
+static int follow_up(const msg_mongo_target *w, msg_err *err) {
   msg_mongo_affected affected = {0};
-  msg_mongo_sets_find(w->s, w->u, filter, &affected.sets);
-  const int rc = msg_mongo_redrive_matching(w->s, w->u, filter, count, err);
-  (void)msg_mongo_follow_up(w->s, w->u, &affected, NULL);
-  return rc;
+  const int noted = msg_mongo_target_note(w, false, &affected);
+  const int rc = msg_mongo_follow_up(w->s, w->u, &affected, err);
+  return noted == MSG_OK ? rc : msg_err_nomem(err);
 }
 
 /* A Java node's lock is an error too, unless the expectation has skipped the job for it. */
@@ -240,22 +266,16 @@ static int check_unlocked(const msg_mongo_target *w, msg_err *err) {
 }
 
 static int run(msg_mongo_target *w, msg_err *err) {
-  int64_t redriven = 0;
   for (int i = 0; i < TRIES; i++) {
-    int rc = read_it(w, redriven ? MSG_EXPECT_ANY : w->given->expect, err);
-    if (rc != MSG_OK) /* A worker may have finished the redriven job already. */
-      return rc == MSG_NOTFOUND && redriven ? MSG_OK : rc;
-    const msg_update *u = &w->update;
+    int rc = read_it(w, w->given->expect, err);
+    if (rc != MSG_OK)
+      return rc;
     int64_t matched = 0;
     rc = msg_mongo_target_prepare(w, err);
     if (rc == MSG_OK && (rc = check_unlocked(w, err)) == MSG_OK)
-      rc = msg_mongo_content_explain(w->s->store, u, change(w, &matched, err), err);
-    /* The other changes come first, because a redriven job can be claimed at once. A job that comes
-     * back delayed needs another round. */
-    if (rc == MSG_OK && matched && u->makes_ready && w->m.state == MSG_STATE_DEAD && !redriven) {
-      rc = redrive(w, &redriven, err);
-      matched = u->has_deliver_at || w->m.deliver_at_ms <= msg_clock_now_ms();
-    }
+      rc = msg_mongo_content_explain(w->s->store, &w->update, change(w, &matched, err), err);
+    if (rc == MSG_OK && matched)
+      rc = follow_up(w, err);
     msg_mongo_target_clear(w);
     if (rc != MSG_OK || matched)
       return rc;
@@ -295,7 +315,8 @@ static bson_t *removable(const msg_oid *id) {
 /* A cancellation must succeed however often workers claim the job, so it tests only that the job
  * has not ended. Any narrower expectation holds if the message is still as it was read. */
 static void append_expected(const struct removing *w, bson_t *filter) {
-  MSG_BSON_APPEND(filter, {...Doc(w->read.unchanged)});
+  if (msg_content_hashed(w->expect.content))
+    MSG_BSON_APPEND(filter, {...Doc(w->read.unchanged)});
   if (w->expect.refused == MSG_STATES_ENDED && msg_oid_is_zero(&w->expect.token))
     MSG_BSON_APPEND(filter, {
       "sq.state": {"$ne": "dead"},
@@ -320,8 +341,8 @@ static int remove_key(msg_mongo_session *s, msg_mongo_use *u, const msg_message 
 static int remove_work(msg_mongo_session *s, msg_mongo_use *u, void *arg, msg_err *err) {
   const struct removing *w = arg;
   int64_t deleted = 0;
-  int rc = remove_key(s, u, &w->read.m, err);
-  if (rc != MSG_OK)
+  int rc = msg_mongo_outbox_receipt_check(s, u, w->read.receipt, err);
+  if (rc != MSG_OK || (rc = remove_key(s, u, &w->read.m, err)) != MSG_OK)
     return rc;
   msg_auto_bson *filter = removable(w->read.id);
   append_expected(w, filter);
@@ -331,13 +352,9 @@ static int remove_work(msg_mongo_session *s, msg_mongo_use *u, void *arg, msg_er
   return rc == MSG_OK && deleted == 0 ? MSG_NOTFOUND : rc;
 }
 
-/* Notes the set and the group in which other jobs may wait for this one. */
 static int note_followers(struct removing *w, msg_err *err) {
-  const msg_message *m = &w->read.m;
-  if ((m->part_of && msg_texts_note(&w->affected.sets, m->part_of) != MSG_OK) ||
-      (m->topic && m->group && !msg_mongo_groups_add(&w->affected.groups, m->topic, m->group)))
-    return msg_err_nomem(err);
-  return MSG_OK;
+  return msg_mongo_target_note(&w->read, true, &w->affected) == MSG_OK ? MSG_OK
+                                                                       : msg_err_nomem(err);
 }
 
 /* Deletes a job without reading it first, which saves a round trip. MSG_NOTFOUND aborts the
@@ -351,7 +368,9 @@ static int remove_unread_work(msg_mongo_session *s, msg_mongo_use *u, void *arg,
   msg_mongo_ending ending = {"delete", filter, .policies = w->policies,
                              .on_deleted = msg_mongo_target_read, .arg = read};
   read->there = false;
-  int rc = msg_mongo_end(s, u, &ending, 1, NULL, err);
+  int rc = msg_mongo_outbox_receipt_check(s, u, read->receipt, err);
+  if (rc == MSG_OK)
+    rc = msg_mongo_end(s, u, &ending, 1, NULL, err);
   if (rc == MSG_OK)
     rc = read->there ? check_expected(read, w->expect, err) : MSG_NOTFOUND;
   if (rc == MSG_OK)
@@ -402,11 +421,11 @@ static int remove_at(msg_mongo_session *s, msg_mongo_use *u, void *arg, msg_err 
 
 /* ---- the operations ---- */
 
-int msg_mongo_edit_one(msg_mongo_session *s, msg_mongo_use *u, const msg_actor *actor,
-                       const msg_edit *edit, msg_err *err) {
-  struct removing w = {.read = {.id = &edit->id, .given = &edit->update, .edit = msg_oid_new()},
+int msg_mongo_edit_one(msg_mongo_session *s, msg_mongo_use *u, const msg_policies *policies,
+                       const msg_receipt *receipt, const msg_edit *edit, msg_err *err) {
+  struct removing w = {.read = {.id = &edit->id, .given = &edit->update, .receipt = receipt},
                        .expect = edit->update.expect,
-                       .policies = actor->policies};
+                       .policies = policies};
   return edit->removes ? msg_mongo_where_each(s, u, &edit->id, remove_at, &w, err)
                        : msg_mongo_where_each(s, u, &edit->id, change_at, &w.read, err);
 }
@@ -417,18 +436,21 @@ static int take_and_edit(msg_session *base, const msg_actor *actor, msg_edit edi
   int rc = msg_mongo_take_bounded(s, edit.removes ? "delete" : "update", &u, err);
   if (rc != MSG_OK)
     return rc;
+  if (msg_oid_is_zero(&edit.update.mark))
+    edit.update.mark = msg_oid_new();
   if ((rc = msg_mongo_migrate_leases(s, &u, err)) == MSG_OK)
-    rc = msg_mongo_edit_one(s, &u, actor, &edit, err);
+    rc = msg_mongo_edit_one(s, &u, actor->policies, NULL, &edit, err);
   msg_mongo_give(&u);
   return rc;
 }
 
 int msg_mongo_change(msg_session *base, const msg_actor *actor, const msg_oid *id,
                      const msg_update *update, msg_err *err) {
-  return take_and_edit(base, actor, (msg_edit){*id, false, *update}, err);
+  return take_and_edit(base, actor, (msg_edit){.id = *id, .update = *update}, err);
 }
 
 int msg_mongo_remove(msg_session *base, const msg_actor *actor, const msg_oid *id,
                      msg_expect expect, msg_err *err) {
-  return take_and_edit(base, actor, (msg_edit){*id, true, {.expect = expect}}, err);
+  return take_and_edit(base, actor, (msg_edit){.id = *id, .removes = true, .update.expect = expect},
+                       err);
 }

@@ -3,6 +3,8 @@
 #define MSG_MONGO_ADMIN_UPDATE_H
 
 #include "store/mongo/client/pool.h"
+#include "store/mongo/lifecycle/follow_up.h"
+#include "store/policy_set.h"
 
 /* A message as an edit has read it. */
 typedef struct msg_mongo_target {
@@ -10,12 +12,12 @@ typedef struct msg_mongo_target {
   msg_mongo_use *u;
   const msg_oid *id;
   const msg_update *given;
-  msg_update update; /* This is what `given` means for the message as it was read. */
-  msg_message m;     /* If `there` is set, the reader calls msg_mongo_target_clear. */
-  bson_t *unchanged; /* This is NULL, or the filter of msg_mongo_content_guard. */
-  msg_oid edit;      /* New content is marked with this id, so that a lost reply does no harm. */
-  bool has_content;  /* The document has that mark already. */
-  int64_t read_ms;   /* The message had its state at this time of the server. */
+  msg_update update;          /* This is what `given` means for the message as it was read. */
+  msg_message m;              /* If `there` is set, the reader calls msg_mongo_target_clear. */
+  bson_t *unchanged;          /* This is the filter of msg_mongo_content_guard. */
+  const msg_receipt *receipt; /* Unless this is NULL, the edit comes from the outbox. */
+  bool is_written;            /* The document has the update's mark already. */
+  int64_t read_ms;            /* The message had its state at this time of the server. */
   bool there;
   bool waits;     /* Its real timestamp is in sq.deliver_at. It may have died waiting. */
   char state[16]; /* This is sq.state, or "" if there is none. */
@@ -28,11 +30,14 @@ void msg_mongo_target_clear(msg_mongo_target *t);
 bool msg_mongo_target_meets(const msg_mongo_target *t, enum msg_state state, msg_expect expect);
 /** Sets t->update. Errors: those of admin.update, if the message cannot be changed in that way. */
 int msg_mongo_target_prepare(msg_mongo_target *t, msg_err *err);
-/** Returns the pipeline of a prepared update, or NULL if that sets no field. It revives nothing. */
+/** Returns the pipeline of a prepared update, or NULL if that changes nothing. */
 bson_t *msg_mongo_target_change(const msg_mongo_target *t);
 
-/** Makes one edit, wherever its message is. Errors: those of admin.update and admin.remove. */
-int msg_mongo_edit_one(msg_mongo_session *s, msg_mongo_use *u, const msg_actor *actor,
-                       const msg_edit *edit, msg_err *err);
+/** Notes the group and the sets that must go on after the edit. Errors: MSG_NOMEM. */
+int msg_mongo_target_note(const msg_mongo_target *t, bool removes, msg_mongo_affected *affected);
+/** Makes one edit, wherever its message is. `receipt` may be NULL. An update needs its mark.
+ *  Errors: those of admin.update and admin.remove; MSG_LOCKED if the receipt exists. */
+int msg_mongo_edit_one(msg_mongo_session *s, msg_mongo_use *u, const msg_policies *policies,
+                       const msg_receipt *receipt, const msg_edit *edit, msg_err *err);
 
 #endif

@@ -66,11 +66,9 @@ int msg_mongo_content_check(const msg_mongo_session *s, const msg_message *m, co
   return rc;
 }
 
-bson_t *msg_mongo_content_stage(const msg_update *u, const msg_oid *edit) {
+bson_t *msg_mongo_content_stage(const msg_update *u) {
   const msg_message *content = u->content;
   const char *type = msg_mongo_value_type(&content->value);
-  char mark[MSG_OID_HEX + 1];
-  msg_oid_hex(edit, mark);
   msg_auto_bson *value = bson_new(), *map = bson_new();
   if (msg_mongo_append_value(value, "$literal", &content->value, NULL) != MSG_OK ||
       (content->map && msg_mongo_json_append(map, "$literal", content->map, NULL) != MSG_OK))
@@ -81,8 +79,7 @@ bson_t *msg_mongo_content_stage(const msg_update *u, const msg_oid *edit) {
     If(u->content_fields & MSG_FIELD_BIT(VALUE))
       ...{"value": Doc(value), "sq.type": Name(type ? type : "$$REMOVE")},
     If(u->content_fields & MSG_FIELD_BIT(MAP))
-      ...{If(content->map) "map_value": Doc(map), If(!content->map) "map_value": null},
-    "sq.edit": Name(mark)}});
+      ...{If(content->map) "map_value": Doc(map), If(!content->map) "map_value": null}}});
 }
 
 int msg_mongo_content_explain(const msg_mongo_store *store, const msg_update *u, int rc,

@@ -47,6 +47,8 @@ typedef struct msg_mongo_queue {
   atomic_uint sets_checked_at;        /* `announcements` had this value at the last detection. */
   atomic_bool writes_signals;         /* The user has proved the right to store signals. */
   atomic_bool changes_records;        /* A commit has proved that the user may write records. */
+  atomic_bool updates, removes;       /* A probe has proved that the user may make such an edit. */
+  atomic_bool changes_topics;         /* A probe has proved that the topic is no shard key. */
   atomic_bool reads_receipts;         /* A probe has proved that the user may read the receipts. */
   atomic_bool leases_migrated;        /* msg_mongo_migrate_leases has succeeded. */
   atomic_bool uses_steps;             /* This process has written or read a step. */

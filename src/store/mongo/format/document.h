@@ -74,9 +74,6 @@ const char *msg_mongo_value_type(const msg_value *v);
 /** Read such a field into *v, which must be empty. Returns false when memory is out. */
 bool msg_mongo_read_value(const bson_iter_t *it, const char *type, msg_value *v);
 
-/** Store order of an id: seconds and counter. Ids of one process follow each other. */
-int64_t msg_mongo_seq(const msg_oid *id);
-
 /* ---- small things for the other files ---- */
 
 static inline void msg_mongo_oid_to(const msg_oid *id, bson_oid_t *out) {

@@ -482,7 +482,7 @@ int msg_mongo_message(const bson_t *doc, int64_t now_ms, bool bare, msg_message 
   msg_message_init(out);
   if (!msg_mongo_get_oid(doc, "_id", &out->id))
     return msg_err_set(err, MSG_CORRUPT, "a message whose _id is no ObjectId");
-  out->seq = msg_mongo_seq(&out->id);
+  out->seq = msg_oid_seq(&out->id);
   bool ok = read_fields(doc, out, &last);
   if (ok && last.ours.present)
     ok = read_ours(&last.ours.it, out, &state, &type);
@@ -501,8 +501,4 @@ int msg_mongo_message(const bson_t *doc, int64_t now_ms, bool bare, msg_message 
     return MSG_OK;
   msg_message_clear(out);
   return msg_err_nomem(err);
-}
-
-int64_t msg_mongo_seq(const msg_oid *id) {
-  return msg_oid_seconds(id) << 24 | (int64_t)(id->b[9] << 16 | id->b[10] << 8 | id->b[11]);
 }

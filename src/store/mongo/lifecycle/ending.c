@@ -546,3 +546,36 @@ int msg_mongo_end_by_policy(msg_mongo_session *s, msg_mongo_use *u, const msg_mo
   msg_policies_release(policies);
   return rc;
 }
+
+/* --- jobs that were never stored ------------------------------------------------------------- */
+
+typedef struct unstored {
+  msg_mongo_ending ending;
+  char error[sizeof MSG_RUN_DUPLICATE + MSG_OID_HEX];
+} unstored;
+
+int msg_mongo_runs_add_unstored(msg_mongo_session *s, msg_mongo_use *u, const msg_put *sends,
+                                size_t n, msg_err *err) {
+  msg_policies *policies = NULL;
+  int rc = n > 0 ? msg_mongo_policies_load(s, u, &policies, err) : MSG_OK;
+  if (rc == MSG_OK && msg_policies_keep_history(policies) &&
+      (rc = check_indexes(s, u, err)) == MSG_OK) {
+    unstored *all = bson_malloc(n * sizeof *all);
+    jobs l = {.s = s, .u = u, .endings = &all->ending, .at = bson_malloc(n * sizeof(job)), .n = n};
+    for (size_t i = 0; i < n; i++) {
+      strcpy(all[i].error, MSG_RUN_DUPLICATE);
+      msg_oid_hex(&sends[i].id, all[i].error + strlen(MSG_RUN_DUPLICATE));
+      all[i].ending = (msg_mongo_ending){
+          .what = "commit", .error = sends[i].existed ? all[i].error : NULL, .policies = policies};
+      l.at[i] = (job){.m = *sends[i].message,
+                      .ending = &all[i].ending,
+                      .now_ms = msg_mongo_now_ms(s->store),
+                      .ended = true};
+    }
+    rc = record(&l, err);
+    bson_free(l.at);
+    bson_free(all);
+  }
+  msg_policies_release(policies);
+  return rc;
+}

@@ -50,6 +50,10 @@ int msg_mongo_end_each(msg_mongo_session *s, msg_mongo_use *u, const msg_mongo_e
 int msg_mongo_end_by_policy(msg_mongo_session *s, msg_mongo_use *u, const msg_mongo_ending *ending,
                             size_t n, int64_t *matched, msg_err *err);
 
+/** Gives cancelled runs to the sends whose jobs were never stored, as a part of a work. The run of
+ *  a send that has `existed` names the job that has its key. This reads the policies. */
+int msg_mongo_runs_add_unstored(msg_mongo_session *s, msg_mongo_use *u, const msg_put *sends,
+                                size_t n, msg_err *err);
 /** A run copies its job's value, whose size a settlement does not know. Call this with the total
  *  size of the values that a claim has returned. */
 void msg_mongo_runs_note_claim(msg_mongo_session *s, size_t bytes);

@@ -16,7 +16,8 @@ static int find_existing(const msg_mongo_session *s, msg_mongo_use *u, const msg
     msg_mongo_ids ids = {0};
     for (; rc == MSG_OK && i < route->n && ids.n < IDS_PER_QUERY; i++) {
       const msg_message *m = route->items[i]->message;
-      if ((m->id_given || !only_given) && msg_mongo_ids_add(&ids, &m->id) != MSG_OK)
+      if ((!only_given || (m->id_given && !route->items[i]->reuses_id)) &&
+          msg_mongo_ids_add(&ids, &m->id) != MSG_OK)
         rc = msg_err_nomem(err);
     }
     if (rc == MSG_OK && ids.n > 0) {

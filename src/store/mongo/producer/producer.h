@@ -7,5 +7,6 @@
 
 int msg_mongo_put(msg_session *, const msg_actor *, msg_put *, size_t, msg_err *);
 int msg_mongo_find_duplicate(msg_session *, msg_put *, msg_err *);
+int msg_mongo_find_duplicates(msg_session *, msg_put **, size_t, msg_err *);
 
 #endif

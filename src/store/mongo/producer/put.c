@@ -13,6 +13,7 @@
 #include "store/mongo/client/fail.h"
 #include "store/mongo/client/pool.h"
 #include "store/mongo/client/write.h"
+#include "store/mongo/lifecycle/ending.h"
 #include "store/mongo/lifecycle/follow_up.h"
 #include "store/mongo/lifecycle/group.h"
 #include "store/mongo/lifecycle/sets.h"
@@ -108,8 +109,7 @@ struct putting {
 static bool would_overtake(const msg_put *item, const msg_put *earlier) {
   const msg_message *m = item->message, *before = earlier->message;
   return item->stamp_ms == earlier->stamp_ms && !m->id_given && !before->id_given &&
-         (msg_oid_cmp(&m->id, &before->id) < 0 ||
-          msg_mongo_seq(&m->id) < msg_mongo_seq(&before->id));
+         (msg_oid_cmp(&m->id, &before->id) < 0 || msg_oid_seq(&m->id) < msg_oid_seq(&before->id));
 }
 
 /* Gives the items up to `last` their times, in order. A broadcast that would overtake the one
@@ -254,6 +254,20 @@ static int put_at(msg_mongo_session *s, msg_mongo_use *u, msg_mongo_putting *p,
   return rc;
 }
 
+static int read_unknown_history(msg_mongo_session *s, msg_mongo_use *u, const msg_mongo_putting *p,
+                                msg_err *err) {
+  msg_put *item = p->items, *end = item + p->n;
+  while (item < end && item->keep_ms != MSG_KEEP_UNKNOWN)
+    item++;
+  msg_policies *policies = NULL;
+  const int rc = item < end ? msg_mongo_policies_load(s, u, &policies, err) : MSG_OK;
+  for (; rc == MSG_OK && item < end; item++)
+    if (item->keep_ms == MSG_KEEP_UNKNOWN)
+      item->keep_ms = msg_policies_keep_ms(policies, item->message->topic);
+  msg_policies_release(policies);
+  return rc;
+}
+
 int msg_mongo_put_work(msg_mongo_session *s, msg_mongo_use *u, void *arg, msg_err *err) {
   msg_mongo_putting *p = arg;
   for (size_t i = 0; i < p->n; i++) {
@@ -262,7 +276,9 @@ int msg_mongo_put_work(msg_mongo_session *s, msg_mongo_use *u, void *arg, msg_er
     p->items[i].stamp_ms = 0;
   }
   msg_mongo_replaced replaced = {0};
-  int rc = msg_mongo_set_places_add(s, u, p->items, p->n, err);
+  int rc = read_unknown_history(s, u, p, err);
+  if (rc == MSG_OK)
+    rc = msg_mongo_set_places_add(s, u, p->items, p->n, err);
   if (rc == MSG_OK)
     rc = msg_mongo_keys_enter(s, u, p->items, p->n, &replaced, err);
   for (size_t i = 0; p->jobs && i < p->jobs->n; i++) {

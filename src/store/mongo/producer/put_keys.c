@@ -393,20 +393,28 @@ int msg_mongo_keys_find(msg_mongo_session *s, msg_mongo_use *u, msg_put **items,
   return rc == MSG_OK ? msg_mongo_keep_find(s, u, items, n, err) : rc;
 }
 
-static int duplicate_work(msg_mongo_session *s, msg_mongo_use *u, void *item, msg_err *err) {
-  return msg_mongo_keys_find(s, u, &(msg_put *){item}, 1, err);
+static int duplicates_work(msg_mongo_session *s, msg_mongo_use *u, void *arg, msg_err *err) {
+  const struct entering *batch = arg;
+  return msg_mongo_keys_find(s, u, batch->at, batch->n, err);
 }
 
-int msg_mongo_find_duplicate(msg_session *base, msg_put *item, msg_err *err) {
+int msg_mongo_find_duplicates(msg_session *base, msg_put **items, size_t n, msg_err *err) {
   msg_mongo_session *s = (msg_mongo_session *)base;
   msg_mongo_use u;
   int rc = msg_mongo_take_bounded(s, "send", &u, err);
   if (rc != MSG_OK)
     return rc;
-  if (item->message->keeps)
-    rc = msg_mongo_migrate_leases(s, &u, err);
-  if (rc == MSG_OK)
-    rc = msg_mongo_alone(s, &u, duplicate_work, item, err);
+  for (size_t i = 0; rc == MSG_OK && i < n; i++)
+    if (items[i]->message->keeps)
+      rc = msg_mongo_migrate_leases(s, &u, err);
+  for (size_t i = 0; rc == MSG_OK && i < n; i += MSG_MONGO_BATCH_KEYS) {
+    struct entering batch = {.at = items + i, .n = BSON_MIN(n - i, MSG_MONGO_BATCH_KEYS)};
+    rc = msg_mongo_alone(s, &u, duplicates_work, &batch, err);
+  }
   msg_mongo_give(&u);
   return rc;
+}
+
+int msg_mongo_find_duplicate(msg_session *base, msg_put *item, msg_err *err) {
+  return msg_mongo_find_duplicates(base, &item, 1, err);
 }

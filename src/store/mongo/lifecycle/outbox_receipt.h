@@ -12,6 +12,9 @@
 /** Writes a list of receipts. Errors: MSG_LOCKED if a writer's first batch is covered already. */
 int msg_mongo_outbox_receipt_write(msg_mongo_session *s, msg_mongo_use *u,
                                    const msg_receipt *receipt, msg_err *err);
+/** Returns MSG_LOCKED if the receipt's first batch is covered already. `receipt` may be NULL. */
+int msg_mongo_outbox_receipt_check(const msg_mongo_session *s, msg_mongo_use *u,
+                                   const msg_receipt *receipt, msg_err *err);
 /** The `receipt` operation of store/transaction.h. */
 int msg_mongo_outbox_receipt_read(msg_session *base, const msg_receipt *asked,
                                   msg_receipt_state *out, msg_err *err);

@@ -1,4 +1,4 @@
-#include "store/mongo/producer/outbox_receipt.h"
+#include "store/mongo/lifecycle/outbox_receipt.h"
 
 #include <stdio.h>
 #include <string.h>
@@ -88,6 +88,17 @@ int msg_mongo_outbox_receipt_write(msg_mongo_session *s, msg_mongo_use *u,
   msg_auto_bson *filter = filter_of(receipt), *change = change_of(s, receipt);
   rc = msg_mongo_update(u, s->names.keys, "relay", filter, change, &changed, err);
   return rc == MSG_OK && changed == 0 ? insert(s, u, id.s, receipt->last, NULL, err) : rc;
+}
+
+int msg_mongo_outbox_receipt_check(const msg_mongo_session *s, msg_mongo_use *u,
+                                   const msg_receipt *receipt, msg_err *err) {
+  if (!receipt)
+    return MSG_OK;
+  const receipt_id id = id_of(&receipt->writer, receipt->retry ? receipt->first : 0);
+  msg_auto_bson *filter = MSG_BSON({"_id": Text(id.s), "batch": {"$gte": Long(receipt->first)}});
+  bool found;
+  const int rc = msg_mongo_any(u, s->names.keys, "relay", filter, NULL, 0, &found, err);
+  return rc == MSG_OK && found != receipt->retry ? replayed(err) : rc;
 }
 
 struct reading {

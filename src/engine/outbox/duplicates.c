@@ -1,0 +1,103 @@
+/* duplicates.c - which sends of the open transaction the store will drop for their keys. */
+#include "base/mem.h"
+#include "engine/outbox/barrier.h"
+
+static bool adds_job(const msg_write *w) {
+  const msg_message *m = &w->record.message;
+  return (w->knows_key || m->replaces) && msg_oid_is_zero(&w->duplicate_of) && m->exclusive &&
+         m->state != MSG_STATE_DEAD;
+}
+
+bool msg_channel_find_buffered_duplicate(const msg_channel *channel, msg_put *put) {
+  const msg_message *m = put->message;
+  const msg_write *earlier = msg_buffer_find_key(&channel->txn->buffer, channel->store, m, NULL);
+  if (!earlier || m->copied || m->replaces ||
+      (m->keeps && !earlier->record.message.keeps && !adds_job(earlier)))
+    return false;
+  put->existed = true;
+  put->id =
+      msg_oid_is_zero(&earlier->duplicate_of) ? earlier->record.message.id : earlier->duplicate_of;
+  return true;
+}
+
+/* The transaction's settlements and edits reach the store before its sends. */
+static void discount_own_writes(const msg_channel *channel, msg_put *put) {
+  const msg_buffer *buffer = &channel->txn->buffer;
+  const msg_write *settle = msg_buffer_find_id(buffer, channel->store, &put->id, true);
+  if (msg_buffer_removes(buffer, channel->store, &put->id) ||
+      (put->message->keeps && settle && msg_record_ends_job(&settle->record)))
+    put->existed = false;
+  if (!put->existed)
+    put->id = put->message->id;
+}
+
+static int ask_store(msg_channel *channel, const msg_call *call, msg_put **puts, size_t n,
+                     msg_err *err) {
+  int rc = msg_barrier_wait(channel, call, (msg_barrier){.kind = MSG_BARRIER_ALL}, err);
+  if (rc == MSG_OK)
+    rc = channel->session->ops->transaction.find_duplicates(channel->session, puts, n, err);
+  for (size_t i = 0; rc == MSG_OK && i < n; i++)
+    discount_own_writes(channel, puts[i]);
+  return rc;
+}
+
+static bool is_unresolved(const msg_channel *channel, const msg_write *w) {
+  const msg_message *m = &w->record.message;
+  return m->key && !w->knows_key && w->store == channel->store && !w->is_obsolete && !w->applied &&
+         msg_record_kind(&w->record) == MSG_RECORD_SEND && !m->replaces && !m->copied;
+}
+
+static void note_answer(const msg_channel *channel, msg_write *w, const msg_put *answer) {
+  const msg_write *earlier =
+      msg_buffer_find_key(&channel->txn->buffer, channel->store, &w->record.message, w);
+  w->knows_key = true;
+  if (earlier && adds_job(earlier))
+    w->duplicate_of = earlier->record.message.id;
+  else if (answer->existed)
+    w->duplicate_of = answer->id;
+}
+
+int msg_channel_resolve_keys(msg_channel *channel, const msg_call *call, msg_err *err) {
+  const msg_buffer *buffer = &channel->txn->buffer;
+  size_t n = 0;
+  for (size_t i = 0; i < buffer->n; i++)
+    n += is_unresolved(channel, buffer->at[i]);
+  if (n == 0)
+    return MSG_OK;
+  msg_put *puts = msg_zalloc(n * sizeof *puts), **list = msg_alloc(n * sizeof(msg_put *));
+  int rc = MSG_NOMEM;
+  if (!puts || !list) {
+    msg_err_nomem(err);
+    goto done;
+  }
+  for (size_t i = 0, k = 0; k < n; i++) {
+    if (is_unresolved(channel, buffer->at[i])) {
+      puts[k].message = &buffer->at[i]->record.message;
+      list[k] = &puts[k];
+      k++;
+    }
+  }
+  rc = ask_store(channel, call, list, n, err);
+  for (size_t i = 0, k = 0; rc == MSG_OK && k < n; i++)
+    if (is_unresolved(channel, buffer->at[i]))
+      note_answer(channel, buffer->at[i], &puts[k++]);
+done:
+  msg_free(list);
+  msg_free(puts);
+  return rc;
+}
+
+int msg_channel_find_duplicate(msg_channel *channel, const msg_call *call, msg_put *put,
+                               msg_err *err) {
+  const bool may_ask = !msg_channel_offline(channel);
+  int rc = MSG_OK;
+  /* The earlier send may be a duplicate itself. */
+  if (may_ask && msg_buffer_find_key(&channel->txn->buffer, channel->store, put->message, NULL))
+    rc = msg_channel_resolve_keys(channel, call, err);
+  if (!msg_channel_find_buffered_duplicate(channel, put) && may_ask && rc == MSG_OK) {
+    rc = ask_store(channel, call, &put, 1, err);
+    put->knows_key = rc == MSG_OK;
+    put->existed = put->existed && rc == MSG_OK;
+  }
+  return rc == MSG_UNAVAILABLE && call->buffered ? MSG_OK : rc; /* The send would succeed too. */
+}
