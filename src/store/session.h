@@ -91,6 +91,8 @@ struct msg_session {
   const void *caller;
   bool checks_commit;   /* While the engine sets this, write_timeout_ms applies to reads too. */
   bool repeats_timeout; /* The engine sets this while it repeats a delivery that has timed out. */
+  /* While the engine sets this, the marks of `seen` and `seen_soon` wait for `end_hold`. */
+  const msg_oid *hold;
 };
 
 /** Returns whether the session's caller holds a write lock of the host. NULL is allowed. */

@@ -65,6 +65,9 @@ struct msg_store_ops {
   /** These claims were rolled back with the host's transaction: deliveries that happened all the
    *  same. Counted at the next claim. No I/O. NULL without MSG_CAP_HOST_TXN. */
   void (*claims_undone)(msg_store *, const msg_oid *ids, size_t n);
+  /** Start to write the marks that were made under this hold (session.h), or forget them unless
+   *  `committed`. This does no I/O. It is NULL with MSG_CAP_HOST_TXN. */
+  void (*end_hold)(msg_store *, const msg_oid *hold, bool committed);
   /** Creates every table that the store would create later, in the transaction of a lent session.
    *  *names is a static list that ends with NULL. This is NULL without MSG_CAP_HOST_TXN. */
   int (*create_tables)(msg_session *lent, const char *const **names, msg_err *);
