@@ -121,6 +121,11 @@ void msg_undo_add(msg_connection *c, msg_undo_fn committed, msg_undo_fn undone, 
       (msg_undo_entry){.undone = undone, .committed = committed, .data = data, .n = n};
 }
 
+const msg_undo_entry *msg_undo_newest(const msg_undo_journal *journal) {
+  size_t first = journal->mark_count > 0 ? journal->marks[journal->mark_count - 1].entries : 0;
+  return journal->n > first ? &journal->at[journal->n - 1] : NULL;
+}
+
 bool msg_undo_accept_marker(msg_undo_journal *journal) {
   if (journal->enlisting) {
     journal->enlisting = false;

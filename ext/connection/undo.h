@@ -52,6 +52,8 @@ int msg_undo_reserve(msg_connection *c, msg_err *err);
 /** Adds an entry that has no store and no ids. It takes `data`, which has `n` elements. */
 void msg_undo_add(msg_connection *c, msg_undo_fn committed, msg_undo_fn undone, void *data,
                   size_t n);
+/** Returns the newest entry, or NULL if there is none or a savepoint has begun since. */
+const msg_undo_entry *msg_undo_newest(const msg_undo_journal *journal);
 /** The marker's xUpdate calls this. It returns false if the INSERT is not ours. */
 bool msg_undo_accept_marker(msg_undo_journal *journal);
 /** These implement xSavepoint, xRelease and xRollbackTo. Errors: MSG_NOMEM. */

@@ -1,6 +1,7 @@
 #include "ext/transaction/rollback.h"
 
 #include "base/mem.h"
+#include "engine/receive/seen.h"
 #include "engine/write/extend.h"
 #include "ext/connection/state.h"
 
@@ -103,6 +104,37 @@ int msg_connection_changed(msg_connection *c, msg_opened *o, msg_err *err) {
   if (!o->schema || !msg_connection_in_transaction(c, o))
     return MSG_OK;
   return msg_undo_enter(c, o, change_undone, NULL, 0, err);
+}
+
+static void marks_committed(const msg_undo_entry *entry) {
+  msg_seen_end_hold(entry->store, entry->ids, true);
+}
+
+static void marks_undone(const msg_undo_entry *entry) {
+  msg_seen_end_hold(entry->store, entry->ids, false);
+}
+
+/* Ending a hold passes over all marks, so the calls between two savepoints share one. */
+int msg_connection_hold_marks(const msg_call *call, msg_oid *hold, msg_err *err) {
+  msg_connection *c = call->arg;
+  msg_opened *o = c->nodes;
+  while (o && o->channel != call->channel)
+    o = o->next;
+  if (!o || !msg_connection_in_transaction(c, o))
+    return MSG_OK;
+  const msg_undo_entry *newest = msg_undo_newest(&c->undo);
+  if (newest && newest->undone == marks_undone && newest->opened == o) {
+    *hold = *newest->ids;
+    return MSG_OK;
+  }
+  const msg_oid id = msg_oid_new();
+  const size_t position = c->undo.n;
+  int rc = msg_undo_enter(c, o, marks_undone, &id, 1, err);
+  if (rc != MSG_OK || c->undo.n == position) /* The authorizer may ignore the marker. */
+    return rc;
+  c->undo.at[position].committed = marks_committed;
+  *hold = id;
+  return MSG_OK;
 }
 
 int msg_connection_await(msg_connection *c, msg_opened *o, msg_call *call, const char *pattern,

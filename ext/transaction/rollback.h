@@ -17,6 +17,8 @@ int msg_connection_extend(msg_connection *c, msg_opened *o, msg_call *call, cons
                           msg_settle_item *items, size_t n, msg_err *err);
 /** Makes a rollback discard what the engine has cached about the node's subscriptions. */
 int msg_connection_changed(msg_connection *c, msg_opened *o, msg_err *err);
+/** This is the hold_marks of a msg_call. It ends the hold with the host's transaction. */
+int msg_connection_hold_marks(const msg_call *call, msg_oid *hold, msg_err *err);
 /** Calls msg_node_await, which may subscribe, and then msg_connection_changed. */
 int msg_connection_await(msg_connection *c, msg_opened *o, msg_call *call, const char *pattern,
                          int64_t timeout_ms, size_t max, const msg_await_options *options,

@@ -1,6 +1,6 @@
 #include "ext/vtab/marks.h"
 
-#include "engine/write/edit.h"
+#include "engine/receive/seen.h"
 #include "ext/convert/json.h"
 #include "ext/host/values.h"
 #include "model/topic.h"
@@ -35,7 +35,7 @@ int msg_marks_add(msg_connection *c, const msg_target *target, sqlite3_value *ar
                      "column processed_by of an exclusive message: it has one owner, claim and "
                      "acknowledge it");
   for (size_t i = 0; rc == MSG_OK && i < names.n; i++)
-    rc = msg_edit_mark_seen(target->opened->node, &target->call, &target->m, names.at[i], err);
+    rc = msg_seen_add_reader(target->opened->node, &target->call, &target->m, names.at[i], err);
   msg_texts_clear(&names);
   return rc;
 }

@@ -81,6 +81,8 @@ typedef struct msg_call {
   msg_running_job *running;
   /* Not NULL on a local store: see write/keep.h. */
   const struct msg_keep_journal *kept;
+  /* On a server, this sets *hold if the host can roll the call back: see receive/seen.h. */
+  int (*hold_marks)(const struct msg_call *call, msg_oid *hold, msg_err *err);
   /* Unless NULL, a wait calls this before its first look and while it sleeps, to move the rows of
    * the node's intake table into the queue. `waits` tells that a later call can try again. */
   int (*move_intake)(struct msg_intake *intake, bool waits, msg_err *err);

@@ -2,6 +2,7 @@
 
 #include "base/mem.h"
 #include "engine/node/node_int.h"
+#include "engine/receive/seen.h"
 #include "store/health.h"
 
 /* Threads of one node that look at once may take everything from under each other's eyes, but one
@@ -54,16 +55,6 @@ static size_t select_wanted(const msg_look *l, msg_list *found, size_t max, bool
   return count;
 }
 
-static int mark_found(msg_look *l, msg_session *session, const msg_list *found, bool soon,
-                      bool *won, msg_err *err) {
-  int rc = soon && msg_store_has(session->store, MSG_CAP_SEEN_SOON)
-               ? session->ops->seen_soon(session, &l->use->actor, found, won, err)
-               : MSG_UNSUPPORTED;
-  if (rc != MSG_UNSUPPORTED)
-    return rc;
-  return MSG_STORE(l->use, session, seen, &l->use->actor, found, won, err);
-}
-
 /* Marks what was found, and moves what was won to *out. Whatever can fail comes before the mark. */
 static int mark(msg_look *l, msg_list *found, size_t max, bool soon, msg_list *out, msg_err *err) {
   bool *won = msg_zalloc(2 * found->n * sizeof *won);
@@ -74,7 +65,8 @@ static int mark(msg_look *l, msg_list *found, size_t max, bool soon, msg_list *o
   bool *wanted = won + found->n;
   /* Skipping alone must not lock the host's transaction, because the wait goes on. */
   bool takes = select_wanted(l, found, max, wanted) > 0 || out->n > 0;
-  int rc = mark_found(l, takes ? l->call->session : msg_call_looks(l->call), found, soon, won, err);
+  int rc = msg_seen_mark(l->use, takes && !l->marks_at_once ? l->call : NULL,
+                         takes ? l->call->session : msg_call_looks(l->call), found, soon, won, err);
   if (rc == MSG_OK) {
     for (size_t i = 0; i < found->n; i++) {
       if (won[i] && !wanted[i]) {

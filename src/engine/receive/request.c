@@ -144,6 +144,7 @@ int msg_node_request(msg_node *node, msg_call *call, msg_message *request, int64
   rc = msg_wait_begin(&w, &u, call, "request", request->topic, timeout_ms, err);
   if (rc == MSG_OK) {
     msg_look_begin(&q.look, &u, call);
+    q.look.marks_at_once = msg_rpc_is_call(request); /* Nobody asks twice for a call's answer. */
     q.skips_busy_timeout = msg_rpc_is_call(request) && msg_wait_may_outlast_lock(&w);
     msg_look_news(&q.look);
     rc = request_and_collect(&u, call, request, &w, &q, id, err);

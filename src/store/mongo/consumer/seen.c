@@ -93,9 +93,9 @@ static int handing_of(const msg_mongo_session *s, const msg_list *list, const ms
 /* Marks under way are not in the store yet, those written since they were copied are. */
 static int judge_one(struct handing *h, const char *node, msg_err *err) {
   msg_mongo_ids marks = {0};
-  int rc = msg_mongo_marks_copy(&h->at, node, &marks, err);
+  int rc = msg_mongo_marks_copy(&h->at, node, &marks, &marks, err);
   for (size_t i = 0; rc == MSG_OK && i < h->rows.n; i++)
-    h->mine[i] = !msg_mongo_ids_have(&marks, &h->rows.at[i].id);
+    h->mine[i] = !msg_mongo_ids_hold(&marks, &h->rows.at[i].id);
   if (rc == MSG_OK)
     rc = judge_by_store(&h->at, node, &h->rows, h->mine, h->won, err);
   msg_mongo_ids_clear(&marks);

@@ -34,6 +34,7 @@ struct looking {
   size_t listen_count;
   const msg_mongo_place **homes; /* of each listen: its one place; NULL: it may have several */
   msg_mongo_ids marks;           /* under way when the look began */
+  msg_mongo_ids held;            /* These marks wait for a commit, and can be any number. */
   msg_list got;
   size_t bytes;     /* of those found at this place */
   msg_texts listed; /* The last filter has these topics for the listens with wildcards. */
@@ -229,7 +230,8 @@ static int copy_marks(struct looking *l, msg_err *err) {
   int rc;
   for (size_t before = 0;; before = l->marks.n) {
     msg_mongo_ids_clear(&l->marks);
-    rc = msg_mongo_marks_copy(l->s, l->actor->node, &l->marks, err);
+    msg_mongo_ids_clear(&l->held);
+    rc = msg_mongo_marks_copy(l->s, l->actor->node, &l->marks, &l->held, err);
     if (l->marks.n < before)
       msg_mongo_timeout_restart(timeout, 0);
     if (rc != MSG_OK || l->marks.n <= MARKS_MAX || msg_mongo_timeout_left_ms(timeout) <= 0)
@@ -262,6 +264,9 @@ static int look_at(struct looking *l, msg_err *err) {
   if (rc != MSG_OK || !filter)
     return rc;
   msg_mongo_append_not_skipped(filter, l->s);
+  if (l->held.n > 0)
+    MSG_BSON_APPEND(filter,
+                    {"$and": [{"$nor": [{"_id": {"$in": ObjectIds(l->held.at, l->held.n)}}]}]});
   return msg_mongo_each(l->u, l->s->names.messages, "await", filter, opts, note, l, err);
 }
 
@@ -403,6 +408,7 @@ int msg_mongo_unseen(msg_session *base, const msg_actor *actor, const msg_unseen
   msg_texts_clear(&l.listed);
   msg_free(l.homes);
   msg_mongo_ids_clear(&l.marks);
+  msg_mongo_ids_clear(&l.held);
   if (l.listens)
     msg_mongo_listens_free(l.listens, l.listen_count);
   msg_mongo_give(&u);

@@ -4,6 +4,7 @@
 
 #include "base/clock.h"
 #include "base/mem.h"
+#include "base/thread.h"
 #include "store/health.h"
 
 #define LINGER_MS  250  /* after the last that came: messages go first, */
@@ -79,8 +80,7 @@ static void drop_empty_locked(msg_mongo_place *p) {
 /* ---- for who hands out ---- */
 
 /* The marker sleeps until the first time it was told, and looks again. */
-static void linger_locked(msg_mongo_store *store) {
-  int64_t now_ms = msg_clock_mono_ms();
+static void linger_locked(msg_mongo_store *store, int64_t now_ms) {
   if (store->receipts.first_ms == 0) {
     store->receipts.first_ms = now_ms;
     msg_cond_broadcast(store->worker.changed);
@@ -100,35 +100,72 @@ int msg_mongo_marks_take(msg_mongo_session *s, const char *node, const msg_list 
   return rc == MSG_OK ? MSG_OK : msg_err_nomem(err);
 }
 
+static void hand_to_marker_locked(msg_mongo_store *store, struct msg_mongo_mark *m,
+                                  int64_t now_ms) {
+  m->state = MSG_MONGO_HANDED;
+  m->number = ++store->receipts.handed;
+  m->handed_ms = now_ms;
+  linger_locked(store, now_ms);
+}
+
 void msg_mongo_marks_hand_out(msg_mongo_session *s, const char *node, const msg_list *list,
                               const bool *mine, const bool *won) {
-  bool any = false;
   const int64_t now_ms = msg_clock_mono_ms();
   msg_mutex_lock(s->store->mtx);
   msg_mongo_seer *seer = find_locked(s->place, node);
   for (size_t i = 0; seer && i < list->n; i++) {
-    if (mine[i] && won[i]) {
-      struct msg_mongo_mark *m = mark_of(seer, &list->at[i].id);
-      m->state = MSG_MONGO_HANDED;
-      m->number = ++s->store->receipts.handed;
-      m->handed_ms = now_ms;
-    } else if (mine[i]) {
+    if (!mine[i])
+      continue;
+    struct msg_mongo_mark *m = mark_of(seer, &list->at[i].id);
+    if (!won[i]) {
       drop(seer, &list->at[i].id);
+    } else if (s->base.hold) {
+      m->state = MSG_MONGO_HELD;
+      m->hold = *s->base.hold;
+    } else {
+      hand_to_marker_locked(s->store, m, now_ms);
     }
-    any = any || (mine[i] && won[i]);
   }
   drop_empty_locked(s->place);
-  if (any)
-    linger_locked(s->store);
   msg_mutex_unlock(s->store->mtx);
 }
 
-int msg_mongo_marks_copy(msg_mongo_session *s, const char *node, msg_mongo_ids *out, msg_err *err) {
+static void end_hold_locked(msg_mongo_store *store, msg_mongo_seer *seer, const msg_oid *hold,
+                            bool committed) {
+  const int64_t now_ms = msg_clock_mono_ms();
+  size_t n = 0;
+  for (size_t i = 0; i < seer->n; i++) {
+    struct msg_mongo_mark m = seer->at[i];
+    if (m.state == MSG_MONGO_HELD && msg_oid_cmp(&m.hold, hold) == 0) {
+      if (!committed)
+        continue;
+      hand_to_marker_locked(store, &m, now_ms);
+    }
+    seer->at[n++] = m;
+  }
+  seer->n = n;
+}
+
+void msg_mongo_marks_end_hold(msg_store *base, const msg_oid *hold, bool committed) {
+  msg_mongo_store *store = (msg_mongo_store *)base;
+  if (store->generation != msg_fork_generation()) /* The marks and the mutex are the parent's. */
+    return;
+  msg_mutex_lock(store->mtx);
+  for (msg_mongo_place *p = store->places; p; p = p->next) {
+    for (msg_mongo_seer *seer = p->seers; seer; seer = seer->next)
+      end_hold_locked(store, seer, hold, committed);
+    drop_empty_locked(p);
+  }
+  msg_mutex_unlock(store->mtx);
+}
+
+int msg_mongo_marks_copy(msg_mongo_session *s, const char *node, msg_mongo_ids *out,
+                         msg_mongo_ids *held, msg_err *err) {
   int rc = MSG_OK;
   msg_mutex_lock(s->store->mtx);
   const msg_mongo_seer *seer = find_locked(s->place, node);
   for (size_t i = 0; rc == MSG_OK && seer && i < seer->n; i++)
-    rc = msg_mongo_ids_add(out, &seer->at[i].id);
+    rc = msg_mongo_ids_add(seer->at[i].state == MSG_MONGO_HELD ? held : out, &seer->at[i].id);
   msg_mutex_unlock(s->store->mtx);
   return rc == MSG_OK ? MSG_OK : msg_err_nomem(err);
 }
@@ -138,7 +175,7 @@ static bool any_handed_locked(const msg_mongo_session *s, uint64_t upto) {
   for (const msg_mongo_place *p = s->store->places; p; p = p->next)
     for (const msg_mongo_seer *seer = p->seers; seer && p->queue == s->queue; seer = seer->next)
       for (size_t i = 0; i < seer->n; i++)
-        if (seer->at[i].state != MSG_MONGO_TAKEN && seer->at[i].number <= upto)
+        if (seer->at[i].state >= MSG_MONGO_HANDED && seer->at[i].number <= upto)
           return true;
   return false;
 }
@@ -253,7 +290,7 @@ void msg_mongo_marks_gather_locked(msg_mongo_store *store, size_t max, msg_mongo
   if (out->n == 0)
     out->place = NULL;
   if (g.left_young)
-    linger_locked(store);
+    linger_locked(store, g.now_ms);
 }
 
 void msg_mongo_marks_written_locked(const msg_mongo_seen_list *l, bool written) {

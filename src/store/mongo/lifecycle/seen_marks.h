@@ -1,7 +1,8 @@
 /* seen_marks.h - what this process handed out and the server does not know yet. A message is in
  * here for its node from the moment one of its threads takes it until a majority has the mark,
  * which the store's marker thread writes after the hand-out. If the process dies before, the
- * message is handed out once more. */
+ * message is handed out once more. Inside a transaction of the host, the hand-out counts only from
+ * the commit on (engine/receive/seen.h). */
 #ifndef MSG_MONGO_SEEN_MARKS_H
 #define MSG_MONGO_SEEN_MARKS_H
 
@@ -16,10 +17,12 @@ typedef struct msg_mongo_seer {
     msg_oid id; /* first: msg_oid_place */
     enum msg_mongo_mark_state {
       MSG_MONGO_TAKEN,  /* by a thread, which looks at it */
+      MSG_MONGO_HELD,   /* until the host's transaction ends */
       MSG_MONGO_HANDED, /* out: for the marker */
       MSG_MONGO_WRITING /* by the marker */
     } state;
     bool deletes;      /* the message goes after processing */
+    msg_oid hold;      /* This is set in the state MSG_MONGO_HELD. */
     uint64_t number;   /* of the hand-out, in the store */
     int64_t handed_ms; /* monotonic */
   } * at;              /* by their ids */
@@ -33,9 +36,13 @@ int msg_mongo_marks_take(msg_mongo_session *s, const char *node, const msg_list 
  *  again. */
 void msg_mongo_marks_hand_out(msg_mongo_session *s, const char *node, const msg_list *list,
                               const bool *mine, const bool *won);
-/** Those of a node now, by their ids, appended to what is empty. What a query finds that started
- *  later bears their marks or is one of them. Errors: MSG_NOMEM. */
-int msg_mongo_marks_copy(msg_mongo_session *s, const char *node, msg_mongo_ids *out, msg_err *err);
+/** This is the store's end_hold. */
+void msg_mongo_marks_end_hold(msg_store *store, const msg_oid *hold, bool committed);
+/** Copies the sorted ids of a node's marks into empty lists: the held ones into *held, and the
+ *  others into *out, which may be the same list. A message that a later query finds has its mark
+ *  already, or is one of these. Errors: MSG_NOMEM. */
+int msg_mongo_marks_copy(msg_mongo_session *s, const char *node, msg_mongo_ids *out,
+                         msg_mongo_ids *held, msg_err *err);
 
 /* Who has seen what. */
 typedef struct msg_mongo_seen_by {

@@ -66,7 +66,7 @@ static const char *take(struct rig *r, const char *node, const char *digits, boo
 static const char *known(struct rig *r, const char *node) {
   static char text[MANY + 1];
   msg_mongo_ids ids = {0};
-  assert_int_equal(msg_mongo_marks_copy(&r->session, node, &ids, NULL), MSG_OK);
+  assert_int_equal(msg_mongo_marks_copy(&r->session, node, &ids, &ids, NULL), MSG_OK);
   for (size_t i = 0; i < ids.n; i++)
     text[i] = (char)('0' + ids.at[i].b[11]);
   text[ids.n] = 0;
