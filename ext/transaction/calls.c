@@ -105,6 +105,7 @@ static int fill_call(msg_connection *c, msg_opened *o, msg_call_plan plan, msg_c
                      .warn = msg_log_warning,
                      .running = o->running,
                      .kept = o->schema ? &msg_kept_sends : NULL,
+                     .hold_marks = o->channel ? msg_connection_hold_marks : NULL,
                      .channel = o->channel};
   if (!call->session)
     return msg_err_nomem(err);

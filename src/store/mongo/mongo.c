@@ -193,5 +193,6 @@ const struct msg_store_ops msg_mongo_ops = {
     .caps = caps,
     .place = place,
     .session_open = session_open,
+    .end_hold = msg_mongo_marks_end_hold,
     .watch_open = msg_mongo_watch_open,
 };
