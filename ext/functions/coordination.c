@@ -1,9 +1,9 @@
 /* msg_lock, msg_unlock and msg_schedule_next. */
 #include "base/mem.h"
-#include "engine/coordination/named_lock.h"
 #include "engine/coordination/zone_file.h"
 #include "ext/functions/functions.h"
 #include "ext/host/values.h"
+#include "ext/transaction/locking.h"
 #include "model/cron.h"
 
 static int read_name(const msg_invocation *in, const char **name, msg_err *err) {
@@ -24,7 +24,7 @@ int msg_run_lock(msg_invocation *in, msg_err *err) {
   if (rc == MSG_OK)
     rc = msg_in_call(in, NULL, wait_ms ? MSG_CALL_WAIT : MSG_CALL_LOOK, &o, &call, err);
   if (rc == MSG_OK)
-    rc = msg_named_lock_acquire(o->node, &call, name, lease_ms, wait_ms, &fence, err);
+    rc = msg_locking_acquire(in->c, o, &call, name, lease_ms, wait_ms, &fence, err);
   if (rc == MSG_OK)
     sqlite3_result_int64(in->ctx, fence);
   return rc == MSG_TIMEOUT ? MSG_OK : rc;
@@ -39,7 +39,7 @@ int msg_run_unlock(msg_invocation *in, msg_err *err) {
   if (rc == MSG_OK)
     rc = msg_in_call(in, NULL, MSG_CALL_WRITE, &o, &call, err);
   if (rc == MSG_OK)
-    rc = msg_named_lock_release(o->node, &call, name, 0, &released, err);
+    rc = msg_locking_release(in->c, o, &call, name, 0, &released, err);
   if (rc == MSG_OK)
     sqlite3_result_int(in->ctx, released);
   return rc;

@@ -1,10 +1,13 @@
 /* msg_named_locks: the locks that are held now. DELETE frees one, whoever holds it. */
 #include "engine/coordination/named_lock.h"
+#include "ext/transaction/locking.h"
 #include "ext/vtab/snapshot.h"
 
 enum { NAME, OWNER, FENCE, SINCE, UNTIL, COLUMNS };
 
 typedef struct listing {
+  const msg_connection *c;
+  const msg_opened *o;
   msg_rows *rows;
   int64_t now_ms;
 } listing;
@@ -13,7 +16,8 @@ static int add_row(void *arg, const msg_named_record *record, msg_err *err) {
   const listing *l = arg;
   msg_named_lock lock;
   int rc = msg_named_lock_decode(record, &lock, err);
-  if (rc != MSG_OK || lock.until_ms <= l->now_ms)
+  if (rc != MSG_OK || lock.until_ms <= l->now_ms ||
+      lock.fence == msg_locking_unlocked_fence(l->c, l->o, record->name))
     return rc;
   msg_value *row = msg_rows_add(l->rows);
   if (!row)
@@ -33,7 +37,7 @@ static int load(msg_table *table, msg_rows *rows, msg_err *err) {
   int rc = msg_table_call(table, NULL, MSG_CALL_READ, &o, &call, err);
   if (rc != MSG_OK)
     return rc;
-  listing l = {rows, call.session->ops->records.now_ms(call.session)};
+  listing l = {table->c, o, rows, call.session->ops->records.now_ms(call.session)};
   return call.session->ops->records.list(call.session, &all, add_row, &l, err);
 }
 
@@ -42,9 +46,12 @@ static int remove_row(msg_table *table, const msg_value *row, msg_err *err) {
   msg_call call;
   bool released;
   int rc = msg_table_call(table, NULL, MSG_CALL_WRITE, &o, &call, err);
-  return rc == MSG_OK
-             ? msg_named_lock_release(o->node, &call, row[NAME].p, row[FENCE].i, &released, err)
-             : rc;
+  if (rc != MSG_OK)
+    return rc;
+  /* A commit could not report a failure, so a DELETE outside BEGIN does not wait for its own. */
+  if (sqlite3_get_autocommit(msg_connection_db(table->c)))
+    return msg_named_lock_release(o->node, &call, row[NAME].p, row[FENCE].i, &released, err);
+  return msg_locking_release(table->c, o, &call, row[NAME].p, row[FENCE].i, &released, err);
 }
 
 int msg_table_named_locks_register(msg_connection *c) {

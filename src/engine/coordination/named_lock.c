@@ -8,7 +8,6 @@
 #include "base/mem.h"
 #include "base/process.h"
 #include "engine/node/node_int.h"
-#include "model/coerce.h"
 
 /* A remote store does not announce a release, so its waiters poll. Local waiters poll slowly,
  * in case they miss a signal. */
@@ -36,27 +35,38 @@ static int64_t this_process(void) {
 
 typedef struct change {
   msg_node *node;
-  const char *name;
+  msg_lock_request request;
   int64_t lease_ms; /* 0 frees the lock. */
   int64_t fence;    /* Unless this is 0, the lock with this number is freed, whoever holds it. */
-  /* read_lock sets the remaining members. */
+  const char *restored; /* Unless this is NULL, it is written instead of a free lock's record. */
+  /* read_lock sets the remaining members. The tenure is the one that the change concerns. */
   msg_named_lock lock;
+  msg_lock_tenure tenure;
   int64_t version, now_ms;
   bool allowed;
 } change;
 
+static void decide(change *c, const char *body) {
+  const bool has_lapsed = c->lock.until_ms <= c->now_ms;
+  const bool is_unlocked = !has_lapsed && c->lock.fence == c->request.unlocked_fence;
+  const bool ours = c->lock.process == this_process() && strcmp(c->lock.owner, c->node->id) == 0;
+  const bool is_free = (has_lapsed && !c->restored) || is_unlocked;
+  c->allowed = is_free ? c->lease_ms > 0 : c->fence ? c->fence == c->lock.fence : ours;
+  c->tenure = (msg_lock_tenure){.fence = c->lock.fence + is_free, .is_new = is_free};
+  snprintf(c->tenure.name, sizeof c->tenure.name, "%s", c->request.name);
+  if (is_unlocked)
+    snprintf(c->tenure.replaced, sizeof c->tenure.replaced, "%s", body);
+}
+
 static int read_lock(msg_session *session, change *c, msg_err *err) {
+  const char *name = c->request.name;
   char *body = NULL;
   c->lock = (msg_named_lock){.owner = ""};
-  int rc =
-      MSG_STORE(c, session, records.get, MSG_NAMED_LOCK_KIND, c->name, &body, &c->version, err);
+  int rc = MSG_STORE(c, session, records.get, MSG_NAMED_LOCK_KIND, name, &body, &c->version, err);
   if (rc == MSG_OK && body)
-    rc = msg_named_lock_decode(&(msg_named_record){.name = c->name, .body = body}, &c->lock, err);
+    rc = msg_named_lock_decode(&(msg_named_record){.name = name, .body = body}, &c->lock, err);
   c->now_ms = session->ops->records.now_ms(session);
-  bool ours = c->lock.process == this_process() && strcmp(c->lock.owner, c->node->id) == 0;
-  c->allowed = c->lock.until_ms <= c->now_ms ? c->lease_ms > 0
-               : c->fence                    ? c->fence == c->lock.fence
-                                             : ours;
+  decide(c, body ? body : "");
   c->lock.owner = NULL;
   msg_free(body);
   return rc;
@@ -68,17 +78,13 @@ static int compare_and_set(msg_session *session, void *arg, msg_err *err) {
     int rc = read_lock(session, c, err);
     if (rc != MSG_OK || !c->allowed)
       return rc;
-    msg_named_lock *lock = &c->lock;
-    if (lock->until_ms <= c->now_ms) {
-      lock->fence++;
-      lock->since_ms = c->now_ms;
-    }
-    lock->until_ms = c->lease_ms ? c->now_ms + c->lease_ms : 0;
-    char body[NUMBERS * MSG_DIGITS_SIZE + MSG_NODE_MAX + 1];
-    snprintf(body, sizeof body, "%lld %lld %lld %lld %s", (long long)lock->fence,
-             (long long)lock->since_ms, (long long)lock->until_ms, (long long)this_process(),
-             c->node->id);
-    msg_named_record record = {MSG_NAMED_LOCK_KIND, c->name, body, c->version};
+    const int64_t since_ms = c->tenure.is_new ? c->now_ms : c->lock.since_ms;
+    const int64_t until_ms = c->lease_ms ? c->now_ms + c->lease_ms : 0;
+    char body[MSG_NAMED_LOCK_BODY_SIZE];
+    snprintf(body, sizeof body, "%lld %lld %lld %lld %s", (long long)c->tenure.fence,
+             (long long)since_ms, (long long)until_ms, (long long)this_process(), c->node->id);
+    msg_named_record record = {MSG_NAMED_LOCK_KIND, c->request.name,
+                               c->restored ? c->restored : body, c->version};
     rc = MSG_STORE(c, session, records.put, &record, err);
     if (rc != MSG_LOCKED || msg_session_is_local(session))
       return rc;
@@ -96,16 +102,16 @@ static int try_locally(msg_call *call, change *c, msg_err *err) {
   return rc;
 }
 
-int msg_named_lock_acquire(msg_node *node, msg_call *call, const char *name, int64_t lease_ms,
-                           int64_t wait_ms, int64_t *fence, msg_err *err) {
+int msg_named_lock_acquire(msg_node *node, msg_call *call, const msg_lock_request *request,
+                           int64_t lease_ms, int64_t wait_ms, msg_lock_tenure *out, msg_err *err) {
   msg_use use;
   msg_wait wait;
-  change c = {.node = node, .name = name, .lease_ms = lease_ms};
+  change c = {.node = node, .request = *request, .lease_ms = lease_ms};
   bool local = msg_session_is_local(call->session);
   int rc = msg_use_begin(&use, node, err);
   if (rc != MSG_OK)
     return rc;
-  rc = msg_wait_begin(&wait, &use, call, "lock", name, wait_ms, err);
+  rc = msg_wait_begin(&wait, &use, call, "lock", request->name, wait_ms, err);
   while (rc == MSG_OK) {
     msg_wait_mark(&wait);
     rc = local ? try_locally(call, &c, err)
@@ -121,15 +127,35 @@ int msg_named_lock_acquire(msg_node *node, msg_call *call, const char *name, int
   msg_wait_end(&wait);
   msg_use_end(&use);
   if (rc == MSG_OK)
-    *fence = c.lock.fence;
+    *out = c.tenure;
   return rc;
 }
 
 int msg_named_lock_release(msg_node *node, const msg_call *call, const char *name, int64_t fence,
                            bool *released, msg_err *err) {
-  change c = {.node = node, .name = name, .fence = fence};
+  change c = {.node = node, .request.name = name, .fence = fence};
   int rc = msg_session_run(call->session, compare_and_set, &c, err);
   if (rc == MSG_OK)
     *released = c.allowed;
   return rc;
+}
+
+int msg_named_lock_find(msg_node *node, const msg_call *call, const msg_lock_request *request,
+                        int64_t fence, msg_lock_tenure *out, msg_err *err) {
+  change c = {.node = node, .request = *request, .fence = fence};
+  int rc = read_lock(call->session, &c, err);
+  if (rc != MSG_OK)
+    return rc;
+  *out = c.tenure;
+  return c.allowed ? MSG_OK : MSG_NOTFOUND;
+}
+
+int msg_named_lock_end(msg_node *node, msg_session *session, const msg_lock_tenure *tenure,
+                       msg_err *err) {
+  change c = {.node = node,
+              .request.name = tenure->name,
+              .fence = tenure->fence,
+              .restored = tenure->replaced[0] ? tenure->replaced : NULL};
+  int rc = msg_node_check(node, err);
+  return rc == MSG_OK ? compare_and_set(session, &c, err) : rc;
 }

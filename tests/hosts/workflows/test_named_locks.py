@@ -56,10 +56,9 @@ class NamedLocks(support.Case):
             thread.result(300)
         self.assertEqual(events, sorted(2 * list(range(1, 41))))
 
-    @support.local_only("on MongoDB a lock takes effect at once")
-    def test_a_local_lock_belongs_to_its_transaction(self):
+    @support.local_only("on MongoDB a transaction does not keep the holder from unlocking")
+    def test_a_writing_transaction_cannot_wait_for_a_local_lock(self):
         a, b = self.db(), self.db()
-        a.con.executescript(f"BEGIN; {LOCK}; ROLLBACK")
         self.assertEqual(b.one(LOCK), 1)
         a.rows("BEGIN IMMEDIATE")
         self.assertFails("COMMIT first", a.one, WAIT)

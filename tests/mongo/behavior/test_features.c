@@ -99,6 +99,14 @@ static void schedules_and_named_locks(void **state) {
   assert_true(host_int(b, "SELECT msg_lock('import', '1h')") > 1);
   host_run(a, "DELETE FROM msg_named_locks");
   assert_int_equal(host_int(b, "SELECT msg_unlock('import')"), 0);
+
+  host_run(a, "SELECT msg_lock('kept', '1h');"
+              "BEGIN; SELECT msg_unlock('kept'), msg_lock('kept', '1h'), msg_lock('new', '1h');"
+              "ROLLBACK");
+  assert_string_equal(host_text(b, "SELECT group_concat(name || fence) FROM msg_named_locks"),
+                      "kept1");
+  host_run(a, "BEGIN; SELECT msg_unlock('kept'); COMMIT");
+  assert_int_equal(host_int(b, "SELECT count(*) FROM msg_named_locks"), 0);
 }
 
 static void policies_retries_and_the_report(void **state) {
