@@ -12,6 +12,7 @@
 #include "ext/convert/json.h"
 #include "ext/host/values.h"
 #include "ext/transaction/dispatch.h"
+#include "ext/transaction/locking.h"
 
 /* immutable once connections exist */
 static const msg_adapter *adapters;
@@ -110,7 +111,7 @@ static void drop_shut(msg_connection *c) {
   msg_opened *next;
   for (msg_opened *o = c->nodes; o; o = next) {
     next = o->next;
-    if (msg_node_is_shut(o->node) && !is_in_use(o))
+    if (msg_node_is_shut(o->node) && !is_in_use(o) && !msg_locking_is_pending(c, o))
       drop(c, o);
   }
 }
@@ -360,6 +361,11 @@ int msg_connection_close_node(msg_connection *c, const char *name, bool *closed,
     return msg_err_set(
         err, MSG_MISUSE,
         "node '%s' has sent or settled in this transaction: COMMIT or ROLLBACK first",
+        msg_show(msg_node_id(o->node)).s);
+  if (msg_locking_is_pending(c, o))
+    return msg_err_set(
+        err, MSG_MISUSE,
+        "node '%s' has locked or unlocked in this transaction: COMMIT or ROLLBACK first",
         msg_show(msg_node_id(o->node)).s);
   rc = msg_dispatch_close(c, o, err);
   if (rc != MSG_OK)
