@@ -28,6 +28,7 @@ static int end_at(msg_message *m, int64_t delete_at_ms, msg_err *err) {
         "column delete_at is %lld, not after the delivery at %lld: give a later time",
         (long long)delete_at_ms, (long long)birth_ms);
   m->timing_out = true;
+  m->delete_at_given = true;
   m->ttl_ms = delete_at_ms - birth_ms;
   m->delete_at_ms = delete_at_ms;
   return MSG_OK;

@@ -75,10 +75,11 @@ typedef struct msg_message {
   /* To put: one that was sent before, elsewhere. Sender, times, who has seen it, attempts and a
    * dead letter's state stay, and its key is remembered, but finds nothing. */
   bool copied;
-  bool replaces; /* it supersedes the waiting messages of its topic and key */
-  bool keeps;    /* It is not added while a job of its topic and key is unfinished. */
-  bool id_given; /* the user chose the id, so it may be taken */
-  bool lent;     /* topic, sender and sender_host are others', who outlive it: clear leaves them */
+  bool replaces;        /* it supersedes the waiting messages of its topic and key */
+  bool keeps;           /* It is not added while a job of its topic and key is unfinished. */
+  bool id_given;        /* the user chose the id, so it may be taken */
+  bool delete_at_given; /* The user gave a time, which a late commit or delivery does not move. */
+  bool lent; /* topic, sender and sender_host are others', who outlive it: clear leaves them */
 } msg_message;
 
 /** Defaults: priority 1000, timing_out, delete_at MSG_NEVER, everything else zero. */

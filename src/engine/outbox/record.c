@@ -77,6 +77,7 @@ static const struct field {
     FIELD(52, NUMBER, how.max_attempts),
     FIELD(60, FLAG, message.replaces),
     FIELD(61, FLAG, message.keeps),
+    FIELD(62, FLAG, message.delete_at_given),
     FIELD(KIND_TAG, TEXT, change.kind),
     FIELD(81, TEXT, change.name),
     FIELD(82, TEXT, change.body),

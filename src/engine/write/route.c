@@ -200,7 +200,8 @@ static int write_restamped(msg_use *u, const msg_call *call, msg_session *sessio
   const msg_message *given = unit->puts[0].message;
   msg_message restamped = msg_dispatch_restamped(given);
   const int64_t waited_ms = restamped.timestamp_ms - given->timestamp_ms;
-  if (awaits_own_rows(call, unit) && waited_ms > 0) /* The wait does not use up its lifetime. */
+  /* The wait does not use up its lifetime. */
+  if (awaits_own_rows(call, unit) && waited_ms > 0 && !given->delete_at_given)
     restamped.delete_at_ms = msg_clock_add(given->delete_at_ms, waited_ms);
   unit->puts[0].message = &restamped;
   int rc = write_when_admitted(u, call, session, unit, err);

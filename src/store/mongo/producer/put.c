@@ -40,7 +40,9 @@ msg_message msg_mongo_stamped(const msg_message *m, int64_t now_ms) {
   if (m->deliver_at_ms == m->timestamp_ms ||
       (m->timing_out && m->deliver_at_ms == birth_ms && birth_ms < now_ms))
     copy.deliver_at_ms = now_ms;
-  if (birth_ms < now_ms)
+  if (birth_ms < now_ms && m->delete_at_given) /* A Java node computes the end from the ttl. */
+    copy.ttl_ms = BSON_MAX(m->delete_at_ms - now_ms, 1);
+  else if (birth_ms < now_ms)
     copy.delete_at_ms = msg_clock_add(m->delete_at_ms, now_ms - birth_ms);
   copy.timestamp_ms = now_ms;
   return copy;
