@@ -112,7 +112,7 @@ void msg_browse_flush(msg_browse_table *t) {
 
 int msg_browse_sync(sqlite3_vtab *table) {
   msg_err *failure = &((msg_browse_table *)table)->failure;
-  return failure->rc == MSG_OK ? SQLITE_OK : msg_vtab_error(table, failure);
+  return failure->rc == MSG_OK ? msg_table_sync(table) : msg_vtab_error(table, failure);
 }
 
 int msg_browse_rollback_to(sqlite3_vtab *table, int level) {

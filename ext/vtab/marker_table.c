@@ -83,19 +83,14 @@ static int marker_begin(sqlite3_vtab *vtab) {
   return SQLITE_OK;
 }
 
-static int prepare_commit(sqlite3_vtab *vtab, msg_err *err) {
-  msg_connection *c = ((marker_table *)vtab)->c;
-  int rc = MSG_OK;
-  for (msg_opened *o = c->nodes; rc == MSG_OK && o; o = o->next)
-    if (o->adapter->before_commit)
-      rc = o->adapter->before_commit(o->session, err);
-  return rc == MSG_OK ? c->txn.prepare_rc = msg_txn_prepare(&c->txn, err) : rc;
-}
-
 /* The last step before SQLite's own commit, which may still fail. */
 static int marker_sync(sqlite3_vtab *vtab) {
+  msg_txn *txn = &((marker_table *)vtab)->c->txn;
+  int code = msg_table_sync(vtab);
+  if (code != SQLITE_OK)
+    return code;
   msg_err err = MSG_ERR_INIT;
-  err.rc = prepare_commit(vtab, &err);
+  err.rc = txn->prepare_rc = msg_txn_prepare(txn, &err);
   return err.rc == MSG_OK ? SQLITE_OK : msg_vtab_error(vtab, &err);
 }
 

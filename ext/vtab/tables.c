@@ -125,6 +125,15 @@ int msg_table_begin(sqlite3_vtab *table) {
   return restarts ? SQLITE_SCHEMA : code;
 }
 
+int msg_table_sync(sqlite3_vtab *table) {
+  msg_err err = MSG_ERR_INIT;
+  for (msg_opened *o = ((msg_table *)table)->c->nodes; o; o = o->next)
+    if (o->adapter->before_commit &&
+        (err.rc = o->adapter->before_commit(o->session, &err)) != MSG_OK)
+      return msg_vtab_error(table, &err);
+  return SQLITE_OK;
+}
+
 int msg_table_commit(sqlite3_vtab *table) {
   for (msg_opened *o = ((msg_table *)table)->c->nodes; o; o = o->next)
     if (o->adapter->after_commit)

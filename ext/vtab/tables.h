@@ -92,7 +92,10 @@ int msg_table_call(msg_table *t, const char *node, enum msg_call_kind kind, msg_
  *  Takes the store's write lock then, so that what the statement reads cannot grow stale before it
  *  writes. */
 int msg_table_begin(sqlite3_vtab *table);
-/** This xCommit lets the stores wake their waiters. A table without it pays for a marker. */
+/** This xSync lets the stores do what they have put off until the commit. */
+int msg_table_sync(sqlite3_vtab *table);
+/** This xCommit lets the stores wake their waiters. A table that has it needs msg_table_sync too,
+ *  and any other table pays for a marker. */
 int msg_table_commit(sqlite3_vtab *table);
 /** With these methods msg_acks reports its transaction as the marker does, which spares a worker
  *  the marker's cost. Its xBegin calls the first. */
