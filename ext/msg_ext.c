@@ -70,13 +70,20 @@ static int follow_commit(void *connection, msg_err *err) {
   return ((msg_connection *)connection)->table_reports_commit ? MSG_OK : enlist(connection, err);
 }
 
+static msg_session *first_session(void *connection, const msg_store *store) {
+  for (const msg_opened *o = ((msg_connection *)connection)->nodes; o; o = o->next)
+    if (o->session->store == store)
+      return o->session;
+  return NULL;
+}
+
 static int lend(msg_connection *c, const char *schema, msg_opened *o, msg_err *err) {
   o->schema = msg_strdup(schema);
   o->host = msg_zalloc(sizeof *o->host);
   if (!o->schema || !o->host)
     return msg_err_nomem(err);
-  *o->host =
-      (msg_host){msg_connection_db(c), o->schema, msg_nested_interrupted, c, enlist, follow_commit};
+  *o->host = (msg_host){msg_connection_db(c), o->schema,    msg_nested_interrupted, c, enlist,
+                        follow_commit,        first_session};
   return MSG_OK;
 }
 

@@ -3,6 +3,7 @@
 #ifndef MSG_LOCAL_SESSION_H
 #define MSG_LOCAL_SESSION_H
 
+#include "base/str.h"
 #include "base/thread.h"
 #include "store/local/db/audience.h"
 #include "store/local/db/habits.h"
@@ -14,6 +15,15 @@
 enum { MSG_LOCAL_SLOTS = 128 };
 
 typedef struct msg_local_store msg_local_store;
+
+/* These are the expiring messages of the host's open transaction. See lifetimes.h. */
+typedef struct msg_local_lifetimes {
+  unsigned data_version; /* Any commit to the file changes this, and so outdates the rest. */
+  int64_t first_seq;     /* This is 0 if the transaction has no lifetime to restart. */
+  int64_t first_sent_ms;
+  int64_t due_ms;    /* A commit after this time restarts the lifetimes. */
+  msg_str fixed_ids; /* These messages keep their delete_at. It is a JSON array without brackets. */
+} msg_local_lifetimes;
 
 typedef struct msg_local_session {
   msg_session base;
@@ -57,6 +67,7 @@ typedef struct msg_local_session {
   bool tries_only, try_failed; /* See try_lock_only in store/transaction.h. */
   bool sets_changed;           /* `before_commit` has to run in this transaction. */
   int (*before_commit)(struct msg_local_session *s, bool for_host, msg_err *err);
+  msg_local_lifetimes lifetimes;
   struct msg_local_horizon
       *horizon; /* horizon.h: how far there is nothing new, by node and pattern */
   size_t horizons;

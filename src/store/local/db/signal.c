@@ -1,6 +1,7 @@
 #include "store/local/db/signal.h"
 
 #include "base/notify.h"
+#include "store/local/db/lifetimes.h"
 #include "store/local/db/local.h"
 
 void msg_local_committed(msg_session *session) {
@@ -15,7 +16,8 @@ static bool is_uncommitted(const msg_local_session *s) {
 }
 
 int msg_local_signal_after_write(msg_local_session *s, msg_err *err) {
-  if (!s->signal_due || s->owns_transaction || !s->store->path[0])
+  if (!s->signal_due || s->owns_transaction ||
+      (!s->store->path[0] && !msg_local_lifetimes_pending(s)))
     return MSG_OK;
   if (!is_uncommitted(s)) {
     msg_local_committed(&s->base);

@@ -2,6 +2,7 @@
 #include "base/mem.h"
 #include "base/patience.h"
 #include "store/local/db/damage.h"
+#include "store/local/db/lifetimes.h"
 #include "store/local/db/session.h"
 #include "store/local/db/signal.h"
 
@@ -253,7 +254,9 @@ int msg_local_will_change_sets(msg_local_session *s, msg_err *err) {
 /* The flag may be left from a transaction that was rolled back. */
 int msg_local_prepare_commit(msg_session *lent, msg_err *err) {
   msg_local_session *s = (msg_local_session *)lent;
-  int rc = MSG_OK;
+  int rc = msg_local_lifetimes_restart(s, err);
+  if (rc != MSG_OK)
+    return rc;
   if (s->sets_changed && sqlite3_txn_state(s->db, s->schema_raw) == SQLITE_TXN_WRITE) {
     sqlite3_int64 rowid = sqlite3_last_insert_rowid(s->db);
     bool for_host = !s->owns_transaction;

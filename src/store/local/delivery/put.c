@@ -5,6 +5,7 @@
 #include "base/mem.h"
 #include "base/process.h"
 #include "base/str.h"
+#include "store/local/db/lifetimes.h"
 #include "store/local/db/reading.h"
 #include "store/local/db/reset.h"
 #include "store/local/delivery/subscriptions.h"
@@ -450,6 +451,8 @@ static int put_jobs(msg_local_session *s, const struct batch *b, msg_put *event,
     const msg_message *job = &fanout.jobs[n].message;
     enum msg_local_state state = state_of(job, b->now_ms);
     rc = (is_ready(job, state) ? insert_ready : insert)(s, job, state, err);
+    if (rc == MSG_OK)
+      msg_local_lifetimes_note(s, job, event->message->copied);
     if (rc == MSG_OK && needs_finish(job))
       rc = finish(s, job, state, err);
   }
@@ -485,7 +488,10 @@ static int put_one(msg_local_session *s, const struct batch *b, msg_put *item, m
   if (rc != MSG_OK)
     return rc;
   rc = (is_ready(m, state) ? insert_ready : insert)(s, m, state, err);
-  if (rc == MSG_OK && needs_finish(m))
+  if (rc != MSG_OK)
+    return rc;
+  msg_local_lifetimes_note(s, m, m->copied || m->delete_at_given);
+  if (needs_finish(m))
     rc = finish(s, m, state, err);
   if (rc == MSG_OK && msg_message_uses_sets(m))
     rc = msg_local_sets_add(s, m, err);

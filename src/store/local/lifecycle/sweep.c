@@ -4,6 +4,7 @@
 #include "base/clock.h"
 #include "base/mem.h"
 #include "base/process.h"
+#include "store/local/db/lifetimes.h"
 #include "store/local/db/reading.h"
 #include "store/local/lifecycle/counters.h"
 #include "store/local/lifecycle/ended.h"
@@ -89,7 +90,7 @@ static int look(msg_local_session *s, int64_t now_ms, bool liveness, struct due 
   int rc = msg_local_stmt(s, SQL_LOOK, &stmt, err);
   if (rc == MSG_OK && (rc = msg_local_row(s, stmt, err)) == MSG_OK) {
     out->delayed = is_over(stmt, 0, now_ms);
-    out->expired = is_over(stmt, 1, now_ms);
+    out->expired = is_over(stmt, 1, now_ms) && !msg_local_lifetimes_due(s, now_ms);
     out->keys = is_over(stmt, 2, now_ms);
     out->leases = !s->leases_held && is_over(stmt, 3, now_ms);
     held = sqlite3_column_type(stmt, 3) != SQLITE_NULL;
