@@ -35,6 +35,13 @@ void msg_undo_finish(msg_undo_journal *journal, bool undone) {
   journal->reporter = NULL;
 }
 
+bool msg_undo_needs_node(const msg_connection *c, const msg_opened *o) {
+  for (size_t i = 0; i < c->undo.n; i++)
+    if (c->undo.at[i].opened == o && c->undo.at[i].needs_node)
+      return true;
+  return false;
+}
+
 void msg_undo_forget(msg_connection *c, const msg_opened *o) {
   for (size_t i = 0; i < c->undo.n; i++)
     if (c->undo.at[i].opened == o)

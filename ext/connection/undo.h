@@ -15,6 +15,7 @@ struct msg_undo_entry {
   msg_undo_fn undone, committed; /* Either may be NULL. The newest entry is called first. */
   msg_store *store;              /* The entry holds a reference. */
   msg_opened *opened;            /* This is NULL once the node is closed. */
+  bool needs_node;               /* The node must stay open until the transaction ends. */
   msg_oid *ids;                  /* The entry owns them. */
   size_t n;
   void *data; /* The entry owns this single allocation. */
@@ -62,6 +63,7 @@ void msg_undo_release(msg_undo_journal *journal, int level);
 void msg_undo_rollback_to(msg_connection *c, int level);
 /** Calls and removes all entries at a commit, or at a rollback if `undone` is true. */
 void msg_undo_finish(msg_undo_journal *journal, bool undone);
+bool msg_undo_needs_node(const msg_connection *c, const msg_opened *o);
 /** Detaches a closing node from its entries, which keep their store. */
 void msg_undo_forget(msg_connection *c, const msg_opened *o);
 void msg_undo_clear(msg_connection *c);

@@ -31,7 +31,9 @@ static int end_later(msg_connection *c, msg_opened *o, const msg_lock_tenure *te
     return msg_err_nomem(err);
   *copy = *tenure;
   msg_undo_add(c, at_commit ? end_entry : NULL, at_commit ? NULL : end_entry, copy, 1);
-  c->undo.at[c->undo.n - 1].opened = o;
+  msg_undo_entry *entry = &c->undo.at[c->undo.n - 1];
+  entry->opened = o;
+  entry->needs_node = true;
   return MSG_OK;
 }
 
@@ -44,15 +46,6 @@ int64_t msg_locking_unlocked_fence(const msg_connection *c, const msg_opened *o,
       return tenure->fence;
   }
   return 0;
-}
-
-bool msg_locking_is_pending(const msg_connection *c, const msg_opened *o) {
-  for (size_t i = 0; i < c->undo.n; i++) {
-    const msg_undo_entry *entry = &c->undo.at[i];
-    if (entry->opened == o && (entry->committed == end_entry || entry->undone == end_entry))
-      return true;
-  }
-  return false;
 }
 
 static bool needs_journal(msg_connection *c, const msg_opened *o) {

@@ -16,7 +16,5 @@ int msg_locking_release(msg_connection *c, msg_opened *o, const msg_call *call, 
                         int64_t fence, bool *released, msg_err *err);
 /** Returns the fencing number under which the open transaction has unlocked the name, or 0. */
 int64_t msg_locking_unlocked_fence(const msg_connection *c, const msg_opened *o, const char *name);
-/** Tells whether the node has to stay open to free a lock when the transaction ends. */
-bool msg_locking_is_pending(const msg_connection *c, const msg_opened *o);
 
 #endif

@@ -12,7 +12,6 @@
 #include "ext/convert/json.h"
 #include "ext/host/values.h"
 #include "ext/transaction/dispatch.h"
-#include "ext/transaction/locking.h"
 
 /* immutable once connections exist */
 static const msg_adapter *adapters;
@@ -111,7 +110,7 @@ static void drop_shut(msg_connection *c) {
   msg_opened *next;
   for (msg_opened *o = c->nodes; o; o = next) {
     next = o->next;
-    if (msg_node_is_shut(o->node) && !is_in_use(o) && !msg_locking_is_pending(c, o))
+    if (msg_node_is_shut(o->node) && !is_in_use(o) && !msg_undo_needs_node(c, o))
       drop(c, o);
   }
 }
@@ -362,7 +361,7 @@ int msg_connection_close_node(msg_connection *c, const char *name, bool *closed,
         err, MSG_MISUSE,
         "node '%s' has sent or settled in this transaction: COMMIT or ROLLBACK first",
         msg_show(msg_node_id(o->node)).s);
-  if (msg_locking_is_pending(c, o))
+  if (msg_undo_needs_node(c, o))
     return msg_err_set(
         err, MSG_MISUSE,
         "node '%s' has locked or unlocked in this transaction: COMMIT or ROLLBACK first",
