@@ -119,13 +119,11 @@ class Cache(Case):
         clock.advance(5100)
         self.assertEqual((sync(db), keys(db)), (1, []))
 
-    @local_only("on MongoDB the lifetime of a notice begins after the commit")
-    def test_a_notice_that_expires_before_its_commit_empties_the_cache(self):
+    @local_only("only the local store counts its notices")
+    def test_a_notice_that_expires_unread_empties_the_cache(self):
         db = self.cache()
-        self.sender.rows("BEGIN")
         self.sender.rows("UPDATE msg_messages SET ttl = 1 WHERE id = ?", self.invalidate(1))
         clock.advance(10)
-        self.sender.rows("COMMIT")
         self.assertEqual((sync(db), keys(db), sync(db)), (1, [], 0))
 
     def test_bad_input_changes_nothing(self):

@@ -18,7 +18,7 @@ struct msg_host {
    * is NULL, a later sweep does that work. */
   int (*enlist)(void *arg, msg_err *err);
   /* This does the same more cheaply, and makes the host call msg_local_committed after the commit.
-   * If it is NULL or fails, waiters find the commit by their slow poll, and no lifetime restarts. */
+   * If it is NULL or fails, waiters rely on their slow poll, and no lifetime restarts. */
   int (*follow_commit)(void *arg, msg_err *err);
   /* This returns the first session that the connection has open on the store. It may be NULL. */
   msg_session *(*first_session)(void *arg, const msg_store *store);

@@ -1,14 +1,8 @@
 #include "store/local/db/lifetimes.h"
 
 #include "base/clock.h"
-#include "store/local/db/reading.h"
 
 enum { LONG_FRACTION = 10 };
-
-void msg_local_lifetimes_clear(msg_local_lifetimes *l) {
-  msg_str_clear(&l->fixed_ids);
-  *l = (msg_local_lifetimes){0};
-}
 
 static unsigned data_version(const msg_local_session *s) {
   unsigned version = 0;
@@ -17,14 +11,16 @@ static unsigned data_version(const msg_local_session *s) {
 }
 
 /* The nodes of one connection write in the same transaction, so they share one record. No rollback
- * is reported, but until the next commit to the file a stale record covers only uncommitted rows. */
+ * is reported, but until the file's next commit a stale record covers only uncommitted rows. */
 static msg_local_lifetimes *current(msg_local_session *s) {
   msg_session *first = !s->own && s->host->first_session
                            ? s->host->first_session(s->host->arg, s->base.store)
                            : NULL;
   msg_local_lifetimes *l = first ? &((msg_local_session *)first)->lifetimes : &s->lifetimes;
-  if (l->first_seq && l->data_version != data_version(s))
-    msg_local_lifetimes_clear(l);
+  if (l->first_seq && l->data_version != data_version(s)) {
+    msg_str_clear(&l->fixed_ids);
+    l->first_seq = 0;
+  }
   return l;
 }
 
@@ -60,11 +56,27 @@ bool msg_local_lifetimes_due(msg_local_session *s, int64_t now_ms) {
 
 /* The timestamp excludes older messages that have got a new seq in this transaction. The lower
  * bound of delete_at excludes those that delete_after_processing has ended early. */
-int msg_local_lifetimes_restart(msg_local_session *s, msg_err *err) {
+static int restart(msg_local_session *s, const msg_local_lifetimes *l, int64_t now_ms,
+                   msg_err *err) {
   static const char sql[] = "UPDATE @.msg_store_message NOT INDEXED SET delete_at = ?1 + ttl"
                             " WHERE seq >= ?2 AND timestamp >= ?3"
                             " AND delete_at >= timestamp + ttl AND delete_at < ?1 + ttl"
                             " AND id NOT IN (SELECT j.value FROM json_each('[' || ?4 || ']') AS j)";
+  sqlite3_stmt *stmt = NULL;
+  int rc = msg_local_stmt(s, sql, &stmt, err);
+  if (rc != MSG_OK)
+    return rc;
+  sqlite3_bind_int64(stmt, 1, now_ms);
+  sqlite3_bind_int64(stmt, 2, l->first_seq);
+  sqlite3_bind_int64(stmt, 3, l->first_sent_ms);
+  int code = msg_local_bind_text(stmt, 4, l->fixed_ids.s);
+  if (code == SQLITE_OK)
+    return msg_local_run(s, stmt, err);
+  msg_local_done(s, stmt);
+  return msg_local_fail(s, code, s->what, err);
+}
+
+int msg_local_lifetimes_restart(msg_local_session *s, msg_err *err) {
   const msg_local_lifetimes *l = &s->lifetimes;
   const int64_t now_ms = msg_clock_now_ms();
   if (!l->first_seq || !msg_local_lifetimes_due(s, now_ms))
@@ -72,8 +84,7 @@ int msg_local_lifetimes_restart(msg_local_session *s, msg_err *err) {
   if (l->fixed_ids.nomem)
     return msg_err_nomem(err);
   s->what = "commit";
-  int rc = msg_local_exec(s, sql, NULL, err, "iiit", now_ms, l->first_seq, l->first_sent_ms,
-                          l->fixed_ids.s);
+  int rc = restart(s, l, now_ms, err);
   /* A rollback may have removed the tables, and a host that may only send must still commit. */
   if (rc != MSG_OK && (s->vanished || rc == MSG_AUTH)) {
     s->vanished = false;

@@ -15,6 +15,5 @@ bool msg_local_lifetimes_pending(msg_local_session *s);
 bool msg_local_lifetimes_due(msg_local_session *s, int64_t now_ms);
 /** Call this before the commit. It may run again if the commit was busy. */
 int msg_local_lifetimes_restart(msg_local_session *s, msg_err *err);
-void msg_local_lifetimes_clear(msg_local_lifetimes *l);
 
 #endif

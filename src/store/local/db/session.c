@@ -6,7 +6,6 @@
 #include "base/mem.h"
 #include "base/str.h"
 #include "store/local/db/horizon.h"
-#include "store/local/db/lifetimes.h"
 
 /* ---- statements ---- */
 
@@ -311,7 +310,7 @@ void msg_local_session_close(msg_session *session) {
     return;
   msg_local_session_release(session);
   msg_local_horizons_free(s);
-  msg_local_lifetimes_clear(&s->lifetimes);
+  msg_str_clear(&s->lifetimes.fixed_ids);
   msg_local_audience_clear(&s->node_listeners);
   msg_local_audience_clear(&s->queue_listeners);
   msg_subscriptions_release(s->subscriptions.set);
