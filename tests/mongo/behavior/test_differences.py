@@ -9,14 +9,6 @@ class Differences(Case):
         super().setUp()
         self.a, self.b = self.db("a"), self.db("b")
 
-    def test_an_await_inside_begin_counts_as_seen(self):
-        self.b.one("SELECT msg_listen('news')")
-        self.a.send("news", 1)
-        self.b.rows("BEGIN")
-        self.assertEqual(self.b.wait("news", 5000)["value"], 1)
-        self.b.rows("ROLLBACK")
-        self.assertIsNone(self.b.wait("news", 500))
-
     def test_what_was_sent_is_seen_at_commit_by_this_connection_too(self):
         self.a.rows("BEGIN")
         id = self.a.enqueue("work", 1)

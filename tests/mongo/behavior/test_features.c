@@ -84,6 +84,21 @@ static void cache_synchronisation(void **state) {
   assert_int_equal(host_int(b, "SELECT msg_cache_unregister('User')"), 1);
 }
 
+static void a_rollback_gives_awaited_messages_back(void **state) {
+  const char *await = "SELECT value FROM msg_await('again', '1m', 1)";
+  (void)state;
+  host_run(b, "SELECT msg_listen('again')");
+  host_run(a, "INSERT INTO msg_messages(topic, value) VALUES ('again', 1), ('again', 2)");
+  host_run(b, "BEGIN");
+  assert_int_equal(host_int(b, await), 1);
+  host_run(b, "SAVEPOINT s");
+  assert_int_equal(host_int(b, await), 2);
+  host_run(b, "ROLLBACK TO s");
+  assert_int_equal(host_int(b, await), 2);
+  host_run(b, "COMMIT");
+  assert_int_equal(host_int(b, "SELECT count(*) FROM msg_await('again', 0)"), 0);
+}
+
 static void schedules_and_named_locks(void **state) {
   (void)state;
   host_run(a, "INSERT INTO msg_schedules(name, schedule, topic, value, options)"
@@ -220,6 +235,7 @@ int main(void) {
   const struct CMUnitTest tests[] = {
       cmocka_unit_test(subscriptions_and_claims_by_content),
       cmocka_unit_test(cache_synchronisation),
+      cmocka_unit_test(a_rollback_gives_awaited_messages_back),
       cmocka_unit_test(schedules_and_named_locks),
       cmocka_unit_test(policies_retries_and_the_report),
       cmocka_unit_test(limits_keep_priorities),
