@@ -35,6 +35,13 @@ void msg_undo_finish(msg_undo_journal *journal, bool undone) {
   journal->reporter = NULL;
 }
 
+bool msg_undo_needs_node(const msg_connection *c, const msg_opened *o) {
+  for (size_t i = 0; i < c->undo.n; i++)
+    if (c->undo.at[i].opened == o && c->undo.at[i].needs_node)
+      return true;
+  return false;
+}
+
 void msg_undo_forget(msg_connection *c, const msg_opened *o) {
   for (size_t i = 0; i < c->undo.n; i++)
     if (c->undo.at[i].opened == o)
@@ -119,6 +126,11 @@ void msg_undo_add(msg_connection *c, msg_undo_fn committed, msg_undo_fn undone, 
                   size_t n) {
   c->undo.at[c->undo.n++] =
       (msg_undo_entry){.undone = undone, .committed = committed, .data = data, .n = n};
+}
+
+const msg_undo_entry *msg_undo_newest(const msg_undo_journal *journal) {
+  size_t first = journal->mark_count > 0 ? journal->marks[journal->mark_count - 1].entries : 0;
+  return journal->n > first ? &journal->at[journal->n - 1] : NULL;
 }
 
 bool msg_undo_accept_marker(msg_undo_journal *journal) {

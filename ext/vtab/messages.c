@@ -169,6 +169,7 @@ static const sqlite3_module MODULE = {
     .xRowid = msg_update_rowid,
     .xUpdate = messages_update,
     .xBegin = msg_table_begin,
+    .xSync = msg_table_sync,
     .xCommit = msg_table_commit,
     .xFindFunction = msg_search_find_function,
 };

@@ -180,23 +180,6 @@ int msg_edit_cancel(msg_node *node, const msg_call *call, const msg_oid *id, msg
              : rc;
 }
 
-int msg_edit_mark_seen(msg_node *node, const msg_call *call, const msg_message *m,
-                       const char *reader, msg_err *err) {
-  msg_use u;
-  msg_message borrowed = *m;
-  bool won;
-  int rc = msg_use_begin(&u, node, err);
-  if (rc != MSG_OK)
-    return rc;
-  u.actor.node = reader;
-  rc =
-      MSG_STORE(&u, call->session, seen, &u.actor, &(msg_list){.at = &borrowed, .n = 1}, &won, err);
-  if (rc == MSG_OK)
-    msg_deliver_doubt(node->store);
-  msg_use_end(&u);
-  return rc;
-}
-
 static int refuse_in_transaction(const char *function, const char *statement, msg_err *err) {
   return msg_err_set(err, MSG_MISUSE,
                      "%s: on MongoDB, ROLLBACK could not undo this: call it outside a transaction, "

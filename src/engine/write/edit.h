@@ -20,9 +20,6 @@ int msg_edit_commit(struct msg_channel *channel, const msg_record *record, msg_e
 /** Removes an unfinished job, also one that is not stored yet.
  *  Errors: as for msg_edit_write; MSG_UNAVAILABLE while a failover could undo the job's ending. */
 int msg_edit_cancel(msg_node *node, const msg_call *call, const msg_oid *id, msg_err *err);
-/** Records that the node named `reader` has seen a broadcast or a direct message. */
-int msg_edit_mark_seen(msg_node *node, const msg_call *call, const msg_message *m,
-                       const char *reader, msg_err *err);
 /** Errors: MSG_MISUSE on a server inside a transaction, which could not undo them. */
 int msg_edit_purge(msg_node *node, const msg_call *call, const msg_pattern *pattern, int64_t *count,
                    msg_err *err);

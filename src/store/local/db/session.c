@@ -310,6 +310,7 @@ void msg_local_session_close(msg_session *session) {
     return;
   msg_local_session_release(session);
   msg_local_horizons_free(s);
+  msg_str_clear(&s->lifetimes.fixed_ids);
   msg_local_audience_clear(&s->node_listeners);
   msg_local_audience_clear(&s->queue_listeners);
   msg_subscriptions_release(s->subscriptions.set);
