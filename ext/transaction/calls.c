@@ -176,8 +176,13 @@ static int follow_plan(msg_connection *c, msg_opened *o, msg_call_plan plan, msg
     return rc;
   if (plan.actions & MSG_DO_DETECT_RESET)
     detect_reset(o, call);
-  if ((plan.actions & MSG_DO_ANNOUNCE) && !call->blind && !o->announced)
+  /* A buffered write may commit in an outage. A later call then announces the node. */
+  const bool buffers = plan.actions & MSG_DO_BUFFER;
+  if ((plan.actions & MSG_DO_ANNOUNCE) && !call->blind && !o->announced &&
+      (!buffers || msg_health_get(store) == MSG_HEALTH_UP))
     rc = announce(c, o, *call, err);
+  if (rc == MSG_UNAVAILABLE && buffers)
+    rc = MSG_OK;
   char warning[MSG_WARNING_MAX];
   while (connects && o->session->ops->admin.warning(o->session, warning, sizeof warning))
     msg_log_warning(warning);

@@ -145,7 +145,8 @@ static int await_outbox(msg_browse *b, const msg_opened *o, const msg_call *call
   b->has_waited = true;
   if (!o->channel)
     return MSG_OK;
-  const msg_barrier barrier = {.kind = edits ? MSG_BARRIER_ALL : MSG_BARRIER_OWN_ROWS};
+  const msg_barrier barrier = {.kind = edits ? MSG_BARRIER_ALL : MSG_BARRIER_OWN_ROWS,
+                               .is_patient = true};
   return msg_barrier_wait(o->channel, call, barrier, err);
 }
 

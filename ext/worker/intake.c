@@ -190,7 +190,6 @@ static int enqueue(mover *m, msg_err *err) {
   const char *topic = NULL;
   msg_options options;
   msg_call call;
-  msg_oid id;
   int rc = start(m, READ, m->id, err);
   if (rc != MSG_EXISTS)
     return rc;
@@ -210,7 +209,7 @@ static int enqueue(mover *m, msg_err *err) {
   m->bytes += options.m.value.n;
   rc = msg_connection_call(m->c, m->intake->sender, MSG_CALL_SEND, &call, err);
   if (rc == MSG_OK)
-    rc = msg_node_send_one(m->intake->sender->node, &call, &options.m, &options, &id, err);
+    rc = msg_node_send_one(m->intake->sender->node, &call, &options.m, &options, NULL, err);
   if (rc == MSG_FULL)
     rc = note_full(m, topic, err);
 done:

@@ -62,6 +62,7 @@ msg_message msg_update_result(const msg_update *u, const msg_message *m, int64_t
   if (u->has_ttl || revives) {
     const int64_t from_ms = revives && r.deliver_at_ms > now_ms ? r.deliver_at_ms : now_ms;
     const bool expires = r.timing_out && r.ttl_ms > 0 && r.state != MSG_STATE_DEAD;
+    r.delete_at_given = false;
     r.delete_at_ms = expires ? msg_clock_add(from_ms, r.ttl_ms) : MSG_NEVER;
   }
   const int64_t min_delete_at_ms = msg_update_min_delete_at(u, m, now_ms);

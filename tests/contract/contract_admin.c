@@ -303,11 +303,11 @@ static void a_batch_does_what_single_edits_do(void **state) {
   const msg_update postponing = {.has_deliver_at = true,
                                  .deliver_at_ms = msg_clock_now_ms() + 900000,
                                  .expect.refused = 1U << MSG_STATE_CLAIMED};
-  msg_edit edits[JOBS + 1] = {[JOBS] = {msg_oid_new(), false, postponing}};
+  msg_edit edits[JOBS + 1] = {[JOBS] = {.id = msg_oid_new(), .update = postponing}};
   for (int i = 0; i < JOBS; i++) {
     const char key[] = {(char)('a' + i), '\0'};
-    edits[i] = (msg_edit){PUT(.topic = "t", .text = key, .exclusive = true, .key = key), false,
-                          postponing};
+    edits[i] = (msg_edit){.id = PUT(.topic = "t", .text = key, .exclusive = true, .key = key),
+                          .update = postponing};
   }
   assert_string_equal(contract_claimed(k, "a", "t", 1), "a");
   edit_all(k, edits, JOBS + 1);

@@ -177,14 +177,15 @@ int msg_node_write(msg_node *node, const msg_call *call, msg_unit *unit, msg_err
  *  topic, recipients, key, group. options may be NULL: nothing was given. Where m->lent says so,
  *  the sender's names are the node's own. */
 int msg_node_fill(msg_node *node, msg_message *m, const msg_options *options, msg_err *err);
-/** Fill one and put it. *id as in msg_put. */
+/** Fill one and put it. *id as in msg_put. A NULL `id` spares a buffered send the search for a
+ *  duplicate. */
 int msg_node_send_one(msg_node *node, msg_call *call, msg_message *m, const msg_options *options,
                       msg_oid *id, msg_err *err);
 /** Find the message that would make a send of `m`, which is filled, add nothing. *id is zero if
  *  there is none, or if it is a job that the open transaction may still settle (write/keep.h). */
 int msg_node_find_duplicate(msg_node *node, msg_call *call, const msg_message *m, msg_oid *id,
                             msg_err *err);
-/** Put a filled message. *id as in msg_put. */
+/** Put a filled message. `id` is as for msg_node_send_one. */
 int msg_node_send(msg_node *node, msg_call *call, const msg_message *m, msg_oid *id, msg_err *err);
 /** Send a request (filled) and wait for up to `answers` answers. Appends what came. None:
  *  MSG_TIMEOUT, or MSG_MISUSE (text says why none can come). The request's id in *id (NULL

@@ -130,21 +130,6 @@ int msg_node_check(const msg_node *node, msg_err *err);
 #define MSG_STORE(use, session, verb, ...)                                                         \
   (msg_node_count((use)->node, MSG_STAT_STORE_CALLS, 1), (session)->ops->verb(session, __VA_ARGS__))
 
-/** Reads a message in its exact state, but may leave out its payload and processed_by. With
- *  `durable`, it reads the message as a majority has it. Errors: MSG_NOTFOUND. */
-static inline int msg_use_get_state(msg_use *u, msg_session *session, const msg_oid *id,
-                                    bool durable, msg_message *out, msg_err *err) {
-  if (msg_session_is_local(session))
-    return MSG_STORE(u, session, get, id, out, err);
-  msg_filter filter;
-  msg_filter_init(&filter);
-  filter.bare = true;
-  filter.durable = durable;
-  filter.unused = MSG_FIELDS_PAYLOAD;
-  msg_node_count(u->node, MSG_STAT_STORE_CALLS, 1);
-  return msg_find_by_id(session, filter, id, out, err);
-}
-
 /** Reads a message like the operation `get`, but need not download its payload. A job that only a
  *  Java node's lock holds may count as ready. Errors: MSG_NOTFOUND. */
 static inline int msg_use_get_header(msg_use *u, msg_session *session, const msg_oid *id,

@@ -157,7 +157,9 @@ int msg_barrier_wait(msg_channel *channel, const msg_call *call, msg_barrier bar
         continue;
       if (rule->action == ASK_STORE)
         return wait_if_member(channel, call, &barrier, err);
-      const enum msg_relay_wait how = found == REFUSED_STEP ? MSG_RELAY_FLUSH : rule->wait;
+      const enum msg_relay_wait how = found == REFUSED_STEP ? MSG_RELAY_FLUSH
+                                      : barrier.is_patient  ? MSG_RELAY_PROGRESS
+                                                            : rule->wait;
       const int64_t left_ms = timeout_ms - (own_rows ? msg_clock_mono_ms() - began_ms : 0);
       int rc = wait_for_file(channel, call, &barrier, f, how, left_ms > 0 ? left_ms : 0, err);
       if (rc != MSG_OK)

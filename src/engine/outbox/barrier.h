@@ -47,7 +47,8 @@ typedef struct msg_barrier {
   const msg_oid *job;
   const msg_settle_item *items;
   size_t n;
-  bool no_wait; /* The timeout is 0 instead of write_timeout_ms. */
+  bool no_wait;    /* The timeout is 0 instead of write_timeout_ms. */
+  bool is_patient; /* Each delivery restarts the timeout, whatever the kind. */
 } msg_barrier;
 
 /** Waits until the rows that the barrier names are delivered or refused. `call` supplies the

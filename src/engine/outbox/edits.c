@@ -141,7 +141,7 @@ static int make_record(const msg_edit *edit, const msg_message *scanned, const m
                                                                 : "",
                          .value = fields & MSG_FIELD_BIT(VALUE) ? given->value : (msg_value){0},
                          .map = fields & MSG_FIELD_BIT(MAP) ? given->map : NULL};
-  *out = (msg_record){.is_edit = true, .edit = *edit};
+  *out = (msg_record){.is_edit = true, .edit = *edit, .edited_ms = msg_clock_now_ms()};
   msg_update *u = &out->edit.update;
   if (earlier && earlier->record.edit.update.content_fields & ~fields & MSG_FIELD_BIT(TOPIC))
     content.topic = earlier->record.message.topic;
@@ -199,6 +199,22 @@ static int drop_duplicates(msg_channel *channel, const msg_message *removed, msg
   return rc;
 }
 
+/* The store would take the revived job for an earlier one, and drop the send or replace the job. */
+static int check_revival(const msg_channel *channel, const msg_message *dead, msg_err *err) {
+  const msg_buffer *buffer = &channel->txn->buffer;
+  for (const msg_write *w = NULL; (w = msg_buffer_find_key(buffer, channel->store, dead, w));) {
+    const msg_message *m = &w->record.message;
+    if ((m->keeps || m->replaces) && !w->applied && msg_oid_is_zero(&w->duplicate_of))
+      return msg_err_set(
+          err, MSG_MISUSE,
+          "update: this transaction has sent a job with the key '%s' and "
+          "on_duplicate, so on MongoDB it cannot revive a dead letter with that key: "
+          "commit the send first",
+          msg_show(m->key).s);
+  }
+  return MSG_OK;
+}
+
 static int add_edit(const msg_call *call, const msg_edit *edit, const msg_message *scanned,
                     bool is_checked, msg_err *err) {
   msg_channel *channel = call->channel;
@@ -209,6 +225,9 @@ static int add_edit(const msg_call *call, const msg_edit *edit, const msg_messag
     send = NULL;
   if (!send && scanned->is_unsent)
     return MSG_NOTFOUND;
+  if (edit->update.makes_ready && scanned->state == MSG_STATE_DEAD &&
+      check_revival(channel, scanned, err) != MSG_OK)
+    return MSG_MISUSE;
   const int rc = !send           ? edit_stored(channel, edit, scanned, is_checked, err)
                  : edit->removes ? remove_send(call, send, edit->records, err)
                                  : update_send(channel, send, &edit->update, err);

@@ -28,7 +28,10 @@ typedef struct overlay {
 msg_message msg_overlay_view(const msg_write *w, int64_t now_ms) {
   if (w->record.is_edit) {
     const msg_edit edit = msg_record_edit(&w->record);
-    return msg_update_result(&edit.update, w->scanned, now_ms);
+    msg_message m = msg_update_result(&edit.update, w->scanned, w->record.edited_ms);
+    if (m.state == MSG_STATE_DELAYED && m.deliver_at_ms <= now_ms)
+      m.state = MSG_STATE_READY;
+    return m;
   }
   msg_message m = w->record.message;
   m.is_unsent = true;
@@ -261,4 +264,14 @@ int msg_overlay_get(const msg_call *call, msg_filter filter, const msg_oid *id, 
   rc = find->ops->find_next(find, out, err);
   find->ops->find_close(find);
   return rc;
+}
+
+int msg_overlay_get_state(const msg_call *call, const msg_oid *id, bool durable, msg_message *out,
+                          msg_err *err) {
+  msg_filter filter;
+  msg_filter_init(&filter);
+  filter.bare = true;
+  filter.durable = durable;
+  filter.unused = MSG_FIELDS_PAYLOAD;
+  return msg_overlay_get(call, filter, id, out, err);
 }

@@ -11,6 +11,10 @@ int msg_overlay_find(const msg_call *call, const msg_filter *filter, msg_find **
  *  Errors: MSG_NOTFOUND. */
 int msg_overlay_get(const msg_call *call, msg_filter filter, const msg_oid *id, msg_message *out,
                     msg_err *err);
+/** Reads a message of a server in that way, but without its payload. With `durable`, the store
+ *  shows only what a failover cannot undo. Errors: MSG_NOTFOUND. */
+int msg_overlay_get_state(const msg_call *call, const msg_oid *id, bool durable, msg_message *out,
+                          msg_err *err);
 /** Returns the message of a send or an update as a scan shows it. This borrows from the write. */
 msg_message msg_overlay_view(const msg_write *w, int64_t now_ms);
 

@@ -26,6 +26,7 @@ typedef struct msg_record {
   bool is_edit;
   msg_edit edit;        /* This lacks the id and the content, which msg_record_edit adds. */
   bool is_checked;      /* COMMIT fails unless the edit can be made. This is not stored. */
+  int64_t edited_ms;    /* Scans show the edit as of this time, which is not stored either. */
   msg_settle how;       /* of a settle */
   int64_t max_attempts; /* the setting of the settling node */
   msg_change change;    /* Its kind is NULL in the other records. `previous` is not stored. */

@@ -192,13 +192,8 @@ static int look_at_runs(msg_use *u, msg_session *session, const msg_message *job
 static int read_job(msg_use *u, msg_session *session, const search *s, msg_message *job) {
   if (!s->call->channel)
     return MSG_STORE(u, session, get, s->id, job, s->err);
-  msg_filter filter;
-  msg_filter_init(&filter);
-  filter.bare = true;
-  filter.durable = s->durable;
-  filter.unused = MSG_FIELDS_PAYLOAD;
   msg_node_count(u->node, MSG_STAT_STORE_CALLS, 1);
-  return msg_overlay_get(s->call, filter, s->id, job, s->err);
+  return msg_overlay_get_state(s->call, s->id, s->durable, job, s->err);
 }
 
 static int look_at_store(msg_use *u, msg_session *session, bool durable, search *s) {

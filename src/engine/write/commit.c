@@ -356,6 +356,19 @@ static int fall_back(plan *p, int rc, msg_err *err) {
   return MSG_OK;
 }
 
+/* Afterwards, the new table would count as a change of the host's rows. */
+static void ask_before_creating_table(const plan *p) {
+  msg_txn *txn = p->channel->txn;
+  const msg_backlog *b = msg_relay_backlog(p->file->relay);
+  msg_outbox_table *table;
+  if (p->file->has_table)
+    return;
+  if (b->ops->open(txn->host, &b->file, b->destination, MSG_OUTBOX_READ, 0, &table, NULL) == MSG_OK)
+    b->ops->close(table);
+  else
+    (void)has_changes(txn);
+}
+
 /* Locks the file, loads what was committed to it before, and then checks the writes against it. */
 static int begin_recording(plan *p, bool edits, msg_err *err) {
   msg_outbox_file file;
@@ -366,8 +379,7 @@ static int begin_recording(plan *p, bool edits, msg_err *err) {
   rc = msg_channel_attach(p->channel, &file, &p->file, err);
   if (rc != MSG_OK)
     return rc;
-  if (!p->file->has_table) /* Creating the table would count as a change. */
-    (void)has_changes(p->channel->txn);
+  ask_before_creating_table(p);
   rc = open_table(p->channel, p->file, &p->table, err);
   if (rc == MSG_OK)
     rc = msg_backlog_load(msg_relay_backlog(p->file->relay), p->table, err);

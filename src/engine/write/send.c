@@ -164,7 +164,10 @@ int msg_send_one(msg_use *u, const msg_call *call, msg_session *session, const m
     put.key_until_ms = msg_clock_add(m->timestamp_ms, u->policy->settings.key_window_ms);
   /* A server sees a buffered send only after the caller has got its id. */
   if (id && call->buffered && m->key && !m->copied) {
-    if ((rc = find_duplicate(u, call, &put, err)) != MSG_OK)
+    /* The send can commit in an outage, so it does not depend on the answer. */
+    if ((rc = find_duplicate(u, call, &put, err)) == MSG_UNAVAILABLE)
+      put.existed = put.knows_key = false;
+    else if (rc != MSG_OK)
       return rc;
     put.reports_drop = !put.existed && m->exclusive && !m->replaces;
     put.id = put.existed ? put.id : m->id;

@@ -35,9 +35,11 @@ int msg_mongo_target_read(void *arg, const bson_t *doc, msg_err *err) {
   w->there = rc == MSG_OK;
   const unsigned expected = msg_content_hashed(w->given->expect.content);
   w->unchanged = w->there ? msg_mongo_content_guard(doc, expected) : NULL;
-  msg_oid edit;
-  const char *mark = msg_mongo_get_text(doc, "sq.edit");
-  w->is_written = mark && msg_oid_parse(mark, &edit) && msg_oid_cmp(&edit, &w->given->mark) == 0;
+  char mark[MSG_OID_HEX + 1];
+  const char *marks = msg_mongo_get_text(doc, "sq.edit");
+  msg_oid_hex(&w->given->mark, mark);
+  snprintf(w->marks, sizeof w->marks, "%s", marks ? marks : "");
+  w->is_written = !msg_oid_is_zero(&w->given->mark) && strstr(w->marks, mark);
   return rc;
 }
 
@@ -203,10 +205,11 @@ bson_t *msg_mongo_target_change(const msg_mongo_target *w) {
   const msg_update *u = &w->update;
   if (!u->has_priority && !u->has_deliver_at && !u->has_ttl && !u->content_fields && !revives(w))
     return NULL;
-  char mark[MSG_OID_HEX + 1];
-  msg_oid_hex(&u->mark, mark);
+  char marks[sizeof w->marks] = "";
+  msg_oid_hex(&u->mark, marks);
+  strncat(marks, w->marks, sizeof marks - 1 - MSG_OID_HEX);
   msg_auto_bson *set =
-      MSG_BSON({"sq.edit": Name(mark), If(u->has_priority) "priority": Int32(u->priority)});
+      MSG_BSON({"sq.edit": Literal(marks), If(u->has_priority) "priority": Int32(u->priority)});
   msg_auto_bson *content = u->content_fields ? msg_mongo_content_stage(u) : NULL;
   msg_auto_bson *revival =
       revives(w) ? msg_mongo_change_redrive(w->s->place->kind == MSG_MONGO_APART) : NULL;

@@ -6,6 +6,10 @@
 #include "store/mongo/lifecycle/follow_up.h"
 #include "store/policy_set.h"
 
+/* sq.edit joins the marks of so many updates, the newest first. A repeated delivery thus finds its
+ * own mark even if other clients have updated the message since. */
+enum { MSG_MONGO_EDIT_MARKS = 8 };
+
 /* A message as an edit has read it. */
 typedef struct msg_mongo_target {
   msg_mongo_session *s;
@@ -16,8 +20,9 @@ typedef struct msg_mongo_target {
   msg_message m;              /* If `there` is set, the reader calls msg_mongo_target_clear. */
   bson_t *unchanged;          /* This is the filter of msg_mongo_content_guard. */
   const msg_receipt *receipt; /* Unless this is NULL, the edit comes from the outbox. */
-  bool is_written;            /* The document has the update's mark already. */
-  int64_t read_ms;            /* The message had its state at this time of the server. */
+  char marks[MSG_MONGO_EDIT_MARKS * MSG_OID_HEX + 1]; /* This is sq.edit. */
+  bool is_written; /* The document has the update's mark already. */
+  int64_t read_ms; /* The message had its state at this time of the server. */
   bool there;
   bool waits;     /* Its real timestamp is in sq.deliver_at. It may have died waiting. */
   char state[16]; /* This is sq.state, or "" if there is none. */
