@@ -139,7 +139,7 @@ static const msg_function FUNCTIONS[] = {
      "msg_resume_topic(topic)",
      "Lets all workers claim a topic or pattern again after msg_pause_topic."},
     {"msg_safe_updates", 0, 1, DIRECT, 0, msg_run_safe_updates, "msg_safe_updates([on])",
-     "Refuses edits without a condition, and those that ROLLBACK would not undo."},
+     "Refuses an UPDATE or DELETE of messages that has no condition."},
     {"msg_purge", 1, 1, DIRECT, 0, msg_run_purge, "msg_purge(topic)",
      "Removes all unclaimed messages of a topic, both waiting jobs and dead letters."},
     {"msg_redrive", 1, 1, DIRECT, 0, msg_run_redrive, "msg_redrive(topic)",

@@ -103,7 +103,8 @@ static const msg_setting_info INFO[] = {
      "the outbox.",
      "false", false},
     {"outbox_max_bytes", "bytes",
-     "How much may wait in the outbox for MongoDB. A send beyond that fails.", "268435456", true},
+     "How much may wait in the outbox for MongoDB. A send or an edit beyond that fails.",
+     "268435456", true},
     {"outbox_file", "",
      "The schema whose file holds the outbox for MongoDB. If it is null, a transaction uses the "
      "first file that it changes.",

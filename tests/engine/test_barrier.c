@@ -213,7 +213,7 @@ static void start_again(void) {
   set_up(NULL);
 }
 
-enum row { SEND, MEMBER, RELEASE, ACK, STEP, SIGNAL };
+enum row { SEND, MEMBER, RELEASE, ACK, STEP, SIGNAL, REMOVAL };
 
 /* Commits a row as another process would, so the channel has to load it. */
 static void commit(int file, enum row what, msg_oid id) {
@@ -224,6 +224,7 @@ static void commit(int file, enum row what, msg_oid id) {
     record.message.id = id;
     record.message.sender = record.message.owner = (char *)"node";
     record.message.part_of = what == MEMBER ? (char *)"set" : NULL;
+    record.is_edit = record.edit.removes = what == REMOVAL;
     record.settles = what == RELEASE || what == ACK;
     record.how.verb = what == RELEASE ? MSG_SETTLE_RELEASE : MSG_SETTLE_ACK;
   }
@@ -276,8 +277,8 @@ static bool interrupt(void *arg) {
   return true;
 }
 
-/* Returns a letter for each kind, in the order ALL, OPEN, REDELIVERY, JOB, SETTLEMENTS, CLAIMS,
- * MEMBERS, OWN_ROWS. The call passes (-), waits (w), gets MSG_NOTFOUND (n), or fails (f). */
+/* Returns a letter for each kind, in the order ALL, OPEN, REDELIVERY, JOB, SETTLEMENTS, EDITS,
+ * CLAIMS, MEMBERS, OWN_ROWS. The call passes (-), waits (w), gets MSG_NOTFOUND (n) or fails (f). */
 static const char *outcomes(void) {
   static char letters[KINDS + 1];
   for (int kind = 0; kind < KINDS; kind++) {
@@ -296,15 +297,16 @@ static void each_kind_waits_only_for_its_rows(void **state) {
     const msg_oid *id;
     const char *outcomes;
   } CASES[] = {
-      {SEND, &job, "wwww----"},    {SEND, &other_job, "www-----"},
-      {MEMBER, &job, "wwww--w-"},  {MEMBER, &other_job, "www---w-"},
-      {RELEASE, &job, "wwwwww--"}, {RELEASE, &other_job, "www-w---"},
-      {ACK, &job, "wwwnww--"},     {ACK, &other_job, "www-w---"},
-      {STEP, &job, "www--w--"},    {STEP, &other_job, "www-----"},
-      {SIGNAL, &job, "www--w--"},  {SIGNAL, &other_job, "www-----"},
+      {SEND, &job, "wwww-----"},    {SEND, &other_job, "www------"},
+      {MEMBER, &job, "wwww---w-"},  {MEMBER, &other_job, "www----w-"},
+      {RELEASE, &job, "wwwww-w--"}, {RELEASE, &other_job, "www-w----"},
+      {ACK, &job, "wwwnw-w--"},     {ACK, &other_job, "www-w----"},
+      {STEP, &job, "www---w--"},    {STEP, &other_job, "www------"},
+      {SIGNAL, &job, "www---w--"},  {SIGNAL, &other_job, "www------"},
+      {REMOVAL, &job, "wwwwwww--"}, {REMOVAL, &other_job, "www-ww---"},
   };
   (void)state;
-  assert_string_equal(outcomes(), "--------");
+  assert_string_equal(outcomes(), "---------");
   for (size_t i = 0; i < sizeof CASES / sizeof *CASES; i++) {
     start_again();
     commit((int)(i / 2 % FILES), CASES[i].row, *CASES[i].id);
@@ -335,13 +337,13 @@ static void only_a_refused_step_of_a_claim_gets_another_attempt(void **state) {
   refused_row = 1;
   commit(0, RELEASE, job);
   await_refusal();
-  assert_string_equal(outcomes(), "--------");
+  assert_string_equal(outcomes(), "---------");
 
   start_again();
   refused_row = 1;
   commit(0, STEP, other_job);
   await_refusal();
-  assert_string_equal(outcomes(), "--------");
+  assert_string_equal(outcomes(), "---------");
 
   start_again();
   refused_row = allowed_row = 1;
@@ -381,11 +383,11 @@ static void each_kind_has_its_own_reasons_to_stop_at_an_unreadable_file(void **s
   static const struct {
     int result;
     const char *outcomes;
-  } CASES[] = {{MSG_BUSY, "--fff---"},
-               {MSG_NOMEM, "ff-ff---"},
-               {MSG_INTERRUPTED, "ff-ff---"},
-               {MSG_NOTFOUND, "--n-----"},
-               {MSG_AUTH, "--------"}};
+  } CASES[] = {{MSG_BUSY, "--fff----"},
+               {MSG_NOMEM, "ff-fff---"},
+               {MSG_INTERRUPTED, "ff-fff---"},
+               {MSG_NOTFOUND, "--n------"},
+               {MSG_AUTH, "---------"}};
   (void)state;
   for (size_t i = 0; i < sizeof CASES / sizeof *CASES; i++) {
     open_result = CASES[i].result;
@@ -407,7 +409,7 @@ static void without_the_outbox_only_the_kinds_that_do_not_load_wait(void **state
   commit(0, ACK, job);
   adopt_rows();
   channel->settings.outbox = false;
-  assert_string_equal(outcomes(), "-----w-w");
+  assert_string_equal(outcomes(), "------w-w");
 }
 
 /* --- timeouts ------------------------------------------------------------------------------ */
@@ -445,7 +447,7 @@ static void progress_extends_the_timeout_except_at_open_and_for_own_rows(void **
     start_again();
     commit(0, SEND, other_job);
     commit(0, MEMBER, other_job);
-    commit(0, RELEASE, job);
+    commit(0, REMOVAL, job);
     adopt_rows();
     /* The planned clock would never end the wait for receipts, which has no probe. */
     if (kind == MSG_BARRIER_JOB || kind == MSG_BARRIER_SETTLEMENTS)

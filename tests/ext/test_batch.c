@@ -26,6 +26,11 @@ static struct {
 } ledger;
 
 static const struct msg_store_ops OPS;
+static int no_duplicates(msg_session *s, msg_put **items, size_t n, msg_err *err) {
+  (void)s, (void)items, (void)n, (void)err;
+  return MSG_OK;
+}
+
 static const struct msg_session_ops SESSION_OPS;
 static const struct msg_find_ops FIND_OPS;
 static msg_store the_store = {.ops = &OPS};
@@ -239,6 +244,7 @@ static const struct msg_session_ops SESSION_OPS = {
     .settle = settle,
     .transaction.apply = apply,
     .transaction.undo = undo,
+    .transaction.find_duplicates = no_duplicates,
     .membership.listen = listen,
     .membership.presence_put = announce,
     .membership.presence_withdraw = withdraw,

@@ -274,6 +274,8 @@ static void a_failed_commit_delivers_nothing(void **state) {
   host_fails(db, SQLITE_CONSTRAINT_COMMITHOOK, "", "%s", send);
   sqlite3_commit_hook(db, NULL, NULL);
   away = true;
+  /* Only the server can tell whether a chosen id is free. */
+  send = "INSERT INTO app VALUES (msg_send('t', 1, json_object('id', printf('%024d', 1))))";
   host_fails(db, SQLITE_ERROR, "UNAVAILABLE: the list is away", "%s", send);
   host_fails(db, SQLITE_ERROR, "UNAVAILABLE: the server is still unreachable", "%s", send);
   assert_int_equal(host_int(db, "SELECT count(*) FROM app"), 0);

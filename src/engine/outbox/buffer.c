@@ -142,15 +142,28 @@ bool msg_buffer_removes(const msg_buffer *buffer, const msg_store *store, const 
   return w && w->record.edit.removes;
 }
 
-msg_write *msg_buffer_find_key(const msg_buffer *buffer, const msg_store *store,
-                               const msg_message *m, const msg_write *before) {
+static msg_write *find_keyed(const msg_buffer *buffer, const msg_store *store, const msg_message *m,
+                             const msg_write *before, enum msg_record_kind kind) {
   if (!m->key || !m->topic || !buffer->cap)
     return NULL;
   msg_write *w = before ? before->chain[MSG_BY_KEY] : *key_bucket(buffer, m->topic, m->key);
   while (w &&
-         (w->store != store || w->is_obsolete || msg_record_kind(&w->record) != MSG_RECORD_SEND ||
+         (w->store != store || w->is_obsolete || msg_record_kind(&w->record) != kind ||
           !equals(w->record.message.key, m->key) || !equals(w->record.message.topic, m->topic)))
     w = w->chain[MSG_BY_KEY];
+  return w;
+}
+
+msg_write *msg_buffer_find_key(const msg_buffer *buffer, const msg_store *store,
+                               const msg_message *m, const msg_write *before) {
+  return find_keyed(buffer, store, m, before, MSG_RECORD_SEND);
+}
+
+const msg_write *msg_buffer_find_revival(const msg_buffer *buffer, const msg_store *store,
+                                         const msg_message *m) {
+  const msg_write *w = find_keyed(buffer, store, m, NULL, MSG_RECORD_EDIT);
+  while (w && (!w->record.edit.update.makes_ready || w->scanned->state != MSG_STATE_DEAD))
+    w = find_keyed(buffer, store, m, w, MSG_RECORD_EDIT);
   return w;
 }
 

@@ -57,6 +57,9 @@ bool msg_buffer_removes(const msg_buffer *buffer, const msg_store *store, const 
  *  send, and the result is an earlier one. Returns NULL if there is none. */
 msg_write *msg_buffer_find_key(const msg_buffer *buffer, const msg_store *store,
                                const msg_message *m, const msg_write *before);
+/** Finds an edit that revives a dead letter with the topic and key of `m`, or returns NULL. */
+const msg_write *msg_buffer_find_revival(const msg_buffer *buffer, const msg_store *store,
+                                         const msg_message *m);
 /** Finds the newest change of a named record. Returns NULL if there is none. */
 const msg_change *msg_buffer_find_change(const msg_buffer *buffer, const msg_store *store,
                                          const char *kind, const char *name);

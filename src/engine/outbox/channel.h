@@ -143,6 +143,10 @@ int msg_channel_find_duplicate(msg_channel *channel, const msg_call *call, msg_p
                                msg_err *err);
 /** Finds out which of the transaction's sends are duplicates. It asks only once for each. */
 int msg_channel_resolve_keys(msg_channel *channel, const msg_call *call, msg_err *err);
+/** Drops the transaction's duplicates with the topic and key of `m`: those of the message `of`, or
+ *  all if that is NULL. After a removal or a replacement, the store would take them for jobs. */
+int msg_channel_drop_duplicates(msg_channel *channel, const msg_message *m, const msg_oid *of,
+                                msg_err *err);
 
 /* ---- steps.c ---- */
 

@@ -21,14 +21,18 @@ bool msg_channel_find_buffered_duplicate(const msg_channel *channel, msg_put *pu
 }
 
 /* The transaction's settlements and edits reach the store before its sends. */
-static void discount_own_writes(const msg_channel *channel, msg_put *put) {
+static void count_own_writes(const msg_channel *channel, msg_put *put) {
   const msg_buffer *buffer = &channel->txn->buffer;
   const msg_write *settle = msg_buffer_find_id(buffer, channel->store, &put->id, true);
   if (msg_buffer_removes(buffer, channel->store, &put->id) ||
       (put->message->keeps && settle && msg_record_ends_job(&settle->record)))
     put->existed = false;
+  const msg_write *revival =
+      put->message->keeps ? msg_buffer_find_revival(buffer, channel->store, put->message) : NULL;
   if (!put->existed)
-    put->id = put->message->id;
+    put->id = revival ? revival->record.message.id : put->message->id;
+  put->claimed = put->claimed && put->existed;
+  put->existed = put->existed || revival;
 }
 
 static int ask_store(msg_channel *channel, const msg_call *call, msg_put **puts, size_t n,
@@ -37,7 +41,7 @@ static int ask_store(msg_channel *channel, const msg_call *call, msg_put **puts,
   if (rc == MSG_OK)
     rc = channel->session->ops->transaction.find_duplicates(channel->session, puts, n, err);
   for (size_t i = 0; rc == MSG_OK && i < n; i++)
-    discount_own_writes(channel, puts[i]);
+    count_own_writes(channel, puts[i]);
   return rc;
 }
 
@@ -100,4 +104,22 @@ int msg_channel_find_duplicate(msg_channel *channel, const msg_call *call, msg_p
     put->existed = put->existed && rc == MSG_OK;
   }
   return rc == MSG_UNAVAILABLE && call->buffered ? MSG_OK : rc; /* The send would succeed too. */
+}
+
+int msg_channel_drop_duplicates(msg_channel *channel, const msg_message *m, const msg_oid *of,
+                                msg_err *err) {
+  msg_buffer *buffer = &channel->txn->buffer;
+  int rc = MSG_OK;
+  for (msg_write *w = NULL;
+       rc == MSG_OK && (w = msg_buffer_find_key(buffer, channel->store, m, w));) {
+    if (is_unresolved(channel, w) && !msg_channel_offline(channel) &&
+        (rc = msg_channel_resolve_keys(channel, NULL, err)) == MSG_UNAVAILABLE)
+      return MSG_OK;
+    if (rc == MSG_OK && !w->applied && !msg_oid_is_zero(&w->duplicate_of) &&
+        (!of || msg_oid_cmp(&w->duplicate_of, of) == 0))
+      rc = msg_buffer_change(buffer, w, NULL, err);
+    if (w->record.message.replaces && !of)
+      break; /* That send has dropped the earlier ones. */
+  }
+  return rc;
 }

@@ -123,8 +123,10 @@ static void fold_update(const msg_record *earlier, msg_update *u, msg_message *c
     u->priority = first->priority;
   if (!u->has_ttl)
     u->ttl_ms = first->ttl_ms;
+  const int64_t now_ms = msg_clock_now_ms();
   if (!u->has_deliver_at)
-    u->deliver_at_ms = u->makes_ready ? msg_clock_now_ms() : first->deliver_at_ms;
+    u->deliver_at_ms =
+        u->makes_ready && first->deliver_at_ms > now_ms ? now_ms : first->deliver_at_ms;
   u->has_priority |= first->has_priority;
   u->has_ttl |= first->has_ttl;
   u->has_deliver_at |= first->has_deliver_at;
@@ -136,6 +138,7 @@ static int make_record(const msg_edit *edit, const msg_message *scanned, const m
   const unsigned fields = edit->update.content_fields;
   const msg_message *given = edit->update.content;
   msg_message content = {.id = edit->id,
+                         .key = scanned->key,
                          .topic = fields & MSG_FIELD_BIT(TOPIC) ? given->topic
                                   : scanned->topic              ? scanned->topic
                                                                 : "",
@@ -188,17 +191,6 @@ static int edit_stored(msg_channel *channel, const msg_edit *edit, const msg_mes
 
 /* --- buffering ------------------------------------------------------------------------------- */
 
-/* The removal frees the key, which would let the store add the sends that it should drop. */
-static int drop_duplicates(msg_channel *channel, const msg_message *removed, msg_err *err) {
-  msg_buffer *buffer = &channel->txn->buffer;
-  int rc = MSG_OK;
-  for (msg_write *w = NULL;
-       rc == MSG_OK && (w = msg_buffer_find_key(buffer, channel->store, removed, w));)
-    if (!w->applied && msg_oid_cmp(&w->duplicate_of, &removed->id) == 0)
-      rc = msg_buffer_change(buffer, w, NULL, err);
-  return rc;
-}
-
 /* The store would take the revived job for an earlier one, and drop the send or replace the job. */
 static int check_revival(const msg_channel *channel, const msg_message *dead, msg_err *err) {
   const msg_buffer *buffer = &channel->txn->buffer;
@@ -218,12 +210,10 @@ static int check_revival(const msg_channel *channel, const msg_message *dead, ms
 static int add_edit(const msg_call *call, const msg_edit *edit, const msg_message *scanned,
                     bool is_checked, msg_err *err) {
   msg_channel *channel = call->channel;
-  msg_write *send =
-      msg_buffer_find_unapplied(&channel->txn->buffer, channel->store, &edit->id, MSG_RECORD_SEND);
-  /* A duplicate may have been given the id of the stored job. */
-  if (send && !msg_oid_is_zero(&send->duplicate_of))
-    send = NULL;
-  if (!send && scanned->is_unsent)
+  msg_write *send = NULL;
+  if (scanned->is_unsent &&
+      !(send = msg_buffer_find_unapplied(&channel->txn->buffer, channel->store, &edit->id,
+                                         MSG_RECORD_SEND)))
     return MSG_NOTFOUND;
   if (edit->update.makes_ready && scanned->state == MSG_STATE_DEAD &&
       check_revival(channel, scanned, err) != MSG_OK)
@@ -231,7 +221,9 @@ static int add_edit(const msg_call *call, const msg_edit *edit, const msg_messag
   const int rc = !send           ? edit_stored(channel, edit, scanned, is_checked, err)
                  : edit->removes ? remove_send(call, send, edit->records, err)
                                  : update_send(channel, send, &edit->update, err);
-  return rc == MSG_OK && edit->removes ? drop_duplicates(channel, scanned, err) : rc;
+  return rc == MSG_OK && edit->removes
+             ? msg_channel_drop_duplicates(channel, scanned, &edit->id, err)
+             : rc;
 }
 
 int msg_channel_edit(const msg_call *call, const msg_actor *actor, const msg_edit *edit,

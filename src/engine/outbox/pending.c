@@ -123,14 +123,15 @@ static int count_entry(void *arg, const msg_pending *entry) {
 int msg_channel_describe(msg_channel *channel, msg_describe_fn fn, void *arg) {
   if (!channel->settings.outbox)
     return fn(arg, "outbox", "off",
-              "a crash during COMMIT can lose a job or send a message without its rows: leave "
-              "setting outbox on");
+              "a crash during COMMIT can lose a job, or send or change one without its rows: "
+              "leave the setting outbox on");
   int64_t now_ms = msg_clock_now_ms();
   struct report r = {.oldest_ms = now_ms};
   msg_err unreadable = MSG_ERR_INIT;
   int rc = msg_channel_pending(channel, count_entry, &r, &unreadable);
   if (channel->fallback.rc != MSG_OK)
-    rc = fn(arg, "outbox", "not usable: sending directly", channel->fallback.text);
+    rc = fn(arg, "outbox", "not usable: no transaction can change both rows and the queue",
+            channel->fallback.text);
   else if (rc != MSG_OK)
     rc = fn(arg, "outbox", "not readable", unreadable.text);
   else if (!channel->files)

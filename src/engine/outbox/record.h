@@ -16,7 +16,7 @@ typedef struct msg_record {
   /* A settle uses the claim's id, topic, token and timestamp_ms. Its owner is the settling node.
    * A signal uses its job's topic, recipients and `exclusive`, which tell where the job is.
    * If the store may drop the job's send as a duplicate, it also uses key, keeps and timestamp.
-   * An edit uses the id and the topic, and keeps its new content here. */
+   * An edit uses the id, the topic and the key, and keeps its new content here. */
   msg_message message;
   int64_t key_until_ms; /* of a send */
   /* The stored format marks an event that has a group. */

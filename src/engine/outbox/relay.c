@@ -440,7 +440,7 @@ int msg_relay_wait(msg_relay *relay, enum msg_relay_wait how, int64_t timeout_ms
         follows ? msg_retry_wait_until_ms(&relay->retry, deadline_ms, timeout_ms) : deadline_ms;
     if (now_ms >= until_ms || relay->stop || (failing && how != MSG_RELAY_FLUSH)) {
       rc = msg_err_set(
-          err, MSG_UNAVAILABLE, "committed messages still wait in the outbox (see msg_pending): %s",
+          err, MSG_UNAVAILABLE, "committed writes still wait in the outbox (see msg_pending): %s",
           relay->retry.failures ? relay->retry.error.text : "the server has not answered yet");
       break;
     }

@@ -55,6 +55,8 @@ static int buffer_puts(msg_channel *channel, msg_put *puts, size_t n, msg_err *e
     const msg_message *m = puts[i].message;
     if (msg_channel_find_buffered_duplicate(channel, &puts[i]))
       continue;
+    if (m->replaces && (rc = msg_channel_drop_duplicates(channel, m, NULL, err)) != MSG_OK)
+      return rc;
     msg_write w = {.record.key_until_ms = puts[i].key_until_ms,
                    .record.is_grouped_event = msg_message_is_grouped_event(m),
                    .record.keep_ms = m->replaces ? puts[i].keep_ms : 0,

@@ -177,8 +177,8 @@ int msg_edit_cancel(msg_node *node, const msg_call *call, const msg_oid *id, msg
 
 static int refuse_in_transaction(const char *function, const char *statement, msg_err *err) {
   return msg_err_set(err, MSG_MISUSE,
-                     "%s: on MongoDB, ROLLBACK could not undo this: call it outside a transaction, "
-                     "or use %s",
+                     "%s: on MongoDB, ROLLBACK could not undo this: call it in a SELECT outside a "
+                     "transaction, or use %s",
                      function, statement);
 }
 

@@ -84,12 +84,15 @@ class Poison(support.Case):
             self.bury()
             if begin:
                 self.a.rows(begin)
-            self.assertEqual(self.a.one("SELECT msg_redrive('work')"), 1)
+            if begin and support.MONGODB:
+                self.a.rows("UPDATE msg_jobs SET state = 'ready'")
+            else:
+                self.assertEqual(self.a.one("SELECT msg_redrive('work')"), 1)
             if begin:
                 self.a.rows(end)
         self.bury()
 
-    @support.local_only("on MongoDB a redrive acts at once, and sees no reject of its transaction")
+    @support.local_only("on MongoDB a redrive is refused inside a transaction")
     def test_a_redrive_that_is_rolled_back_forgets_nothing(self):
         for _ in range(2):
             self.roll_back(1, 2)

@@ -89,8 +89,8 @@ class SafeUpdates(Repairs):
         ):
             with self.subTest(sql):
                 self.me.rows("BEGIN")
-                if MONGODB:
-                    self.assertFails("run it outside a transaction", self.me.rows, sql)
+                if MONGODB and ("purge" in sql or "redrive" in sql):
+                    self.assertFails("outside a transaction", self.me.rows, sql)
                 else:
                     self.me.rows(sql)
                     self.assertNotEqual(self.me.rows(rows), before)

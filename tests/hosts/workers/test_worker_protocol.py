@@ -575,9 +575,9 @@ class ForPrograms(Case):
                 sql = "SELECT value FROM json_each(msg_connection_state()) WHERE key NOT IN ('serial', 'data_version')"
                 return db.execute(sql).fetchall()
 
-            self.assertEqual(state(), [(0,), (0,), (0,)])
+            self.assertEqual(state(), [(0,), (0,)])
             cursors = [db.execute("VALUES (1), (2), (3)") for _ in range(2)]
-            self.assertEqual(state(), [(0,), (2,), (0,)])
+            self.assertEqual(state(), [(0,), (2,)])
             db.execute("BEGIN")
             cursors[0].close()
             self.assertEqual(state(), [(1,), (1,), (0,)])

@@ -423,11 +423,6 @@ class Failures(Sets):
         self.assertEqual(self.sets(), [("s", 2, 0, 3), ("t", 1, 0, 1)])
         self.assertEqual(self.q.one("SELECT count(*) FROM msg_runs"), 6)
 
-    def test_one_delete_removes_the_waiting_jobs_of_a_chain_before_their_members(self):
-        chain = [self.add("c", part_of=str(i), wait_for=str(i - 1)) for i in range(1, 4)]
-        order = [row[0] for row in self.q.rows("SELECT id FROM msg_jobs ORDER BY rowid")]
-        self.assertEqual(order, chain[::-1] if MONGODB else chain)
-
     def test_a_death_runs_down_a_chain_and_one_redrive_revives_it(self):
         self.add("z", part_of="0")
         chain = [self.add("a", wait_for=str(i), part_of=str(i + 1)) for i in range(3)]

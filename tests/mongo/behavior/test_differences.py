@@ -9,39 +9,12 @@ class Differences(Case):
         super().setUp()
         self.a, self.b = self.db("a"), self.db("b")
 
-    def test_what_was_sent_is_seen_at_commit_by_this_connection_too(self):
+    def test_what_was_sent_is_claimed_only_after_commit(self):
         self.a.rows("BEGIN")
         id = self.a.enqueue("work", 1)
-        self.assertEqual(self.a.one("SELECT count(*) FROM msg_messages"), 0)
         self.assertIsNone(self.a.claim("work"))
         self.a.rows("COMMIT")
         self.assertEqual(self.a.claim("work")["id"], id)
-
-    def test_other_changes_are_made_at_once(self):
-        for sql in ("DELETE FROM msg_messages", "SELECT msg_purge('work')"):
-            self.a.enqueue("work", 1)
-            self.a.rows("BEGIN")
-            self.a.rows(sql)
-            self.assertEqual(self.b.one("SELECT count(*) FROM msg_messages"), 0)
-            self.a.rows("ROLLBACK")
-            self.assertEqual(self.b.one("SELECT count(*) FROM msg_messages"), 0)
-
-    def test_a_delete_does_not_see_the_sends_of_its_transaction(self):
-        for on_duplicate, kept in (("ignore", 1), ("replace", 2)):
-            self.a.rows("BEGIN")
-            self.a.enqueue(on_duplicate, 1, key="k")
-            self.a.rows("DELETE FROM msg_jobs")
-            self.a.enqueue(on_duplicate, 2, key="k", on_duplicate=on_duplicate)
-            self.a.rows("COMMIT")
-            self.assertEqual(self.b.rows("SELECT value FROM msg_jobs"), [(kept,)])
-
-    def test_a_key_sent_before_adds_nothing_at_commit(self):
-        first = self.a.enqueue("work", 1, key="k")
-        self.assertEqual(self.a.enqueue("work", 2, key="k"), first)
-        self.a.rows("BEGIN")
-        self.a.enqueue("work", 3, key="k")
-        self.a.rows("COMMIT")
-        self.assertEqual(self.a.one("SELECT count(*) FROM msg_messages"), 1)
 
     def test_what_a_transaction_frees_is_claimed_again_after_commit(self):
         id = self.a.enqueue("work", 1)
@@ -54,11 +27,11 @@ class Differences(Case):
             self.assertEqual(self.b.claim("work")["id"], id)
             self.b.one("SELECT msg_release(?)", id)
 
-    def test_a_key_sent_before_adds_nothing_in_a_writing_statement_either(self):
+    def test_a_key_sent_before_gives_the_stored_id_in_a_writing_statement(self):
         self.a.rows("CREATE TABLE sent(id)")
         for _ in range(2):
             self.a.rows("INSERT INTO sent SELECT msg_enqueue('work', 1, ?)", json.dumps({"key": "k"}))
-        self.assertEqual(self.a.one("SELECT count(DISTINCT id) FROM sent"), 2)
+        self.assertEqual(self.a.one("SELECT count(DISTINCT id) FROM sent"), 1)
         self.assertEqual(self.a.one("SELECT count(*) FROM msg_messages"), 1)
 
     def test_a_killed_workers_claim_comes_back_when_its_lease_ends(self):

@@ -65,8 +65,11 @@ class Jobs(Counting):
 
     def test_so_they_are_inside_a_transaction(self):
         self.enqueue()
-        self.me.rows("BEGIN")
-        self.delete()
+        with self.at_most(BATCH + SWEEP):
+            self.me.rows("BEGIN")
+            self.assertEqual(self.changes("DELETE FROM msg_jobs WHERE topic = 't'"), ROWS)
+            self.me.rows("COMMIT")
+        self.assertEqual(self.other.column("SELECT topic FROM msg_jobs"), ["first"])
 
     def test_so_are_dead_letters(self):
         self.enqueue()

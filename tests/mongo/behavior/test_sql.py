@@ -22,9 +22,6 @@ def normalise(text):
 
 
 class Sql(Case):
-    # Inside a writing statement, as inside BEGIN, a key sent before gives a new id.
-    DIFFERS = {"deduplication": ("2|1", "2|2", "3|1", "3|3")}
-
     def test_pages(self):
         """Each in a queue of its own, but for what it opens by itself."""
         for name in test_readme.pages():
@@ -50,10 +47,6 @@ class Sql(Case):
             name = os.path.basename(script)[:-len(".sql")]
             with open(os.path.join(support.SOURCE, "tests", "sql", "expected", name + ".out"), encoding="utf-8") as file:
                 wanted = file.read()
-            differs = self.DIFFERS.get(name, ())
-            for local, mongodb in zip(differs[::2], differs[1::2]):
-                self.assertIn(local + "\n", wanted)
-                wanted = wanted.replace(local + "\n", mongodb + "\n")
             with self.subTest(example=name):
                 self.assertEqual(self.example(script, name), wanted)
 

@@ -191,9 +191,8 @@ class UndeliveredAcks(EndingsCase):
     def test_no_edit_from_the_same_file_reaches_the_job(self):
         with self.waiting() as (job, db):
             self.assertEqual(db.one("SELECT msg_cancel(?)", job), 0)
-            db.rows("DELETE FROM msg_jobs")
-            db.rows("DELETE FROM msg_messages WHERE id = ?", job)
-            db.rows("UPDATE msg_jobs SET priority = 1")
+            for sql in "DELETE FROM msg_jobs", "DELETE FROM msg_messages", "UPDATE msg_jobs SET priority = 1":
+                self.assertFails("still wait in the outbox", db.rows, sql + " WHERE id = ?", job)
             self.assertEqual(self.other.rows("SELECT state, priority FROM msg_jobs"), [("claimed", 1000)])
             self.assertEqual(self.status(job, db), "done")
         self.assertDone(job)
@@ -217,7 +216,7 @@ class UndeliveredAcks(EndingsCase):
         with self.waiting(max_attempts=1) as (job, db):
             self.end_lease(job, "dead")
             self.assertFails("still wait in the outbox", db.rows, "SELECT msg_redrive('t')")
-            db.rows("UPDATE msg_jobs SET state = 'ready'")
+            self.assertFails("still wait in the outbox", db.rows, "UPDATE msg_jobs SET state = 'ready'")
             self.assertEqual(self.status(job), "dead")
         self.assertDone(job)
 
@@ -252,7 +251,7 @@ class UndeliveredAcks(EndingsCase):
         self.assertEqual((cancelling.result(), self.status(job)), (1, "cancelled"))
 
     def test_an_offline_node_records_what_it_cancels_in_a_transaction(self):
-        for sql in "SELECT msg_cancel(?)", "DELETE FROM msg_jobs WHERE id = ?", "SELECT msg_purge('t'), ?":
+        for sql in "SELECT msg_cancel(?)", "DELETE FROM msg_jobs WHERE id = ?":
             with self.subTest(sql):
                 db, job = self.db(None, {"offline": True}), self.other.enqueue("t")
                 db.rows("BEGIN IMMEDIATE")
@@ -301,7 +300,11 @@ class Races(EndingsCase):
             for state, sql in ("done", ACK), ("dead", REJECT):
                 with self.subTest(statement, state=state):
                     job, token = self.claimed(self.other)
-                    self.after_the_scan(statement, job, lambda s=sql, j=job, t=token: self.other.one(s, j, t))
+                    edit = (self.after_the_scan, statement, job, lambda s=sql, j=job, t=token: self.other.one(s, j, t))
+                    if statement.startswith("UPDATE"):  # An UPDATE by one id reports that.
+                        self.assertFails("msg: LOCKED", *edit)
+                    else:
+                        edit[0](*edit[1:])
                     self.assertEqual([run[1] for run in runs(self.other, job)], [state])
                     self.assertEqual(self.status(job), state)
                     self.assertEqual(self.document(job, exact=False)["priority"], 1000)

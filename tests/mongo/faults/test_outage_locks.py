@@ -7,6 +7,8 @@ from harness import OwnServer, clock, main, until
 KNOWN = "msg: UNAVAILABLE: .*the server is still unreachable"
 ACK = "INSERT INTO msg_acks(id, token) VALUES (:id, :token)"
 STEP = "INSERT INTO msg_steps(id, token, name) VALUES (:id, :token, hex(randomblob(8)))"
+# COMMIT needs the server to check a chosen id.
+CHECKED_SEND = "SELECT msg_enqueue('t', 2, json_object('id', lower(hex(randomblob(12)))))"
 # A call that waited for its own timeout would hang the test, or fail with another text.
 PATIENT = {"write_timeout_ms": 3_600_000}
 
@@ -74,7 +76,7 @@ class Outage(OutageCase):
                 "SELECT msg_claim('t', 1, 1000, '1h')",
                 "SELECT msg_await('news', '1h')",
                 "SELECT msg_lock('report', 1000)",
-                "SELECT msg_purge('t')",
+                "DELETE FROM msg_jobs",
                 "SELECT * FROM msg_topics",
                 "SELECT * FROM msg_steps",
                 "SELECT * FROM msg_participants",
@@ -83,7 +85,7 @@ class Outage(OutageCase):
                 with self.subTest(sql):
                     self.assertRegex(error_of(locked, db, sql, job), KNOWN)
             for each in db, direct, buffered:
-                self.assertRegex(error_of(locked, each, "SELECT msg_enqueue('u', 3)", (), "COMMIT"), KNOWN)
+                self.assertRegex(error_of(locked, each, CHECKED_SEND, (), "COMMIT"), KNOWN)
             # A cancellation takes the write lock by itself.
             self.assertRegex(error_of(db.rows, "SELECT msg_cancel(?)", job["id"]), KNOWN)
 
@@ -102,7 +104,7 @@ class Outage(OutageCase):
         db = self.db()
         job = self.claimed(db)
         self.stall("find", namespace=f"{self.database}.msg_keys")  # The probes read this collection.
-        self.assertIn("UNAVAILABLE", error_of(locked, db, "SELECT msg_enqueue('t', 2)", (), "COMMIT"))
+        self.assertIn("UNAVAILABLE", error_of(locked, db, CHECKED_SEND, (), "COMMIT"))
         self.assertTrue(knows_outage(db))
         self.assertEqual(db.one("SELECT msg_ack(?)", job["id"]), 1)
         db.close()  # A close does not ask, because each connection of a stopping worker would wait.
@@ -113,7 +115,7 @@ class Outage(OutageCase):
         db, unnamed, named = self.db("stays", often), self.db(None, often), self.db("named", often)
         unnamed.rows("SELECT msg_listen('news')")
         self.stall("find", namespace=f"{self.database}.msg_keys")
-        self.assertIn("UNAVAILABLE", error_of(locked, db, "SELECT msg_enqueue('t', 2)", (), "COMMIT"))
+        self.assertIn("UNAVAILABLE", error_of(locked, db, CHECKED_SEND, (), "COMMIT"))
         self.assertTrue(knows_outage(db))
         unnamed.close()
         named.close()
@@ -128,7 +130,7 @@ class Outage(OutageCase):
         db = self.db(None)
         db.rows("SELECT msg_listen('news')")
         self.stall("find", namespace=f"{self.database}.msg_keys")
-        self.assertIn("UNAVAILABLE", error_of(locked, db, "SELECT msg_enqueue('t', 2)", (), "COMMIT"))
+        self.assertIn("UNAVAILABLE", error_of(locked, db, CHECKED_SEND, (), "COMMIT"))
         db.close()
         self.fail_point("off")
         self.assertEqual(len(self.find(collection="msg_participants")), 1)

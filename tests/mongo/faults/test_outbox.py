@@ -254,7 +254,7 @@ class Commits(OutboxCase):
         self.addCleanup(self.cluster.nodes[0].resume)
         self.assertFails("msg: UNAVAILABLE", db.rows, "COMMIT")
         before = db.one(reads)
-        self.assertFails("still unreachable", commit, db, "SELECT msg_enqueue('t', 2)")
+        commit(db, "SELECT msg_enqueue('t', 2)")
         self.assertEqual(db.one(reads) - before, 0)
 
     def test_a_direct_send_does_not_overtake_its_group(self):
@@ -325,8 +325,9 @@ class Commits(OutboxCase):
             for action in sqlite3.SQLITE_CREATE_TABLE, sqlite3.SQLITE_INSERT:
                 db.con.set_authorizer(lambda *asked, verdict=verdict, action=action:
                                       verdict if asked[:2] == (action, "msg_store_outbox") else 0)
-                commit(db, "SELECT msg_enqueue('t', 2)")
-                self.assertIn("sending directly", doctor(db)["outbox"])
+                self.assertFails("outbox: false", commit, db, "SELECT msg_enqueue('t', 3)")
+                db.rows("INSERT INTO msg_jobs(topic, value) VALUES ('t', 2)")  # This changes no rows.
+                self.assertIn("not usable", doctor(db)["outbox"])
                 db.rows("DROP TABLE IF EXISTS main.msg_store_outbox")
         self.assertEqual(values(db, "t"), [0, 1, 2, 2, 2, 2])
 

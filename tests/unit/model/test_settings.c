@@ -90,7 +90,7 @@ static void defaults(void **state) {
 
 static void table_tells_the_truth(void **state) {
   (void)state;
-  assert_int_equal(msg_settings_count(), 40);
+  assert_int_equal(msg_settings_count(), 39);
   for (size_t i = 0; i < msg_settings_count(); i++) {
     const msg_setting_info *info = msg_settings_info(i);
     msg_value v = get(info->name);

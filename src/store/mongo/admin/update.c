@@ -207,7 +207,7 @@ bson_t *msg_mongo_target_change(const msg_mongo_target *w) {
     return NULL;
   char marks[sizeof w->marks] = "";
   msg_oid_hex(&u->mark, marks);
-  strncat(marks, w->marks, sizeof marks - 1 - MSG_OID_HEX);
+  memcpy(marks + MSG_OID_HEX, w->marks, sizeof marks - 1 - MSG_OID_HEX);
   msg_auto_bson *set =
       MSG_BSON({"sq.edit": Literal(marks), If(u->has_priority) "priority": Int32(u->priority)});
   msg_auto_bson *content = u->content_fields ? msg_mongo_content_stage(u) : NULL;
