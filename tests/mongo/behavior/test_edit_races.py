@@ -1,5 +1,6 @@
 """A statement changes only what it saw, although others go on between its scan and its writes."""
 
+import contextlib
 import sqlite3
 
 from harness import HOUR_MS, Background, Case, OwnServer, clock, date, home, java_message, locks, main, now_ms, oid
@@ -256,9 +257,6 @@ class Workers(Race):
 
 
 class Endings(Race, OwnServer):
-    # This statement asks for more rowids than it writes, so its batch is written when its cursor closes.
-    LATE = "DELETE FROM msg_jobs WHERE rowid IN (SELECT rowid FROM msg_jobs) AND value < 8"
-
     def setUp(self):
         super().setUp()
         self.enqueue(10)
@@ -270,61 +268,30 @@ class Endings(Race, OwnServer):
     def refuse(self):
         self.fail_point("alwaysOn", failCommands=["delete"], errorCode=13, namespace=f"{self.database}.{home('t')}")
 
-    def test_all_rows_are_written_when_the_statement_returns(self):
-        self.me.rows("BEGIN")
-        self.me.rows(self.LATE)
-        self.assertEqual(self.left(), 2)
-
-    def test_the_rows_before_an_error_are_written(self):
+    def test_the_rows_before_an_error_are_not_written(self):
         sql = "UPDATE msg_jobs SET priority = iif(value < 6, 1, 'bad') WHERE topic = 't'"
         self.assertFails("INVALID", self.me.rows, sql)
-        self.assertEqual(self.other.column("SELECT value FROM msg_jobs WHERE priority = 1"), list(range(6)))
+        self.assertEqual(self.other.column("SELECT value FROM msg_jobs WHERE priority = 1"), [])
 
-    def test_an_interrupt_leaves_no_rows_for_a_later_statement(self):
+    def test_an_interrupted_statement_deletes_all_rows_or_none(self):
         steps = 0
-        while self.left() == 10:
+        while (left := self.left()) == 10:
             steps += 1
             self.me.con.set_progress_handler(lambda: 1, steps)
-            self.assertFails("", self.me.rows, "DELETE FROM msg_jobs", kind=sqlite3.OperationalError)
+            with contextlib.suppress(sqlite3.OperationalError):
+                self.me.rows("DELETE FROM msg_jobs")
             self.me.con.set_progress_handler(None, 0)
-        left = self.left()
-        self.assertGreater(left, 0)
-        self.me.rows("UPDATE msg_jobs SET priority = 1")
-        self.assertEqual(self.other.column("SELECT priority FROM msg_jobs"), [1] * left)
+            self.assertEqual(self.me.one("SELECT msg_flush(60000)"), 0)
+        self.assertGreater(steps, 10)
+        self.assertEqual(left, 0)
 
-    def test_the_statement_reports_a_failed_batch(self):
+    def test_the_statement_reports_a_missing_right(self):
         self.refuse()
-        self.assertFails("AUTH", self.me.rows, self.LATE)
         self.me.rows("BEGIN")
         self.me.rows("INSERT INTO mine VALUES (1)")
         self.assertFails("AUTH", self.me.rows, "DELETE FROM msg_jobs")
         self.me.rows("COMMIT")
         self.assertEqual((self.left(), self.me.column("SELECT a FROM mine")), (10, [1]))
-
-    def test_the_commit_reports_what_the_statement_could_not(self):
-        self.refuse()
-        self.me.rows("BEGIN")
-        self.me.rows(self.LATE)
-        self.assertFails("may not have written all its rows", self.me.rows, "COMMIT")
-        self.fail_point("off")
-        self.me.rows(self.LATE)
-        self.assertEqual(self.left(), 2)
-
-    def test_such_a_commit_can_keep_its_transaction(self):
-        db = self.db("keeps", {"failed_commit": "keep"})
-        ways = ("BEGIN", "COMMIT", ["ROLLBACK"]), ("SAVEPOINT s", "RELEASE s", ["ROLLBACK TO s", "RELEASE s"])
-        for begin, commit, undo in ways:
-            self.refuse()
-            db.rows(begin)
-            db.rows(self.LATE)
-            self.fail_point("off")
-            for _ in range(2):
-                self.assertFails("may not have written all its rows", db.rows, commit)
-                self.assertTrue(db.con.in_transaction)
-            for sql in undo:
-                db.rows(sql)
-        db.rows(self.LATE)
-        self.assertEqual(self.left(), 2)
 
 
 class Topics(Race):
