@@ -11,7 +11,7 @@ const spec = JSON.parse(process.argv[2]);
 function connect() {
   const db = open(spec.file);
   db.exec("PRAGMA busy_timeout = 120000");
-  msg.load(db, spec.target, spec.settings);
+  msg.load(db, spec.target);
   return db;
 }
 

@@ -33,7 +33,7 @@ worker, snoozed, cancelled = None, [], []
 def connect(**how):
     db = sqlite3.connect(spec["file"], timeout=60, **how)
     db.execute("PRAGMA foreign_keys = on")
-    msg.load(db, spec["target"], **spec["settings"])
+    msg.load(db, spec["target"])
     return db
 
 
@@ -311,7 +311,7 @@ def work_with_worker():
 
 def work_with_tasks():
     global worker
-    tasks, options = msg.Tasks(spec["file"], spec["target"], **spec["settings"]), spec["options"]
+    tasks, options = msg.Tasks(spec["file"], spec["target"]), spec["options"]
 
     @tasks.handler(topic, timeout_ms=options.pop("timeout_ms", None))
     async def handle(_):
@@ -389,7 +389,7 @@ def work_with_django():
 
     queue, options = topic.removeprefix("django."), spec["options"]
     os.environ["MSG_TARGET"] = spec["target"]
-    os.environ["MSG_OPTIONS"] = json.dumps({"lease_ms": options.get("lease_ms", "30s"), **spec["settings"]})
+    os.environ["MSG_OPTIONS"] = json.dumps({"lease_ms": options.get("lease_ms", "30s")})
     database = {"ENGINE": "django.db.backends.sqlite3", "NAME": spec["file"]}
     settings.configure(
         INSTALLED_APPS=["sqlite_msg.django"],
@@ -416,7 +416,7 @@ def work_with_celery():
 
     app, done = Celery(broker=f"sqlitemsg:///{spec['file']}"), []
     app.conf.update(task_acks_late=True, task_default_queue=topic, worker_enable_remote_control=False)
-    app.conf.broker_transport_options = {"target": spec["target"], **spec["options"], **spec["settings"]}
+    app.conf.broker_transport_options = {"target": spec["target"], **spec["options"]}
 
     @app.task(bind=True)
     def run(self):

@@ -11,7 +11,6 @@ deliveries  The worker stops after this many. The default is the number of jobs.
 deliveries_of   The number for a kind of worker that needs another.
 late        The record of an earlier attempt reaches MongoDB while the worker runs this `step`. It has the `result`,
             and arrives `before` the worker's "INSERT", which is the default, or its "COMMIT".
-fails_commit   On MongoDB, the extension fails a COMMIT. The scenario also runs with the setting failed_commit 'keep'.
 max_attempts, rate_per_s   The topic's policy.
 on_full     The policy of the topic that "send" sends to, which is then full.
 only        The workers that have what the scenario uses. The default is all.
@@ -34,7 +33,6 @@ import uuid
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing
 from pathlib import Path
-from types import MappingProxyType
 
 import sqlite_msg as msg
 from installed import (
@@ -72,15 +70,12 @@ def outages_of(scenario):
 
 
 class Scenarios(Case):
-    scenarios = SCENARIOS
-    settings = MappingProxyType({})
-
     def check_javascript(self, *runtime):
         shutil.copy(HERE / "node_driver.js", self.folder)
         self.check_table("node", *runtime, shutil.copy(HERE / "scenario_worker.js", self.folder))
 
     def check_table(self, kind, *command):
-        chosen = {name: each for name, each in self.scenarios.items() if kind not in each.get("except", {})}
+        chosen = {name: each for name, each in SCENARIOS.items() if kind not in each.get("except", {})}
         for name, scenario in list(chosen.items()):
             options = scenario.get("options", {})
             needs_server = outages_of(scenario) or "late" in scenario
@@ -120,7 +115,6 @@ class Scenarios(Case):
             deliveries = scenario.get("deliveries", len(scenario["jobs"]))
             spec["deliveries"] = scenario.get("deliveries_of", {}).get(kind, deliveries)
             spec["max_attempts"], spec["late"] = scenario.get("max_attempts"), scenario.get("late")
-            spec["settings"] = dict(self.settings)
             ended = self.run_worker(db, command, spec, proxy)
             output = ended.stdout + ended.stderr
             self.assertEqual(ended.returncode, expected["exit"], output)
@@ -237,13 +231,3 @@ class Local(Scenarios):
 
 class MongoDB(Local):
     target = MONGODB
-
-
-class KeepingFailedCommits(MongoDB):
-    scenarios = MappingProxyType({name: each for name, each in SCENARIOS.items() if each.get("fails_commit")})
-    settings = MappingProxyType({"failed_commit": "keep"})
-
-
-@needs("slow")
-class AllWithKeep(KeepingFailedCommits):
-    scenarios = SCENARIOS

@@ -34,7 +34,7 @@ class Scenario:
         return job.step("s", self.work) if "step" in self.name else self.work()
 
     def run(self):
-        tasks = msg.Tasks(self.path, self.case.proxy.target, journal_mode="wal", failed_commit=self.case.failed_commit)
+        tasks = msg.Tasks(self.path, self.case.proxy.target, journal_mode="wal")
 
         @tasks.handler(self.name)
         async def handle_async(_):
@@ -53,7 +53,6 @@ class Scenario:
 
 class MongoDB(Case):
     target = MONGODB
-    failed_commit = "rollback"
 
     def setUp(self):
         super().setUp()
@@ -86,16 +85,11 @@ class MongoDB(Case):
 
         calls, pings = [], []
         db = self.enterContext(closing(sqlite3.connect(self.folder / "shop.db", isolation_level=None)))
-        msg.load(db, self.proxy.target, failed_commit=self.failed_commit)
+        msg.load(db, self.proxy.target)
         msg.enqueue(db, "repeated", 1, max_attempts=1)
         db.set_trace_callback(trace)
         self.assertEqual(msg.Worker(db, "repeated", calls.append, idle_ms=0, lease_ms="1h").run(), 1)
         self.assertEqual((len(calls), column(db, "SELECT state FROM msg_jobs WHERE topic = 'repeated'")), (1, []))
-
-
-@needs("slow")
-class KeepingFailedCommits(MongoDB):
-    failed_commit = "keep"
 
 
 TASKS = """

@@ -6,9 +6,6 @@
 const DRIVERS = [require("./better-sqlite3.js"), require("./node-sqlite.js"), require("./bun-sqlite.js")];
 /** @type {Record<string, number>} */
 const FILE_CODES = { READONLY: 8, IOERR: 10, CORRUPT: 11, FULL: 13, NOTADB: 26 };
-/** @type {Record<string, number | undefined>} */
-const CODES_OF_ENGINE = { READONLY: FILE_CODES.READONLY, IO: FILE_CODES.IOERR, CORRUPT: FILE_CODES.CORRUPT };
-const BUSY = 5;
 /** @type {WeakMap<Connection, import("./contract.js").Adapter>} */
 const adapters = new WeakMap();
 
@@ -55,10 +52,6 @@ function open({ name, module }, filename) {
  * @returns {number | undefined}
  */
 function fileCodeOf(error) {
-  // With the setting failed_commit "keep", any COMMIT that the extension fails has the code SQLITE_BUSY.
-  if (error?.code === "SQLITE_BUSY" || error?.errcode === BUSY) {
-    return CODES_OF_ENGINE[/^msg: ([A-Z]+):/.exec(error.message)?.[1] ?? ""];
-  }
   const name = /^SQLITE_(READONLY|IOERR|FULL|NOTADB|CORRUPT$)/.exec(error?.code)?.[1];
   if (name) return FILE_CODES[name];
   if (error?.code !== "ERR_SQLITE_ERROR") return undefined;

@@ -7,7 +7,6 @@ import os
 import sqlite3
 import sys
 import threading
-import warnings
 from collections.abc import Iterator
 from contextlib import closing, contextmanager, nullcontext, suppress
 from contextvars import ContextVar
@@ -35,11 +34,6 @@ _LOAD_TIMEOUT_MS = 50
 # The value of sqlite3.LEGACY_TRANSACTION_CONTROL, which exists from Python 3.12 on.
 LEGACY_TRANSACTION_CONTROL = -1
 _TEMPORARY_ERRORS = ("msg: BUSY", "msg: UNAVAILABLE", "database is locked")
-_LOSES_TRACK = (
-    "This connection has autocommit=False and uses MongoDB. After a commit that fails, for example in an outage, "
-    "sqlite3 begins no further transaction, so rows would commit without their messages. "
-    'Pass failed_commit="keep" to load() or Tasks(), or failed_commit="rollback" to accept this.'
-)
 _decode = methodcaller("decode", "utf-8", "surrogateescape")
 
 
@@ -96,35 +90,11 @@ def _load_into_pooled(db: Any, target: str | None, settings: dict[str, object]) 
     """With autocommit=False, an idle connection has a transaction open, in which msg_open would keep the write lock."""
     if getattr(db, "autocommit", None) is not False:
         return _load(db, target, settings)
-    _warn_of_failed_commits(db, target, settings)
     db.autocommit = True
     try:
         _load(db, target, settings)
     finally:
         db.autocommit = False
-
-
-def is_mongodb(target: str | None) -> bool:
-    """Tell whether msg_open would take `target` for a MongoDB server. This opens nothing."""
-    target = target or os.environ.get("MSG_TARGET", "")
-    if target.startswith("env:"):
-        target = os.environ.get(target.removeprefix("env:"), "")
-    return target.startswith("mongodb")
-
-
-def _warn_of_failed_commits(db: sqlite3.Connection, target: str | None, settings: dict[str, object]) -> None:
-    if sys.version_info >= (3, 12) and getattr(db, "autocommit", None) is False and is_mongodb(target):
-        if settings.get("failed_commit") is not None or (target is None and not settings and id(db) in _opened):
-            return
-        if target or not _is_in_environment("failed_commit"):  # MSG_OPTIONS does not apply to a given target.
-            warnings.warn(_LOSES_TRACK, RuntimeWarning, skip_file_prefixes=(str(Path(__file__).parents[1]),))
-
-
-def _is_in_environment(setting: str) -> bool:
-    """SQLite reads MSG_OPTIONS, because it may accept JSON5. Invalid text is left for msg_open to report."""
-    with closing(sqlite3.connect(":memory:")) as db, suppress(sqlite3.Error, UnicodeError):
-        return query(db, "SELECT json_extract(?, ?)", os.environ.get("MSG_OPTIONS"), f"$.{setting}") != [(None,)]
-    return False
 
 
 @contextmanager
@@ -174,7 +144,6 @@ def _load(db: sqlite3.Connection, target: str | None, settings: dict[str, object
             "--enable-loadable-sqlite-extensions (with pyenv, set PYTHON_CONFIGURE_OPTS to that option and "
             "install it again)."
         )
-    _warn_of_failed_commits(db, target, settings)
     with _short_busy_timeout(db):
         _load_extension(db)
     if target is not None or settings:

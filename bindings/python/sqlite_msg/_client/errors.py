@@ -2,7 +2,6 @@
 
 import re
 import sqlite3
-from contextlib import closing, suppress
 
 # These are SQLite's result codes. Python names them only from version 3.11 on.
 ERROR, BUSY, READONLY, IOERR, CORRUPT, FULL, NOTADB = 1, 5, 8, 10, 11, 13, 26
@@ -27,10 +26,8 @@ def driver_error(error: BaseException | None) -> sqlite3.Error | None:
 
 
 def result_code(error: sqlite3.Error) -> int:
-    """Return SQLite's primary result code, as it is without the setting failed_commit."""
-    code = int(getattr(error, "sqlite_errorcode", None) or 0) & 0xFF
-    # With 'keep', any COMMIT that the extension fails has the code BUSY, and only its own code tells the cause.
-    if code and not (code == BUSY and engine_code(error)):
+    """Return SQLite's primary result code."""
+    if code := int(getattr(error, "sqlite_errorcode", None) or 0) & 0xFF:
         return code
     return next((code for code, text in _TEXTS.items() if re.match(text, str(error))), ERROR)
 
@@ -39,15 +36,6 @@ def engine_code(error: BaseException) -> str | None:
     """Return the code of docs/reference/errors.md with which an error of the extension begins."""
     found = _ENGINE_CODE.match(str(error))
     return found[1] if found else None
-
-
-def has_failed_commit(db: sqlite3.Connection) -> bool:
-    """Tell whether the setting failed_commit has kept a transaction open that can never commit."""
-    # The connection may be closed, or lack the extension.
-    with suppress(sqlite3.Error), closing(db.cursor()) as cursor:
-        cursor.row_factory = None
-        return bool(cursor.execute("SELECT msg_connection_state() ->> 'commit_failed'").fetchall()[0][0])
-    return False
 
 
 def is_json_too_deep(error: sqlite3.Error, placeholder: str) -> bool:

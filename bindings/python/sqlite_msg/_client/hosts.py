@@ -7,7 +7,7 @@ from contextlib import AbstractContextManager, nullcontext, suppress
 from contextvars import copy_context
 from typing import TYPE_CHECKING, Any, Protocol, TypeAlias, TypeVar, cast
 
-from .errors import engine_code, has_failed_commit
+from .errors import engine_code
 from .private_names import require
 
 if TYPE_CHECKING:
@@ -42,7 +42,9 @@ locate_django_queue: Callable[[str, str | None, bool], tuple[str, str | None]] |
 def lent(host: PlainHost) -> AbstractContextManager[sqlite3.Connection]:
     """Lend the sqlite3 connection behind Django's, under the rules and with the errors of its ORM, or else `host`."""
     if not is_django(host):
-        return nullcontext(cast(sqlite3.Connection, host))
+        db = cast(sqlite3.Connection, host)
+        _restore_transaction(db)
+        return nullcontext(db)
     if not lend_django:
         raise TypeError("To use Django's connection, add 'sqlite_msg.django' to INSTALLED_APPS.")
     return lend_django(host)
@@ -164,17 +166,21 @@ def prepare_connections(engine: Any, prepare: Callable[[sqlite3.Connection], Non
 def _watch_commits(engine: "Engine") -> None:
     from sqlalchemy import event
 
-    if not event.contains(engine.dialect, "handle_error", _roll_back_failed_commit):
-        event.listen(engine.dialect, "handle_error", _roll_back_failed_commit)
+    if not event.contains(engine.dialect, "handle_error", _after_error):
+        event.listen(engine.dialect, "handle_error", _after_error)
 
 
-def _roll_back_failed_commit(context: Any) -> None:
-    """SQLAlchemy takes a failed commit for the end of its transaction, which failed_commit='keep' leaves open."""
+def _after_error(context: Any) -> None:
+    """Keep a connection whose commit the extension has failed from returning to the pool without a transaction."""
     is_commit = context.connection is not None and context.statement is None and context.execution_context is None
     if is_commit and engine_code(context.original_exception):
-        pooled = context.connection.connection
-        if _call_with_driver(pooled.dbapi_connection, has_failed_commit):
-            roll_back(pooled)
+        _call_with_driver(context.connection.connection.dbapi_connection, _restore_transaction)
+
+
+def _restore_transaction(db: sqlite3.Connection) -> None:
+    """With autocommit=False, sqlite3 begins no further transaction after a commit that has failed and rolled back."""
+    if getattr(db, "autocommit", None) is False and not db.in_transaction:
+        db.execute("BEGIN")
 
 
 def is_engine(host: object) -> bool:
@@ -198,6 +204,7 @@ def _is_a(host: object, module: str, *classes: str) -> bool:
 
 
 def _write(db: sqlite3.Connection, write: Callable[[sqlite3.Connection], T]) -> T:
+    _restore_transaction(db)
     try:
         return write(db)
     except sqlite3.OperationalError as error:

@@ -4,7 +4,7 @@ import json
 import os
 import sqlite3
 
-from .connection import ask_engine, is_mongodb, load, query, quoted, target_of
+from .connection import ask_engine, load, query, quoted, target_of
 
 _STORE = "SELECT store_id, store FROM msg_cursors WHERE is_current"
 _SETTINGS = "SELECT json_group_object(name, value) FROM msg_settings WHERE name <> 'journal_mode'"
@@ -14,7 +14,10 @@ _SHARED = {"sender_id": None, "catch_up": False, "offline": False, "outbox": Fal
 
 def will_open_mongodb(db: sqlite3.Connection) -> bool:
     """Tell whether the connection's next call would open the server of MSG_TARGET, and so could wait for it."""
-    return is_mongodb(None) and _has_no_node(db)
+    target = os.environ.get("MSG_TARGET", "")
+    if target.startswith("env:"):
+        target = os.environ.get(target.removeprefix("env:"), "")
+    return target.startswith("mongodb") and _has_no_node(db)
 
 
 def _has_no_node(db: sqlite3.Connection) -> bool:

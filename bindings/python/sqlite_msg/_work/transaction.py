@@ -10,7 +10,6 @@ from contextlib import suppress
 from typing import Any, TypeVar, cast
 
 from .._client.connection import LEGACY_TRANSACTION_CONTROL, query
-from .._client.errors import has_failed_commit
 
 T = TypeVar("T")
 
@@ -18,17 +17,10 @@ TAKE_WRITE_LOCK = "INSERT INTO main.msg_acks(id) SELECT NULL WHERE 0"
 LOCKED_S = 0.11  # SQLite's busy handler sleeps for up to 100 ms between its attempts.
 
 
-def commit(db: sqlite3.Connection, how: Callable[[], object] | None = None) -> None:
-    """Commit, by a framework's `how` if it is given. Only a locked file leaves the transaction open."""
-    try:
-        if how:
-            how()
-        elif db.in_transaction:
-            query(db, "COMMIT")
-    except Exception:
-        if has_failed_commit(db):
-            rollback(db)
-        raise
+def commit(db: sqlite3.Connection) -> None:
+    """Commit. If that fails, only a locked file leaves the transaction open."""
+    if db.in_transaction:
+        query(db, "COMMIT")
 
 
 def rollback(db: sqlite3.Connection) -> None:

@@ -31,7 +31,6 @@ from .._work.endings import Outcome
 from .._work.loops import HandlerLoop, outcome_of
 from .._work.scopes import Scope
 from .._work.state import RunState
-from .._work.transaction import commit
 from . import _api
 from ._admins import configure_worker_logging
 from ._asgiref import awaiting_on
@@ -266,7 +265,7 @@ def _commit_unless_atomic(backend: Backend) -> None:
     """Commit our own writes in a project that has turned AUTOCOMMIT off."""
     connection = connections[backend.database]
     if not connection.in_atomic_block:
-        commit(connection.connection, connection.commit)
+        connection.commit()
 
 
 def work(alias: str, queues: Sequence[str], options: dict[str, Any], child: Child) -> None:
