@@ -34,8 +34,6 @@ public class Orders {
     config.enableLoadExtension(true);
     try (var db = config.createConnection("jdbc:sqlite:shop.db")) {
       execute(db, "SELECT load_extension(?)", args[0]);
-      // sqlite-jdbc stops beginning transactions if a failed commit ends one without its knowledge.
-      execute(db, "SELECT msg_open(NULL, json_object('failed_commit', 'keep'))");
       execute(db, "PRAGMA journal_mode = wal");
       execute(db, "CREATE TABLE IF NOT EXISTS orders(item TEXT)");
       execute(db, "CREATE TABLE IF NOT EXISTS shipments(item TEXT)");

@@ -33,8 +33,7 @@ public class PooledOrders {
       var db = super.getConnection(user, password);
       try {
         execute(db, "SELECT load_extension(?)", extension);
-        // With 'keep', a commit that fails in an outage leaves the transaction open for rollback().
-        execute(db, "SELECT msg_open(?, json_object('failed_commit', 'keep'))", target);
+        execute(db, "SELECT msg_open(?)", target);
         return db;
       } catch (SQLException error) {
         db.close();
@@ -70,11 +69,11 @@ public class PooledOrders {
         execute(db, "INSERT INTO msg_messages(topic, value) VALUES ('order.placed', ?)", item);
         db.commit();
       } catch (SQLException error) {
-        // An outage has the code SQLITE_BUSY, but repeating commit() would only fail again.
         try {
           db.rollback();
         } catch (SQLException second) {
-          // SQLite has ended the transaction itself, and the driver would not begin another one.
+          // SQLite has ended the transaction itself, as it does when a commit fails on MongoDB.
+          // The driver would not begin another one, so the connection must not be used again.
           pool.evictConnection(db);
           error.addSuppressed(second);
         }

@@ -1,7 +1,6 @@
 """The programs of examples/java, with sqlite-jdbc and HikariCP."""
 
 import os
-import sqlite3
 import subprocess
 import tempfile
 from urllib.parse import urlsplit
@@ -77,39 +76,42 @@ class Java(Case):
         self.assertCountEqual(output.splitlines(), [f"placed {item}" for item in items])
         self.check_rows_and_events(items)
 
-    def test_rows_and_events_match_on_every_connection_after_failed_commits(self):
+    def test_rows_and_events_match_on_every_connection_after_an_outage(self):
         proxy = Proxy(self)
         self.start_pool(proxy.target)
         connections = [self.order(number, f"before-{number}") for number in POOL]
 
         proxy.down.set()
-        for number in (0, 0, 1):  # A connection fails twice, because a driver can lose track at the first failure.
-            connection, outcome = self.ask(number, "lost")
-            self.assertEqual(connection, connections[number])
-            self.assertRegex(outcome, rf"^{sqlite3.SQLITE_BUSY} .*msg: UNAVAILABLE")
+        self.assertEqual([self.order(number, f"during-{number}") for number in POOL], connections)
         proxy.down.clear()
 
         for number in POOL:
             until(lambda number=number: self.ask(number, "ping")[1] == "ok")
             self.assertEqual(self.order(number, f"after-{number}"), connections[number])
         self.finish_pool()
-        senders = self.check_rows_and_events([f"{when}-{number}" for when in ("before", "after") for number in POOL])
+        items = [f"{when}-{number}" for when in ("before", "during", "after") for number in POOL]
+        senders = self.check_rows_and_events(items)
         # Each connection is a node of its own, so the senders show that the example used the chosen ones.
         self.assertEqual(len(set(senders.values())), len(POOL))
         for number in POOL:
             self.assertEqual(senders[f"after-{number}"], senders[f"before-{number}"])
 
-    def test_a_connection_whose_transaction_sqlite_has_ended_is_replaced(self):
-        self.db.execute(
-            "CREATE TRIGGER sold_out BEFORE INSERT ON orders WHEN new.item = 'coffee'"
-            " BEGIN SELECT RAISE(ROLLBACK, 'sold out'); END"
-        )
+    def check_replacement(self, action, error):
+        """An order of coffee runs the statement `action`, which ends its transaction with this error."""
+        self.db.execute(f"CREATE TRIGGER coffee BEFORE INSERT ON orders WHEN new.item = 'coffee' BEGIN {action}; END")
         self.start_pool(self.target)
         evicted, outcome = self.ask(0, "coffee")
-        self.assertIn("sold out", outcome)
+        self.assertIn(error, outcome)
         self.assertNotIn(evicted, [self.order(number, "tea") for number in POOL])
         self.finish_pool()
         self.check_rows_and_events(["tea"] * len(POOL))
+
+    def test_a_connection_whose_transaction_sqlite_has_ended_is_replaced(self):
+        self.check_replacement("SELECT RAISE(ROLLBACK, 'sold out')", "sold out")
+
+    def test_a_connection_whose_commit_has_failed_is_replaced(self):
+        [taken] = column(self.db, "SELECT msg_enqueue('other', NULL)")
+        self.check_replacement(f"INSERT INTO msg_jobs(topic, id) VALUES ('other', '{taken}')", "msg: EXISTS:")
 
     def test_a_pool_that_cannot_open_the_queue_fails_without_showing_the_password(self):
         parts = urlsplit(Proxy(self).target)
