@@ -23,9 +23,11 @@
 .timeout 10000
 -- A job that moves is not cancelled. The WHERE keeps the statement from printing a row.
 SELECT 1 WHERE msg_config('record_deletes', 0) IS NULL;
--- The script edits inside transactions, and can be repeated after any of them. It restores safe updates at its end.
-CREATE TEMP TABLE IF NOT EXISTS migrate_safe AS SELECT msg_safe_updates() AS was_on;
-SELECT 1 WHERE msg_safe_updates(0) IS NULL;
+-- A COMMIT also succeeds if its changes have only reached the outbox. This table's check then stops the script.
+DROP TABLE IF EXISTS temp.migrate_check;
+CREATE TEMP TABLE migrate_check(undelivered
+  CONSTRAINT "MongoDB has not taken all changes from this file's outbox. Keep the file, and read this script again."
+  CHECK (undelivered = 0));
 CREATE TABLE IF NOT EXISTS main.migrate_copied(id TEXT PRIMARY KEY, until INTEGER) WITHOUT ROWID;
 
 -- Do both sides show the same message? Then there is nothing to move: start the programs with the new layout.
@@ -189,6 +191,8 @@ BEGIN IMMEDIATE;
 DELETE FROM msg_messages WHERE node = 'old' AND state <> 'claimed'
   AND id IN (SELECT id FROM migrate_row UNION SELECT id FROM main.migrate_copied EXCEPT SELECT id FROM migrate_event);
 COMMIT;
+-- A job whose removal the server has refused would count as left and lose its copy, although a later flush may remove it.
+INSERT INTO migrate_check SELECT msg_flush();
 DROP TABLE IF EXISTS temp.migrate_left;
 CREATE TEMP TABLE migrate_left AS
   SELECT id, state, topic, "group" FROM msg_messages
@@ -196,13 +200,13 @@ CREATE TEMP TABLE migrate_left AS
 BEGIN IMMEDIATE;
 DELETE FROM msg_messages WHERE node = 'new' AND deliver_at >= 200000000000000 AND id IN (SELECT id FROM migrate_left);
 -- The time is given as text, because some small numbers would be refused as being in another unit.
+-- The condition on the topic satisfies safe updates.
 UPDATE msg_messages SET deliver_at = strftime('%Y-%m-%d %H:%M:%f', (deliver_at - 200000000000000) / 1000.0, 'unixepoch')
-  WHERE node = 'new' AND deliver_at >= 200000000000000;
+  WHERE node = 'new' AND topic NOT NULL AND deliver_at >= 200000000000000;
 COMMIT;
+INSERT INTO migrate_check SELECT count(*) FROM msg_messages WHERE node = 'new' AND deliver_at >= 200000000000000;
 
 SELECT 1 WHERE msg_config('record_deletes', 1) IS NULL;
-SELECT 1 FROM migrate_safe WHERE msg_safe_updates(was_on) IS NULL;
-DROP TABLE temp.migrate_safe;
 WITH remedy(cause, reason, remedy) AS (VALUES
   ('signal', 'it waits for a signal', 'send the signal on the old side, and keep a worker there until the job is done'),
   ('set', 'a set cannot span two queues', 'keep a worker on the old side until the set is done'),

@@ -28,9 +28,11 @@
 .timeout 10000
 -- A job that moves is not cancelled. The WHERE keeps the statement from printing a row.
 SELECT 1 WHERE msg_config('record_deletes', 0) IS NULL;
--- The script edits inside transactions, and can be repeated after any of them. It restores safe updates at its end.
-CREATE TEMP TABLE IF NOT EXISTS migrate_safe AS SELECT msg_safe_updates() AS was_on;
-SELECT 1 WHERE msg_safe_updates(0) IS NULL;
+-- A COMMIT also succeeds if its changes have only reached the outbox. This table's check then stops the script.
+DROP TABLE IF EXISTS temp.migrate_check;
+CREATE TEMP TABLE migrate_check(undelivered
+  CONSTRAINT "MongoDB has not taken all changes from this file's outbox. Keep the file, and read this script again."
+  CHECK (undelivered = 0));
 CREATE TABLE IF NOT EXISTS main.migrate_copied(id TEXT PRIMARY KEY, until INTEGER) WITHOUT ROWID;
 
 -- Do both sides show the same message?
@@ -101,6 +103,7 @@ CREATE TEMP TABLE migrate_with_steps AS SELECT id FROM msg_steps UNION SELECT id
 BEGIN IMMEDIATE;
 UPDATE msg_jobs SET state = 'ready' WHERE node = 'old' AND state = 'dead' AND reason = 'migrate: in transit' AND id IN migrate_with_steps;
 COMMIT;
+INSERT INTO migrate_check SELECT msg_flush();
 
 -- What each side has.
 DROP TABLE IF EXISTS temp.migrate_side;
@@ -161,10 +164,12 @@ BEGIN IMMEDIATE;
 DELETE FROM msg_messages WHERE node = 'old' AND state = 'dead' AND reason = 'migrate: in transit'
   AND id IN (SELECT id FROM migrate_go WHERE moves);
 COMMIT;
+INSERT INTO migrate_check SELECT msg_flush();
 BEGIN IMMEDIATE;
 -- The time is given as text, because some small numbers would be refused as being in another unit.
+-- The condition on the topic satisfies safe updates.
 UPDATE msg_messages SET deliver_at = strftime('%Y-%m-%d %H:%M:%f', (deliver_at - 200000000000000) / 1000.0, 'unixepoch')
-  WHERE node = 'new' AND deliver_at >= 200000000000000;
+  WHERE node = 'new' AND topic NOT NULL AND deliver_at >= 200000000000000;
 COMMIT;
 
 -- Who has seen what on the other side: each told once.
@@ -190,8 +195,6 @@ DELETE FROM migrate_told WHERE id NOT IN (SELECT id FROM migrate_side);
 DELETE FROM main.migrate_copied WHERE until < (julianday('now') - 2440587.5) * 86400000 - 60000;
 
 SELECT 1 WHERE msg_config('record_deletes', 1) IS NULL;
-SELECT 1 FROM migrate_safe WHERE msg_safe_updates(was_on) IS NULL;
-DROP TABLE temp.migrate_safe;
 CREATE TEMP TABLE IF NOT EXISTS migrate_reported AS SELECT 0 AS members, 0 AS waiting;
 CREATE TEMP VIEW IF NOT EXISTS migrate_staying AS
   SELECT count(part_of) AS members, count(wait_for) AS waiting FROM migrate_side

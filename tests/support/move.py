@@ -451,6 +451,21 @@ class Moves:
             self.assert_same_rows(found, kept)
             there.rows("DELETE FROM msg_messages")
 
+    def test_both_scripts_stop_while_their_removals_wait_in_the_outbox(self):
+        if self.old.target == "local" or self.new.target != "local":
+            self.skipTest("The server must refuse only the removals of the old side.")
+        db, there = self.side("old", "shop"), self.side("new", "till")
+        for script in BRIDGE, BIG_BANG:
+            jobs = [db.enqueue("t", n) for n in range(20)]
+            # The first command only checks the right to delete.
+            self.fail_point({"skip": 1}, failCommands=["delete"], errorCode=13, namespace=f"{self.database}.msg")
+            self.assertRaisesRegex(AssertionError, "has not taken all changes", self.mover().run, f".read '{script}'\n")
+            self.assertEqual(there.column("SELECT state FROM msg_jobs"), ["delayed"] * 20)
+            self.fail_point("off")
+            self.mover().run(f".read '{script}'\n")
+            self.assertCountEqual(there.column("SELECT id FROM msg_claim('t', 99) WHERE msg_ack(id, token)"), jobs)
+            self.assertEqual(db.rows("SELECT id FROM msg_jobs"), [])
+
     def test_what_is_claimed_stays(self):
         db = self.side("old", "shop")
         db.enqueue("t", "held")
