@@ -156,11 +156,7 @@ async function result(db, id, timeoutMs) {
     if (leftMs <= 0 || performance.now() >= deadline + ANSWER_GRACE_MS || (found === null && timeoutMs === undefined)) {
       let message = `The store has not told the state of job ${id} within ${limitMs} ms.`;
       if (found) message = `Job ${id} is still ${found.state} after ${limitMs} ms.`;
-      if (found === null) {
-        message =
-          `Job ${id} is unknown. A finished job is known only for a policy's keep_ms. ` +
-          "On MongoDB, a send with a duplicate key can return an id that is never stored.";
-      }
+      if (found === null) message = `Job ${id} is unknown. A finished job is known only for a policy's keep_ms.`;
       throw Object.assign(new Error(message), { code: "MSG_TIMEOUT" });
     }
     await sleep(Math.min(pauseMs, leftMs));

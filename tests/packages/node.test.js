@@ -888,7 +888,30 @@ test("the result of a cancelled or unknown job is an error", async () => {
   assert.equal(msg.status(db, "1".repeat(24)), null);
   for (const id of ["abc", "", "\0", 7]) assert.equal(msg.status(db, id), null);
   await assert.rejects(msg.result(db, "1".repeat(24)), /keep_ms/);
-  await assert.rejects(msg.result(db, "1".repeat(24)), /duplicate key can return an id that is never stored/);
+});
+
+test("a cancellation commits and rolls back with its transaction", () => {
+  const id = msg.enqueue(db, topic, 1);
+  for (const [ending, left] of [["ROLLBACK", [1]], ["COMMIT", []]]) {
+    db.exec("BEGIN IMMEDIATE");
+    record({ value: ending });
+    const cancelled = [id, id, msg.enqueue(db, topic, 2)].map((each) => msg.cancel(db, each));
+    assert.deepEqual([cancelled, jobs("value")], [[true, false, true], []]);
+    db.exec(ending);
+    assert.deepEqual(jobs("value"), left);
+  }
+  assert.deepEqual(column("SELECT value FROM done"), ["COMMIT"]);
+});
+
+test("a duplicate key in a transaction returns the id of the stored job", () => {
+  const ids = [1, 2].map((value) => {
+    db.exec("BEGIN IMMEDIATE");
+    record({ value });
+    const id = msg.enqueue(db, topic, value, { key: "k" });
+    db.exec("COMMIT");
+    return id;
+  });
+  assert.deepEqual([...jobs("id"), ...jobs("id")], ids);
 });
 
 test("a missing library names the command that builds it", () => {

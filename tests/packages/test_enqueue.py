@@ -115,6 +115,15 @@ class Local(Case):
                 self.assertEqual(self.click(album).id == first.id, rule != "keep")
                 self.assert_runs(*(("inner", "outer", "pack") if rule == "keep" else ()))
 
+    def test_a_cancelled_job_is_no_duplicate_in_the_same_transaction(self):
+        keyed = self.pack.using(key="k", on_duplicate="keep")
+        first = self.click(keyed)
+        with self.db:
+            self.assertTrue(first.cancel(self.db))
+            second = keyed.after([self.note.call("member")]).enqueue(self.db)
+        self.assertNotEqual(second.id, first.id)
+        self.assert_runs("member", "pack")
+
     def test_a_replacement_waits_for_its_own_members(self):
         for draft in (1, 2):
             self.click(self.pack.using(key="k", on_duplicate="replace").after([self.note.call(draft)]))

@@ -256,6 +256,26 @@ class Drivers(Shop):
         self.assertEqual(column(self.db, "SELECT value FROM msg_jobs WHERE topic = 'sent'"), [1])
 
 
+class Cancellations(Shop):
+    def test_the_rows_of_a_cancellation_that_comes_too_late_are_rolled_back(self) -> None:
+        engine = create_engine(f"sqlite:///{self.path}", pool_size=1)
+        self.addCleanup(engine.dispose)
+        tasks = msg.Tasks(self.path, self.target)
+        elsewhere = msg.Tasks(self.folder / "elsewhere.db", self.target)
+        elsewhere.task(name=self.topic)(lambda: None)
+        with Session(engine) as session:
+            job = tasks.task(name=self.topic)(lambda: None).enqueue(session)
+            session.commit()
+            session.execute(text(INSERT), {"item": "refund"})
+            self.assertTrue(job.cancel(session))
+            self.assertEqual(elsewhere.drain(), 1)
+            self.assertRaisesRegex(Exception, "msg: LOCKED:", session.commit)
+            session.rollback()
+            self.assertFalse(job.cancel(session))
+        self.assertEqual(job.status()["state"], "done")
+        self.assert_stored()
+
+
 class Workers(Shop):
     def setUp(self) -> None:
         super().setUp()

@@ -71,7 +71,7 @@ class Local(Case):
         self.assertTrue(msg.cancel(self.db, second))
         self.assertTrue(self.db.in_transaction)
         self.db.rollback()
-        self.assert_state([], [] if isinstance(self, MongoDB) else ["ready"])
+        self.assert_state([], ["ready"])
         for unknown in first, "1" * 24, "order-17", None:
             self.assertIs(msg.cancel(autocommit, unknown), False)
 

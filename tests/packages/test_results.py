@@ -74,10 +74,6 @@ class Local(Case):
             self.assertRaisesRegex(TimeoutError, "is unknown", msg.result, self.db, id, 2)
             self.assertRaisesRegex(TimeoutError, "is unknown", asyncio.run, job.result_async(2))
 
-    def test_the_error_for_an_unknown_job_names_a_duplicate_key(self):
-        hint = "a send with a duplicate key can return an id that is never stored"
-        self.assertRaisesRegex(TimeoutError, hint, msg.result, self.db, UNKNOWN)
-
     def test_many_waits_share_one_connection(self):
         async def main(wait):
             job = self.enqueue(self.echo, 7)

@@ -139,6 +139,35 @@ class Local(Case):
                 expected += [f"{name} alone", f"{name} nested"]
         self.assert_jobs(*expected)
 
+    def test_a_cancellation_commits_and_rolls_back_with_the_session(self):
+        for mode, engine in self.engines(loads=False):
+            with self.subTest(mode), orm.Session(engine) as session:
+                kept, cancelled = self.note.enqueue(session, mode), self.note.enqueue(session, "cancelled")
+                session.commit()
+                self.assertTrue(kept.cancel(session))
+                session.rollback()
+                session.execute(insert(mode))
+                with suppress(KeyError), session.begin_nested():
+                    self.assertTrue(kept.cancel(session))
+                    raise KeyError
+                self.assertTrue(cancelled.cancel(session))
+                self.assertTrue(self.note.enqueue(session, "never stored").cancel(session))
+                session.commit()
+                self.assertEqual(self.rows(), [mode])
+                self.assert_jobs(mode)
+                self.assertRaises(msg.JobCancelled, cancelled.result)
+
+    def test_a_duplicate_key_gives_the_stored_job(self):
+        for mode, engine in self.engines(loads=False):
+            jobs = []
+            for value in mode, "duplicate":
+                with orm.Session(engine) as session, session.begin():
+                    session.execute(insert(f"{mode} {value}"))
+                    jobs.append(self.note.using(key=mode).enqueue(session, value))
+            self.assertEqual(jobs[0].id, jobs[1].id)
+            self.assert_jobs(mode)
+            self.assertEqual(jobs[1].status()["state"], "done")
+
     def test_an_enqueue_waits_for_another_writer(self):
         expected = []
         for mode, engine in (*self.engines(), *self.engines(loads=False)):

@@ -168,10 +168,9 @@ class Local(Case):
 
     def test_cancel_joins_the_transaction_of_a_request(self):
         job = self.enqueue(self.echo)
-        if self.target == "local":  # MongoDB cancels at once.
-            self.assertTrue(job.cancel(self.db))
-            self.db.rollback()
-            self.assertEqual(job.status()["state"], "ready")
+        self.assertTrue(job.cancel(self.db))
+        self.db.rollback()
+        self.assertEqual(job.status()["state"], "ready")
         with self.plain() as db:
             db.execute("INSERT INTO done VALUES ('cancelled')")
             self.assertEqual([job.cancel(db), job.cancel(db)], [True, False])

@@ -173,6 +173,23 @@ class Contract(Case):
         self.assertEqual(notes(), ["kept"])
         self.assertRaises(_api.TaskResultDoesNotExist, undone.refresh)
 
+    def test_a_cancellation_joins_the_transaction(self):
+        results = {name: tasks.note.enqueue(name) for name in ("kept", "cancelled")}
+        for name, result in results.items():
+            with transaction.atomic():
+                self.assertTrue(sqlite_msg.cancel(connection, result.id))
+                transaction.set_rollback(name == "kept")
+        drain()
+        self.assertEqual(notes(), ["kept"])
+
+    def test_a_duplicate_key_gives_the_result_of_the_stored_task(self):
+        first = tasks.echo.using(key="report").enqueue(1)
+        with transaction.atomic():
+            Note.objects.create(text="clicked")
+            second = tasks.echo.using(key="report").enqueue(2)
+        drain()
+        self.assertEqual((second.id, summary(second), second.return_value), (first.id, ["SUCCESSFUL", 1], 1))
+
     def test_enqueue_waits_for_another_writer(self):
         connection.close()
         for _ in ("a new connection", "a used one"):

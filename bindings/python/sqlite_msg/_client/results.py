@@ -144,7 +144,7 @@ class _Wait:
         if not found and (self._limit_ms is None or not self.left_ms()):
             raise TimeoutError(
                 f"Job {self._id} is unknown. Commit its transaction, and keep finished jobs with keep_ms in "
-                "msg_policies. On MongoDB, a send with a duplicate key can return an id that is never stored."
+                "msg_policies."
             )
         return None
 

@@ -6,14 +6,14 @@ from dataclasses import dataclass, field
 from functools import cache
 from typing import Any
 
-from .._client.connection import load, query, store_and_queue
+from .._client.connection import load, query
 from .._client.hosts import AwaitableHost, Host, write_on, write_on_async
 from .._client.job_signals import signal
 from .._client.options import Duration
 from .._client.results import cancel, is_id, poll_until_done, status, wait_until_done
 from .._client.shared_reader import SharedReader
 from .calls import PATTERN, keep_history
-from .database import Database, is_file, open_queue
+from .database import Database, open_queue
 
 
 @dataclass(frozen=True)
@@ -64,9 +64,8 @@ class TaskJob:
         if db is not None:
             return write_on(db, self._cancel_on)
         with closing(self._tasks.connect()) as own, own:
-            self._keep_history(own)
-            own.commit()
-            return cancel(own, self.id)
+            own.isolation_level = None  # The commit of a transaction would fail if the job ended just before it.
+            return self._cancel_on(own)
 
     async def cancel_async(self, db: AwaitableHost) -> bool:
         """Do what cancel() does on an AsyncSession, an AsyncConnection, or a connection of aiosqlite or Django."""
@@ -74,19 +73,10 @@ class TaskJob:
 
     def _cancel_on(self, db: sqlite3.Connection) -> bool:
         open_queue(self._tasks, db)
-        if is_file(store_and_queue(db)[0]):
-            self._keep_history(db)
-        else:  # MongoDB cancels at once, but would get the policy only after the caller's commit.
-            with closing(sqlite3.connect(":memory:", isolation_level=None)) as own:
-                open_queue(self._tasks, own)
-                self._keep_history(own)
-                query(own, "SELECT msg_flush()")
-        return cancel(db, self.id)
-
-    def _keep_history(self, db: sqlite3.Connection) -> None:
-        """No worker may have started yet, and without history a cancelled job would become unknown."""
+        # No worker may have started yet, and without history a cancelled job would become unknown.
         for (topic,) in query(db, "SELECT topic FROM msg_jobs WHERE id = ?", self.id):
             keep_history(db, topic, PATTERN)
+        return cancel(db, self.id)
 
     def _connect_to_read(self) -> sqlite3.Connection:
         """Unlike Tasks.connect(), this neither announces a node nor sets the journal mode, which are writes."""

@@ -15,7 +15,6 @@ from .._client.messages import enqueue
 from .._client.options import duration_ms
 from . import _api
 from ._database import not_sqlite, queue_connection
-from ._private_names import is_testing
 from ._results import PREFIX, new_result, read_result
 from ._task import Task, find_task
 
@@ -36,10 +35,6 @@ class Backend(_api.BaseTaskBackend):
     supports_get_result = True
     supports_priority = True
 
-    def __init__(self, alias: str, params: dict[str, Any]) -> None:
-        super().__init__(alias, params)
-        self._uncommitted: dict[str, str] = {}  # These are the values of jobs by their id.
-
     @property
     def database(self) -> str:
         return str(self.options.get("database", DEFAULT_DB_ALIAS))
@@ -56,14 +51,13 @@ class Backend(_api.BaseTaskBackend):
         topic, value, options = self._job_of(task, args, kwargs, enqueued_at=now.isoformat())
         with queue_connection(self.database) as db:
             job_id = enqueue(db, topic, value, **options)
-        self._remember(job_id, value)
         result = new_result(task, job_id, json.loads(value), self.alias, now)
         _api.task_enqueued.send(type(self), task_result=result)
         return result
 
     def get_result(self, result_id: str) -> _api.TaskResult:
         with queue_connection(self.database) as db:
-            return read_result(db, result_id, self._uncommitted)
+            return read_result(db, result_id)
 
     def signal(self, result_id: str, name: str, value: object = True) -> bool:
         """Do what sqlite_msg.signal() does in the database's current transaction, or at once if there is none."""
@@ -89,13 +83,6 @@ class Backend(_api.BaseTaskBackend):
                     duration_ms(name, value, 1)
                 except (TypeError, ValueError) as error:
                     yield self._error(3, str(error))
-
-    def _remember(self, job_id: str, value: str) -> None:
-        """Keep a job's value for get_result() until the commit, before which MongoDB cannot show it."""
-        connection = connections[self.database]
-        if connection.in_atomic_block and not is_testing():  # A test has a local queue, and may count callbacks.
-            self._uncommitted[job_id] = value
-            connection.on_commit(self._uncommitted.clear)
 
     def _error(self, number: int, text: str) -> checks.Error:
         return checks.Error(text, obj=f"TASKS[{self.alias!r}]", id=f"sqlite_msg.E00{number}")

@@ -86,13 +86,13 @@ def update(result: _api.TaskResult, **fields: object) -> None:
         object.__setattr__(result, name, value)
 
 
-def read_result(db: sqlite3.Connection, job_id: str, uncommitted: dict[str, str]) -> _api.TaskResult:
+def read_result(db: sqlite3.Connection, job_id: str) -> _api.TaskResult:
     """Return what the queue knows of a job, or raise TaskResultDoesNotExist."""
     if isinstance(job_id, str) and re.fullmatch("[0-9a-f]{24}", job_id):
         found = status(db, job_id)
         if found and found["topic"].startswith(PREFIX):
             try:
-                return result_of(db, found, parse_call(_read_value(db, found) or uncommitted.get(job_id)))
+                return result_of(db, found, parse_call(_read_value(db, found)))
             except (LookupError, ValueError, _api.InvalidTask) as error:
                 raise _api.TaskResultDoesNotExist(f"{job_id}: {error}") from error
     raise _api.TaskResultDoesNotExist(job_id)
