@@ -12,7 +12,8 @@ from contextlib import closing
 from unittest import mock
 
 import sqlite_msg
-from installed import MONGODB, Case, column
+from installed import MONGODB, Case, column, until
+from proxy import Proxy
 from sqlite_msg import _admin as admin
 from sqlite_msg._admin import AdminError, Filter, actions, filters, listings, scanning
 
@@ -263,6 +264,17 @@ class Local(Queue):
 
 class MongoDB(Local):
     target = MONGODB
+
+    def test_a_cancellation_that_stays_in_the_outbox_is_reported(self):
+        proxy = Proxy(self)
+        self.add("t", 10)
+        with admin.Database(self.path, proxy.target, {"queue": self.settings["queue"]}, write=True) as db:
+            selection = admin.select(db, "cancel", Filter(topic="t"))
+            proxy.countdown = [b"\x02delete\0"] * 2  # The statement's own command only checks the right.
+            self.assertRaisesRegex(AdminError, "has not confirmed 10 of the changes", admin.apply, db, selection)
+            proxy.down.clear()
+            until(lambda: db.value("SELECT msg_flush()") == 0)
+        self.assertEqual(self.sql("SELECT id FROM msg_jobs"), [])
 
     def test_a_target_can_take_the_place_of_the_file_and_is_never_shown(self):
         self.add("a", 1)

@@ -84,7 +84,9 @@ def apply(db: Database, selection: Selection, progress: Progress | None = None) 
         time.sleep(took_s)
         started = time.monotonic()
         try:
-            changed = db.change(sql, json.dumps(ids[done : done + size]), *states)
+            batch = json.dumps(ids[done : done + size])
+            changed = db.change(sql, batch, *states)
+            _require_delivery(db, batch)
         except AdminError as error:
             raise AdminError(f"{error} ({total:,} jobs were changed before that.)") if total else error from None
         took_s = time.monotonic() - started
@@ -93,6 +95,17 @@ def apply(db: Database, selection: Selection, progress: Progress | None = None) 
         if progress:
             progress(changed)
     return total
+
+
+def _require_delivery(db: Database, ids: str) -> None:
+    """Raise if the edits of these jobs have committed, but MongoDB has refused them or has not answered."""
+    sql = """SELECT count(*) FROM msg_pending
+        WHERE operation IN ('update', 'delete') AND id IN (SELECT value FROM json_each(?))"""
+    if waiting := db.value(sql, ids):
+        raise AdminError(
+            f"{db.name}: MongoDB has not confirmed {waiting:,} of the changes. They stay in the file's outbox, and"
+            " take effect when it is delivered."
+        )
 
 
 def _members_first(jobs: list[SelectedJob]) -> list[str]:
