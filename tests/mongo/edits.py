@@ -10,9 +10,8 @@ from harness import HOUR_MS, Background, Case, clock, until
 TOO_SLOW = {"code": 50, "codeName": "MaxTimeMSExpired", "errmsg": "operation exceeded time limit"}
 
 
-def is_write(command):
-    """Tells whether the command changes the queue. Heartbeats do not."""
-    return command.name in ("insert", "update", "delete", "findAndModify") and command.collection != "msg_participants"
+def uses_receipts(command):
+    return b"outbox:" in command.body or command[:2] == ("update", "msg_keys")
 
 
 def begin(db, *statements):
@@ -92,12 +91,8 @@ class ProxyCase(EditCase):
         return self.refusing(lambda command: True, AWAY)
 
     def no_delivery(self):
-        """The server answers reads, but every write fails in a way that the relay retries."""
-        return self.refusing(is_write, TOO_SLOW)
-
-    def no_receipts(self):
-        """Writes to the collection of the receipts fail, which stops the relay but no direct settlement."""
-        return self.refusing(lambda command: is_write(command) and command.collection == "msg_keys", TOO_SLOW)
+        """Receipts cannot be read or written, which stops the relay but no query and no direct settlement."""
+        return self.refusing(uses_receipts, TOO_SLOW)
 
     def await_delay(self, call):
         """Returns once a background call waits, the proxy has refused another command, or the call has ended."""

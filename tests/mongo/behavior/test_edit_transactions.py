@@ -32,6 +32,8 @@ if LAYOUT != "multi":
 class Basics:
     """These cases hold for each way in which a connection can write. `connect` opens `me`."""
 
+    rules = ["ignore", "keep"]
+
     def connect(self):
         return self.db()
 
@@ -106,14 +108,14 @@ class Basics:
         self.assertEqual((self.values(), self.runs()), ([], []))
 
     def test_a_repeated_key_returns_the_stored_id(self):
-        for rule in "ignore", "keep":
+        for rule in self.rules:
             stored = self.other.enqueue("t", 1, key=rule)
             begin(self.me)
             self.assertEqual(self.me.enqueue("t", 2, key=rule, on_duplicate=rule), stored)
             own = self.me.enqueue("u", 3, key=rule)
             self.assertEqual(self.me.enqueue("u", 4, key=rule, on_duplicate=rule), own)
             self.me.rows("COMMIT")
-        self.assertEqual((self.values("t"), self.values("u")), ([1, 1], [3, 3]))
+        self.assertEqual((self.values("t"), self.values("u")), ([1] * len(self.rules), [3] * len(self.rules)))
         self.assertEqual(self.other.rows("SELECT id, error FROM msg_runs"), [])
 
     def test_the_key_and_id_of_a_removed_job_can_be_used_again(self):
@@ -235,6 +237,7 @@ class InMemory(WithoutOutbox, EditCase):
 
 class Standalone(Basics, EditCase, OwnServer):
     how = {"standalone": True}
+    rules = ["ignore"]  # The rule 'keep' needs transactions.
 
     def test_without_an_outbox_a_transaction_cannot_both_remove_and_send(self):
         add_jobs(self.other, "t", 5)
@@ -311,7 +314,9 @@ class Races(EditCase):
                 self.me.rows(sql, id)
                 self.act(verb, id)
                 before = self.other.rows(JOBS), self.runs()
-                self.assertFails("msg: LOCKED", self.me.rows, "COMMIT")
+                # A lone edit reports what its statement would have reported a moment later.
+                code = "MISUSE" if is_alone and verb == "claim" else "LOCKED"
+                self.assertFails(f"msg: {code}", self.me.rows, "COMMIT")
                 self.assertRows(self.me, 0)
                 self.flush(self.me)
                 self.assertEqual((self.other.rows(JOBS), self.runs()), before)
@@ -507,7 +512,10 @@ class RoundTrips(ProxyCase):
 
     def test_editing_200_jobs_takes_at_most_15(self):
         self.enterContext(clock.paused())  # No periodic work becomes due.
-        commit(self.me, "SELECT msg_cancel(msg_enqueue('first', 0))", "SELECT msg_enqueue('first', 0, '{\"key\": 1}')")
+        # A process checks its rights at its first update and its first removal.
+        for sql in "UPDATE msg_jobs SET priority = 1", "DELETE FROM msg_jobs":
+            self.me.enqueue("first", key="k")
+            commit(self.me, sql)
         self.other.rows("INSERT INTO msg_jobs(topic, value, key) SELECT 't', value, 'k' || value FROM json_each(?)",
                         str(list(range(200))))
         for sql in (

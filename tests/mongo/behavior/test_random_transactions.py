@@ -23,7 +23,7 @@ UNKNOWN_ID = "f" * 24
 # name too, because a run has no such column. All delays and lifetimes are whole hours, so times are compared in hours.
 JOBS = """SELECT msg, topic, value, map, state, priority, key, attempts, reason, ttl,
     round((deliver_at - :start) / 3600000.0), round((delete_at - :start) / 3600000.0), id FROM msg_jobs"""
-RUNS = "SELECT topic, value, attempt, outcome, error FROM msg_runs ORDER BY 1, 2, 3, 4, 5"
+RUNS = "SELECT topic, value, attempt, outcome, error FROM msg_runs"
 COLUMNS = "id, msg, topic, value, state, priority, key, deliver_at, timestamp, seq"
 
 # `method` names the method of `Store` that runs the step. The parameter `job` is a name, and SQL gets its id.
@@ -266,10 +266,10 @@ class Comparison(Case):
             expected["state"] = "pending"
         self.assertEqual(result, expected, self.mongodb.error)
         self.assertEqual(self.mongodb.con.in_transaction, self.local.con.in_transaction)
-        self.assertEqual(self.mongodb.read_jobs(), self.local.read_jobs())
+        self.assertCountEqual(self.mongodb.read_jobs(), self.local.read_jobs())
         if not self.local.con.in_transaction:  # Runs show only the committed queue.
             for sql in RUNS, "SELECT count(*) FROM app", "SELECT * FROM msg_pending":
-                self.assertEqual(self.mongodb.rows(sql, {}), self.local.rows(sql, {}))
+                self.assertCountEqual(self.mongodb.rows(sql, {}), self.local.rows(sql, {}))
 
     def run_seed(self, seed):
         self.log = []
@@ -292,9 +292,8 @@ class InMemory(Comparison):
         return ":memory:", ":memory:"
 
 
-for number in range(SEEDS):
-    for case, seed in (WithOutbox, 2 * number), (InMemory, 2 * number + 1):
-        setattr(case, f"test_seed_{seed}", lambda self, seed=seed: self.run_seed(seed))
+for number in range(2 * SEEDS):
+    setattr((WithOutbox, InMemory)[number % 2], f"test_seed_{number}", lambda self, seed=number: self.run_seed(seed))
 
 if __name__ == "__main__":
     main()

@@ -9,9 +9,9 @@ import uuid
 from unittest import mock
 
 import wire
-from between import Between, is_sweep
-from edits import EditCase, begin, is_write, reject_all
-from harness import HOUR_MS, Background, main, until
+from between import Between
+from edits import EditCase, begin, reject_all
+from harness import HOUR_MS, Background, clock, main, until
 
 VICTIM = "victim"  # This application name tells the proxy which connections to stop.
 MANY = 4  # The store writes fewer edits singly.
@@ -20,15 +20,21 @@ MANY = 4  # The store writes fewer edits singly.
 class Trap:
     """Stops the victim at the command with this number, counted from the commit of its file."""
 
-    def __init__(self, number, withholds_reply, has_committed):
+    def __init__(self, number, withholds_reply, has_committed, ids):
         self.left, self.withholds_reply, self.has_committed = number, withholds_reply, has_committed
+        self.words = [b"outbox:", b"policy/", *map(bytes.fromhex, ids)]
         self.command = self.client = None
         self.writing_session = None  # The victim's open transaction on the server has written.
         self.is_fatal = False
         self.sprung, self.released = threading.Event(), threading.Event()
 
-    def catches(self, command):
-        if self.command or is_sweep(command) or command.collection == "msg_participants" or not self.has_committed():
+    def is_delivery(self, command, message):
+        """The victim's other threads send heartbeats and sweep meanwhile, and must not shift the count."""
+        reads_locks = command.name == "aggregate" and "lck" in (command.collection or "")
+        return command.in_transaction or reads_locks or any(word in message for word in self.words)
+
+    def catches(self, command, message):
+        if self.command or not self.is_delivery(command, message) or not self.has_committed():
             return False
         self.left -= 1
         if self.left > 0 or self.withholds_reply:
@@ -36,7 +42,7 @@ class Trap:
         return self.left == 0
 
     def note_passed(self, command):
-        if command.in_transaction and is_write(command):
+        if command.in_transaction and command.name in ("insert", "update", "delete", "findAndModify"):
             self.writing_session = wire.decode(command.body)["lsid"]["id"][5:]
         elif command.name in ("commitTransaction", "abortTransaction"):
             self.writing_session = None
@@ -66,7 +72,7 @@ class Trapping(Between):
     def admit(self, client, message, command, is_held):
         self.current.command = None
         message, trap = super().admit(client, message, command, is_held), self.trap
-        if not (trap and self.current.command and client in self.victims and trap.catches(command)):
+        if not (trap and self.current.command and client in self.victims and trap.catches(command, message)):
             return message
         trap.command, trap.client = command, client
         return message if trap.withholds_reply or trap.hold() else b""
@@ -158,7 +164,7 @@ class Trials(EditCase):
             self.start_victim()
         before = self.count_rows()
         begin(self.victim, *jobs.statements())
-        self.proxy.trap = trap = Trap(number, withholds_reply, lambda: self.count_rows() > before)
+        self.proxy.trap = trap = Trap(number, withholds_reply, lambda: self.count_rows() > before, jobs.kinds)
         self.addCleanup(trap.released.set)
         committing = Background(self.victim.rows, "COMMIT")
         until(lambda: trap.sprung.is_set() or not committing.thread.is_alive())
@@ -172,6 +178,7 @@ class Trials(EditCase):
             self.assertRaises(EOFError, committing.result)
         if is_stopped:
             self.end_transaction(trap)
+            clock.advance(1000)  # A relay takes over a batch of this age without waiting for its writer.
 
         jobs.undo(self.other)
         self.flush(self.heir)
@@ -202,7 +209,7 @@ class Trials(EditCase):
                 if not command:
                     break
                 stopped_at.append(command[:2])
-            self.assertIn(("commitTransaction", None), stopped_at)
+            self.assertIn(("update", "msg_keys"), stopped_at, "The relay never stopped at its receipt.")
 
 
 class Killed(Trials):

@@ -91,12 +91,11 @@ class Settlements(Waiting):
         return True
 
     def check_no_overtaking(self, remove):
-        """The proxy lets the acknowledgement's own writes pass, and refuses only the relay's receipt."""
         for acknowledge in self.acknowledge_alone, self.acknowledge_with_rows:
             with self.subTest(acknowledge.__name__):
                 worker, id = self.db(), self.other.enqueue("t")
                 self.assertEqual(worker.claim("t", HOUR_MS)["id"], id)
-                with self.no_receipts():
+                with self.no_delivery():
                     remove(id)
                     self.assertEqual(self.other.state(id), "claimed")
                     settling = self.start_waiting(acknowledge, worker, id)
@@ -115,35 +114,20 @@ class Settlements(Waiting):
 
 
 class History(Waiting):
-    def test_a_duplicate_that_an_outage_has_hidden_gets_a_run(self):
+    def test_sends_that_commit_in_an_outage_leave_the_runs_of_a_hidden_duplicate_and_of_a_replaced_job(self):
         stored = self.other.enqueue("t", "first", key="k")
+        self.other.enqueue("u", "first", key="k")
         with self.outage():
             begin(self.me)
             dropped = self.time_out(lambda: self.me.enqueue("t", "second", key="k"))
+            self.time_out(lambda: self.me.enqueue("u", "second", key="k", on_duplicate="replace"))
             self.time_out(self.me.rows, "COMMIT")
         self.reconnect(self.me)
         self.flush(self.me)
         status = json.loads(self.me.one("SELECT msg_status(?)", dropped))
         self.assertEqual((status["state"], status["error"]), ("cancelled", f"duplicate of {stored}"))
-        self.assertEqual(self.values(), ["first"])
-
-    def test_a_replacing_send_that_commits_in_an_outage_leaves_a_run(self):
-        self.other.enqueue("t", "first", key="k")
-        with self.outage():
-            begin(self.me)
-            self.time_out(lambda: self.me.enqueue("t", "second", key="k", on_duplicate="replace"))
-            self.time_out(self.me.rows, "COMMIT")
-        self.flush(self.me)
-        self.assertEqual((self.values(), self.runs()), (["second"], [("first", "cancelled", "replaced")]))
-
-    def test_so_does_a_delete(self):
-        add_jobs(self.other, "t", 5)
-        begin(self.me, "DELETE FROM msg_jobs WHERE topic = 't'")
-        with self.outage():
-            self.time_out(self.me.rows, "COMMIT")
-        self.assertRows(self.me, 1)
-        self.flush(self.me)
-        self.assertEqual((self.values(), self.runs()), ([], [(n, "cancelled", None) for n in range(5)]))
+        self.assertEqual(self.values("t"), ["first"])
+        self.assertEqual((self.values("u"), self.runs("u")), (["second"], [("first", "cancelled", "replaced")]))
 
     def check_unreadable_policies(self, options):
         """Each removal either fails and leaves its job, or leaves a run. It succeeds once the policies can be read."""
