@@ -2,6 +2,7 @@
 
 import contextlib
 import sqlite3
+import threading
 
 from between import AWAY
 from endings import keep_history
@@ -63,10 +64,12 @@ class EditCase(Case):
 class ProxyCase(EditCase):
     """`me` reaches the server through `proxy`, as does every node that a test opens."""
 
+    options = {}
+
     def setUp(self):
         super().setUp()
         self.proxy = self.link()
-        self.me = self.db()
+        self.me = self.db(None, self.options)
 
     @contextlib.contextmanager
     def refusing(self, which, error):
@@ -94,6 +97,16 @@ class ProxyCase(EditCase):
         """Receipts cannot be read or written, which stops the relay but no query and no direct settlement."""
         return self.refusing(uses_receipts, TOO_SLOW)
 
+    @contextlib.contextmanager
+    def held_delivery(self):
+        """The proxy holds back the same commands, and passes them on at the end of the block."""
+        released = threading.Event()
+        with self.refusing(lambda command: uses_receipts(command) and not released.wait(), TOO_SLOW):
+            try:
+                yield
+            finally:
+                released.set()
+
     def await_delay(self, call):
         """Returns once a background call waits, the proxy has refused another command, or the call has ended."""
         is_waiting, refused = clock.keeps_waiting(call.thread), len(self.refusal.commands)
@@ -104,5 +117,5 @@ class ProxyCase(EditCase):
         call = Background(fn, *args)
         while call.thread.is_alive():
             self.await_delay(call)
-            clock.skip(1000)
+            clock.skip(2000)
         return call.result()

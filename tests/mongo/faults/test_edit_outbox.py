@@ -6,6 +6,9 @@ import sqlite3
 from edits import TOO_SLOW, ProxyCase, add_jobs, begin, commit
 from harness import HOUR_MS, Background, clock, main, until
 
+CANCEL = "SELECT msg_cancel('{}')"
+DELETE = "DELETE FROM msg_jobs WHERE id = '{}'"
+
 
 class Waiting(ProxyCase):
     def commit_undelivered(self, db, *statements):
@@ -15,7 +18,7 @@ class Waiting(ProxyCase):
         self.assertNotEqual(db.rows("SELECT id FROM msg_pending"), [])
 
     def leave_in_outbox(self, *statements):
-        """Commits in a process that is killed while the proxy refuses its delivery."""
+        """Commits in a process that is killed while the proxy refuses or holds its delivery."""
         worker, file = self.worker(), self.plain()
         count = "SELECT count(*) FROM app"
         before = file.execute(count).fetchall()
@@ -44,12 +47,13 @@ class Scans(Waiting):
         self.flush(self.me)
         self.assertEqual(self.values(), [7])
 
-    def test_a_scan_waits_for_the_rows_of_its_connection(self):
+    def test_a_scan_never_misses_the_rows_of_its_connection(self):
         add_jobs(self.other, "t", 2)
         with self.no_delivery():
             self.commit_undelivered(self.me, "DELETE FROM msg_jobs WHERE value = 0", "SELECT msg_enqueue('t', 2)")
-            scan = self.start_waiting(self.me.column, "SELECT value FROM msg_jobs ORDER BY value")
-        self.assertEqual(scan.result(), [1, 2])
+            self.assertFails("msg: UNAVAILABLE", self.time_out, self.me.rows, "SELECT value FROM msg_jobs")
+        self.flush(self.me)
+        self.assertEqual(self.me.column("SELECT value FROM msg_jobs ORDER BY value"), [1, 2])
 
     def test_a_query_does_not_wait_for_another_process(self):
         add_jobs(self.other, "t", 1)
@@ -57,17 +61,7 @@ class Scans(Waiting):
             self.leave_in_outbox("SELECT msg_enqueue('t', 1)")
             self.assertEqual(self.me.column("SELECT value FROM msg_jobs"), [0])
 
-    def test_the_scan_of_an_edit_waits_for_the_whole_outbox(self):
-        for sql, left in ("UPDATE msg_jobs SET value = 2 WHERE topic = 't'", [2]), ("DELETE FROM msg_jobs", []):
-            with self.subTest(sql):
-                with self.no_delivery():
-                    self.leave_in_outbox("SELECT msg_enqueue('t', 1)")
-                    edit = self.start_waiting(self.me.rows, sql)
-                edit.result()
-                self.flush(self.me)
-                self.assertEqual(self.values(), left)
-
-    def test_it_fails_if_the_outbox_cannot_be_delivered(self):
+    def test_the_scan_of_an_edit_fails_if_the_outbox_cannot_be_delivered(self):
         add_jobs(self.other, "t", 1)
         with self.no_delivery():
             self.leave_in_outbox("SELECT msg_enqueue('t', 1)")
@@ -77,40 +71,64 @@ class Scans(Waiting):
         self.assertEqual(self.values(), [0, 1])
 
 
-class Settlements(Waiting):
-    def acknowledge_alone(self, db, id):
-        return db.one("SELECT msg_ack(?)", id) == 1
+class Held(Waiting):
+    """Each call begins while a delivery is under way, and succeeds after it."""
 
-    def acknowledge_with_rows(self, db, id):
-        try:
-            commit(db, f"INSERT INTO msg_acks(id) VALUES ('{id}')")
-        except sqlite3.Error as error:
-            db.con.rollback()
-            self.assertIn("msg: LOCKED", str(error))
-            return False
-        return True
+    options = {"write_timeout_ms": 60000}
 
-    def check_no_overtaking(self, remove):
-        for acknowledge in self.acknowledge_alone, self.acknowledge_with_rows:
-            with self.subTest(acknowledge.__name__):
-                worker, id = self.db(), self.other.enqueue("t")
-                self.assertEqual(worker.claim("t", HOUR_MS)["id"], id)
-                with self.no_delivery():
-                    remove(id)
-                    self.assertEqual(self.other.state(id), "claimed")
-                    settling = self.start_waiting(acknowledge, worker, id)
-                self.assertFalse(settling.result())
-                self.flush(worker)
-                self.assertEqual(self.other.column("SELECT outcome FROM msg_runs WHERE id = ?", id), ["cancelled"])
+    def edit_after_a_send(self, sql):
+        with self.held_delivery():
+            self.leave_in_outbox("SELECT msg_enqueue('t', 1)")
+            edit = self.start_waiting(self.me.rows, sql)
+        edit.result()
+        self.flush(self.me)
+        return self.values()
 
-    def test_a_settlement_follows_a_cancellation_of_its_process(self):
-        self.check_no_overtaking(lambda id: self.commit_undelivered(self.me, f"SELECT msg_cancel('{id}')"))
+    def test_the_scan_of_an_update_waits_for_the_whole_outbox(self):
+        self.assertEqual(self.edit_after_a_send("UPDATE msg_jobs SET value = 2 WHERE topic = 't'"), [2])
+
+    def test_so_does_that_of_a_delete(self):
+        self.assertEqual(self.edit_after_a_send("DELETE FROM msg_jobs WHERE topic = 't'"), [])
+
+    def acknowledge_alone(self, id):
+        self.assertEqual(self.me.one("SELECT msg_ack(?)", id), 0)
+
+    def acknowledge_with_rows(self, id):
+        self.assertFails("msg: LOCKED", commit, self.me, f"INSERT INTO msg_acks(id) VALUES ('{id}')")
+        self.me.con.rollback()
+
+    def commit_in_background(self, sql):
+        db = self.db(None, self.options)
+        begin(db, sql)
+        self.addCleanup(Background(db.rows, "COMMIT").result)
+        until(lambda: self.me.one("SELECT count(*) FROM app"))
+
+    def check_no_overtaking(self, commit_removal, sql, acknowledge):
+        id = self.other.enqueue("t")
+        self.assertEqual(self.me.claim("t", HOUR_MS)["id"], id)
+        with self.held_delivery():
+            commit_removal(sql.format(id))
+            self.assertEqual(self.other.state(id), "claimed")
+            settling = self.start_waiting(acknowledge, id)
+        settling.result()
+        self.flush(self.me)
+        self.assertRows(self.me, 1)
+        self.assertEqual(self.other.column("SELECT outcome FROM msg_runs WHERE id = ?", id), ["cancelled"])
+
+    def test_a_lone_acknowledgement_follows_a_cancellation_of_its_process(self):
+        self.check_no_overtaking(self.commit_in_background, CANCEL, self.acknowledge_alone)
 
     def test_it_follows_a_cancellation_of_another_process(self):
-        self.check_no_overtaking(lambda id: self.leave_in_outbox(f"SELECT msg_cancel('{id}')"))
+        self.check_no_overtaking(self.leave_in_outbox, CANCEL, self.acknowledge_alone)
 
     def test_it_follows_a_delete_of_another_process(self):
-        self.check_no_overtaking(lambda id: self.leave_in_outbox("DELETE FROM msg_jobs WHERE topic = 't'"))
+        self.check_no_overtaking(self.leave_in_outbox, DELETE, self.acknowledge_alone)
+
+    def test_an_acknowledgement_with_rows_follows_a_delete_of_its_process(self):
+        self.check_no_overtaking(self.commit_in_background, DELETE, self.acknowledge_with_rows)
+
+    def test_with_rows_it_also_follows_a_cancellation_of_another_process(self):
+        self.check_no_overtaking(self.leave_in_outbox, CANCEL, self.acknowledge_with_rows)
 
 
 class History(Waiting):
@@ -133,7 +151,7 @@ class History(Waiting):
         """Each removal either fails and leaves its job, or leaves a run. It succeeds once the policies can be read."""
         replace = "SELECT msg_enqueue('t', 'new', json_object('key', '{}', 'on_duplicate', 'replace'))"
         self.me.close()  # The process forgets the policies with its last node.
-        for sql in "DELETE FROM msg_jobs WHERE id = '{}'", "SELECT msg_cancel('{}')", replace:
+        for sql in DELETE, CANCEL, replace:
             for has_rows in False, True:
                 with self.subTest(sql=sql, has_rows=has_rows):
                     id = f"{len(self.runs()) + 1:024x}"
