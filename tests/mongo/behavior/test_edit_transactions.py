@@ -179,6 +179,17 @@ class WithOutbox(Basics, Sets, EditCase):
         self.me.rows("COMMIT")
         self.assertEqual([self.me.state(id) for id in ids], ["blocked", "blocked"])
 
+    def test_a_dead_letter_cannot_be_revived_after_a_send_that_keeps_or_replaces_by_its_key(self):
+        for rule in "keep", "replace":
+            dead = self.other.enqueue(rule, "dead", key="k")
+            reject_all(self.other, rule)
+            begin(self.me)
+            self.me.enqueue(rule, "new", key="k", on_duplicate=rule)
+            revive = f"UPDATE msg_jobs SET state = 'ready' WHERE id = '{dead}'"
+            self.assertIn("commit the send first", self.assertFails("msg: MISUSE", self.me.rows, revive))
+            self.me.rows("COMMIT")
+            self.assertEqual((self.values(rule), self.other.state(dead)), (["dead", "new"], "dead"))
+
     def test_a_removal_carries_the_setting_record_deletes(self):
         add_jobs(self.other, "t", 10)
         begin(self.me, "SELECT msg_config('record_deletes', false)", "DELETE FROM msg_jobs WHERE value < 9")

@@ -83,12 +83,28 @@ class Store:
             return code[0] if code else str(error)
 
 
+class LocalStore(Store):
+    def changes(self, sql, parameters):
+        """SQLite gives UPDATE ... FROM no savepoint, so on this store a failure would keep its earlier rows."""
+        if not (self.con.in_transaction and re.match(r"UPDATE .* FROM \(SELECT", sql)):
+            return super().changes(sql, parameters)
+        self.con.execute("SAVEPOINT statement")
+        try:
+            return super().changes(sql, parameters)
+        except sqlite3.Error:
+            self.con.execute("ROLLBACK TO statement")
+            raise
+        finally:
+            self.con.execute("RELEASE statement")
+
+
 class Program:
     """Makes random steps. It chooses their jobs from what the local store shows after the previous step."""
 
     def __init__(self, seed, local):
         self.random, self.local, self.count = random.Random(seed), local, 0
         self.pick = self.random.choice
+        self.ruled_keys = set()  # The latest transaction has sent these keys with 'keep' or 'replace'.
 
     def chance(self, probability):
         return self.random.random() < probability
@@ -125,6 +141,8 @@ class Program:
         options.update(self.pick(({}, {}, {}, {"delay_ms": self.pick((1, 2)) * HOUR_MS}, {"ttl_ms": 50 * HOUR_MS})))
         if self.chance(0.45):
             options.update(key=self.pick(KEYS), on_duplicate=self.pick(("ignore", "keep", "replace")))
+            if options["on_duplicate"] != "ignore":
+                self.ruled_keys.add(options["key"])
         if chooses_id:
             options["id"] = f"{self.count:024x}"
         return options
@@ -144,10 +162,15 @@ class Program:
         sql = "INSERT INTO msg_jobs(topic, value, options) SELECT :topic, value ->> 'msg', value FROM json_each(:rows)"
         return self.step("changes", sql, rows=json.dumps(rows))
 
+    def may_revive(self):
+        """MongoDB refuses to revive a dead letter after a send that keeps or replaces by its key."""
+        return not any(row[4] == "dead" and row[6] in self.ruled_keys for row in self.local.jobs)
+
     def assignments(self):
+        postpone = "deliver_at = :start + :hours * 3600000"
         choices = [
             self.pick(("priority = :new", "priority = 10 - priority")),
-            self.pick(("state = 'ready'", "state = 'ready'", "deliver_at = :start + :hours * 3600000")),
+            "state = 'ready'" if self.may_revive() and self.chance(0.65) else postpone,
             self.pick(("ttl = 0", f"ttl = {80 * HOUR_MS}")),
             "value = value || '+'",
             self.pick(("map = json_object('n', :new)", "map = NULL")),
@@ -205,8 +228,8 @@ class Program:
         return self.step("changes", "INSERT INTO app VALUES (1)")
 
     def statement(self):
-        weights = {self.enqueue: 4, self.insert: 3, self.update: 5, self.revive: 1, self.move: 1, self.join: 1,
-                   self.fail_late: 1, self.delete: 2, self.cancel: 2, self.read: 2, self.read_first: 3,
+        weights = {self.enqueue: 4, self.insert: 3, self.update: 5, self.revive: int(self.may_revive()), self.move: 1,
+                   self.join: 1, self.fail_late: 1, self.delete: 2, self.cancel: 2, self.read: 2, self.read_first: 3,
                    self.status: 2, self.write_row: 1}
         if LAYOUT == "multi":  # This layout cannot change a topic.
             del weights[self.move]
@@ -214,7 +237,7 @@ class Program:
 
     def transaction(self):
         yield self.step("rows", self.pick(("BEGIN", "BEGIN IMMEDIATE")))
-        depth = 0
+        depth, self.ruled_keys = 0, set()
         for _ in range(self.pick((1, 3, 8, 16))):
             if self.chance(0.15):
                 depth += 1
@@ -245,7 +268,8 @@ class Program:
 class Comparison(Case):
     def open_stores(self, local_path, mongodb_path):
         start_ms = clock.now_ms()
-        self.local, self.mongodb = (Store(support.connect(path), start_ms) for path in (local_path, mongodb_path))
+        self.local = LocalStore(support.connect(local_path), start_ms)
+        self.mongodb = Store(support.connect(mongodb_path), start_ms)
         for store, target in (self.local, "local"), (self.mongodb, support.target_of(self.path)):
             self.addCleanup(store.con.close)
             store.con.execute("PRAGMA journal_mode = wal")
