@@ -253,7 +253,9 @@ class Program:
         """Makes a dead letter, or less often a claimed job. A claim sees only the committed queue."""
         name = self.job("ready")
         yield self.step("rows", "SELECT msg FROM msg_claim('*') WHERE msg = :name", name=name)
-        if self.chance(0.85):
+        # On MongoDB, 'keep' expects that the transaction will finish a job that its own node has claimed.
+        has_key = any(row[0] == name and row[6] for row in self.local.jobs)
+        if has_key or self.chance(0.7):
             yield self.step("rows", "SELECT msg_reject(:job, 'bad')", job=name)
 
     def steps(self):
