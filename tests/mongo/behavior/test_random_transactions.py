@@ -15,7 +15,7 @@ from harness import HOUR_MS, LAYOUT, Case, clock, main, support
 SEEDS = int(os.environ.get("MSG_SEEDS") or 4)
 TRANSACTIONS = 14
 SETTINGS = {"lease_ms": HOUR_MS, "key_window_ms": HOUR_MS, "layout": LAYOUT}
-TOPICS = "kept", "kept", "plain"  # Only the first topic keeps history.
+TOPICS = "kept", "kept", "kept", "plain", "plain", "spare"  # Only the first topic keeps history.
 KEYS = "a", "b", "c"
 UNKNOWN_ID = "f" * 24
 
@@ -25,6 +25,7 @@ JOBS = """SELECT msg, topic, value, map, state, priority, key, attempts, reason,
     round((deliver_at - :start) / 3600000.0), round((delete_at - :start) / 3600000.0), id FROM msg_jobs"""
 RUNS = "SELECT topic, value, attempt, outcome, error FROM msg_runs"
 COLUMNS = "id, msg, topic, value, state, priority, key, deliver_at, timestamp, seq"
+Job = collections.namedtuple("Job", "name topic value map state priority key attempts reason ttl due expiry")
 
 # `method` names the method of `Store` that runs the step. The parameter `job` is a name, and SQL gets its id.
 Step = collections.namedtuple("Step", "method sql parameters")
@@ -35,7 +36,7 @@ class Store:
 
     def __init__(self, con, start_ms):
         self.con, self.start_ms, self.error = con, start_ms, ""
-        self.ids, self.names, self.jobs, self.committed = {}, {}, [], set()
+        self.ids, self.names, self.jobs, self.committed = {}, {}, [], {}
 
     def rows(self, sql, parameters):
         id = self.ids.get(parameters.get("job"), UNKNOWN_ID)
@@ -68,10 +69,9 @@ class Store:
         rows = self.rows(JOBS, {})
         self.ids.update((row[0], row[-1]) for row in rows)
         self.names.update((row[-1], row[0]) for row in rows)
-        self.jobs = sorted((row[:-1] for row in rows), key=lambda row: row[0])
+        self.jobs = sorted((Job(*row[:-1]) for row in rows), key=lambda job: job.name)
         if not self.con.in_transaction:
-            self.committed = {row[0] for row in rows}
-        return self.jobs
+            self.committed = {job.name: job for job in self.jobs}
 
     def run(self, step):
         self.error = ""
@@ -111,7 +111,7 @@ class Program:
 
     def job(self, *states):
         """Returns the name of a job in one of the states, or sometimes that of any job that has ever been seen."""
-        fitting = [row[0] for row in self.local.jobs if not states or row[4] in states]
+        fitting = [job.name for job in self.local.jobs if not states or job.state in states]
         if self.chance(0.3):
             fitting = fitting[-3:]  # The open transaction has probably sent these.
         return self.pick(fitting if fitting and self.chance(0.85) else sorted(self.local.ids) or ["none"])
@@ -127,7 +127,7 @@ class Program:
 
     def step(self, method, sql, **parameters):
         """Gives each other parameter of the statement a random value."""
-        choices = {"topic": TOPICS, "other": TOPICS, "key": KEYS, "state": ("ready", "ready", "delayed", "dead"),
+        choices = {"topic": TOPICS, "key": KEYS, "state": ("ready", "ready", "delayed", "dead"),
                    "priority": (1, 5, 9), "new": (1, 5, 9), "hours": (-1, 1, 2), "limit": (1, 2, 5),
                    "job": [self.job()], "name": [self.job()]}
         for name in re.findall(r":([a-z]+)", sql):
@@ -149,7 +149,7 @@ class Program:
 
     def enqueue(self):
         options = self.options(self.chance(0.3))
-        taken = {self.local.ids[row[0]] for row in self.local.jobs}
+        taken = {self.local.ids[job.name] for job in self.local.jobs}
         free = sorted(id for id in set(self.local.ids.values()) - taken if id.startswith("0000"))
         if free and self.chance(0.2):
             options["id"] = self.pick(free)
@@ -164,7 +164,7 @@ class Program:
 
     def may_revive(self):
         """MongoDB refuses to revive a dead letter after a send that keeps or replaces by its key."""
-        return not any(row[4] == "dead" and row[6] in self.ruled_keys for row in self.local.jobs)
+        return not any(job.state == "dead" and job.key in self.ruled_keys for job in self.local.jobs)
 
     def assignments(self):
         postpone = "deliver_at = :start + :hours * 3600000"
@@ -187,7 +187,11 @@ class Program:
     def move(self):
         """A job with a key cannot move, so without the second term the statement may fail at any row."""
         condition = self.condition() + self.pick((" AND key IS NULL", " AND key IS NULL", ""))
-        return self.step("changes", f"UPDATE msg_jobs SET topic = :other WHERE {condition}")
+        other = self.pick(TOPICS)
+        # If the transaction then removes the job, its committed topic decides on MongoDB whether it leaves a run.
+        if self.local.con.in_transaction:
+            condition, other = condition + " AND topic <> 'kept'", self.pick(("plain", "spare"))
+        return self.step("changes", f"UPDATE msg_jobs SET topic = :other WHERE {condition}", other=other)
 
     def join(self):
         sql = "UPDATE msg_jobs SET {} FROM (SELECT :name AS first) WHERE msg >= first AND topic = :topic"
@@ -254,7 +258,7 @@ class Program:
         name = self.job("ready")
         yield self.step("rows", "SELECT msg FROM msg_claim('*') WHERE msg = :name", name=name)
         # On MongoDB, 'keep' expects that the transaction will finish a job that its own node has claimed.
-        has_key = any(row[0] == name and row[6] for row in self.local.jobs)
+        has_key = any(job.name == name and job.key for job in self.local.jobs)
         if has_key or self.chance(0.7):
             yield self.step("rows", "SELECT msg_reject(:job, 'bad')", job=name)
 
@@ -270,6 +274,8 @@ class Program:
 class Comparison(Case):
     def open_stores(self, local_path, mongodb_path):
         start_ms = clock.now_ms()
+        self.updated, self.retimed = set(), set()  # The open transaction has made these changes of committed jobs.
+        self.stale_runs, self.unsure_expiries = set(), set()
         self.local = LocalStore(support.connect(local_path), start_ms)
         self.mongodb = Store(support.connect(mongodb_path), start_ms)
         for store, target in (self.local, "local"), (self.mongodb, support.target_of(self.path)):
@@ -282,9 +288,35 @@ class Comparison(Case):
     def is_own_send(self, name):
         """Tells whether the job with the id of this name was sent by the open transaction, and is still there."""
         name = self.local.names.get(self.local.ids.get(name))
-        return name not in self.local.committed and any(row[0] == name for row in self.local.jobs)
+        return name not in self.local.committed and any(job.name == name for job in self.local.jobs)
+
+    def note_differences(self, committed):
+        """Notes the jobs to which one of two known differences applies. `committed` has the jobs before the step."""
+        jobs = {job.name: job for job in self.local.jobs}
+        for name in committed.keys() & jobs.keys():
+            if jobs[name] != committed[name]:
+                self.updated.add(name)
+            if committed[name].state == "dead" and jobs[name].due != committed[name].due:
+                self.retimed.add(name)
+            if name in self.retimed and jobs[name].state != "dead":
+                self.unsure_expiries.add(name)
+        if not self.local.con.in_transaction:
+            self.stale_runs |= self.updated - jobs.keys()
+            self.updated, self.retimed = set(), set()
+
+    def comparable_jobs(self, store):
+        """If a revival also changes the delivery time, the stores may start the lifetime at different times."""
+        return [job._replace(expiry=None) if job.name in self.unsure_expiries else job for job in store.jobs]
+
+    def comparable_runs(self, store):
+        """If a transaction updates a job and then removes it, the run on MongoDB shows it as it was last committed."""
+        for topic, value, attempt, outcome, error in store.rows(RUNS, {}):
+            name = value.rstrip("+")
+            is_stale = outcome == "cancelled" and name in self.stale_runs
+            yield (topic, name, None, outcome, error) if is_stale else (topic, value, attempt, outcome, error)
 
     def compare(self, step):
+        committed = self.local.committed
         clock.advance(10)  # The jobs of different steps never have the same time.
         expected, result = self.local.run(step), self.mongodb.run(step)
         self.log.append(f"{step.sql}  {step.parameters or ''}  -> {expected}")
@@ -292,9 +324,13 @@ class Comparison(Case):
             expected["state"] = "pending"
         self.assertEqual(result, expected, self.mongodb.error)
         self.assertEqual(self.mongodb.con.in_transaction, self.local.con.in_transaction)
-        self.assertCountEqual(self.mongodb.read_jobs(), self.local.read_jobs())
+        for store in self.local, self.mongodb:
+            store.read_jobs()
+        self.note_differences(committed)
+        self.assertCountEqual(self.comparable_jobs(self.mongodb), self.comparable_jobs(self.local))
         if not self.local.con.in_transaction:  # Runs show only the committed queue.
-            for sql in RUNS, "SELECT count(*) FROM app", "SELECT * FROM msg_pending":
+            self.assertCountEqual(self.comparable_runs(self.mongodb), self.comparable_runs(self.local))
+            for sql in "SELECT count(*) FROM app", "SELECT * FROM msg_pending":
                 self.assertCountEqual(self.mongodb.rows(sql, {}), self.local.rows(sql, {}))
 
     def run_seed(self, seed):
