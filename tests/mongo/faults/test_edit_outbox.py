@@ -4,7 +4,7 @@ import json
 import sqlite3
 
 from edits import TOO_SLOW, ProxyCase, add_jobs, begin, commit
-from harness import HOUR_MS, Background, clock, main, until
+from harness import HOUR_MS, Background, clock, main, mongod, support, until
 
 CANCEL = "SELECT msg_cancel('{}')"
 DELETE = "DELETE FROM msg_jobs WHERE id = '{}'"
@@ -26,6 +26,8 @@ class Waiting(ProxyCase):
         worker.start("COMMIT")
         until(lambda: file.execute(count).fetchall() != before)
         worker.kill()
+        # A held command can still begin a transaction, which would delay the drop of the database.
+        self.addCleanup(support.databases.end_orphaned_transactions, mongod.shared_uri())
 
     def start_waiting(self, fn, *args):
         """Starts a call, and returns when it waits or has ended."""
