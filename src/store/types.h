@@ -233,7 +233,8 @@ typedef struct msg_edit {
   msg_oid id;
   bool removes;
   msg_update update;
-  bool records; /* A removed job gets a cancelled run if its topic keeps history. */
+  bool records;     /* A removed job gets a cancelled run if its topic keeps history. */
+  bool is_replaced; /* That run has the error MSG_RUN_REPLACED. */
   bool
       uses_sets; /* The job has part_of or wait_for, so the edit keeps its place among the others. */
 } msg_edit;
@@ -263,7 +264,8 @@ typedef struct msg_unit {
   size_t signal_count;
   msg_edit *edits; /* These are in order, and name distinct messages. */
   size_t edit_count;
-  /* The host's transaction has sent these jobs and removed them again, so only their runs remain. */
+  /* The host's transaction has sent these jobs and removed them again, so only their runs remain.
+   * `reason` is the error of such a run. */
   const msg_message **cancelled;
   size_t cancelled_count;
   const msg_receipt *receipt; /* NULL unless the unit comes from the outbox */

@@ -488,7 +488,7 @@ static void a_barrier_that_may_not_wait_fails_at_once(void **state) {
   assert_int_equal(
       msg_barrier_wait(channel, &call, (msg_barrier){MSG_BARRIER_OPEN, .no_wait = true}, &error),
       MSG_UNAVAILABLE);
-  assert_string_equal(error.text, "committed messages still wait in the outbox (see msg_pending): "
+  assert_string_equal(error.text, "committed writes still wait in the outbox (see msg_pending): "
                                   "the server has not answered yet");
 }
 

@@ -119,6 +119,8 @@ int msg_channel_buffer_change(msg_channel *channel, const msg_change *c, msg_err
 /** Removes an entry of the outbox when the transaction commits. */
 int msg_channel_discard(msg_channel *channel, int64_t file, int64_t seq, int64_t batch,
                         msg_err *err);
+/** Tells whether the open transaction has settled the job, or has removed it. */
+bool msg_channel_ends_claim(const msg_channel *channel, const msg_oid *id);
 /** Reads the claims that the store has on the items' messages, without values, sorted by id. */
 int msg_channel_read_claims(msg_channel *channel, const msg_settle_item *items, size_t n,
                             msg_list *out, msg_err *err);

@@ -34,8 +34,7 @@ static int update_send(msg_channel *channel, msg_write *send, const msg_update *
 }
 
 /* The send that would have replaced these messages never reaches the store. */
-static int remove_replaced(const msg_call *call, const msg_message *send, bool records,
-                           msg_err *err) {
+static int remove_replaced(const msg_call *call, const msg_message *send, msg_err *err) {
   msg_filter filter;
   msg_find *find;
   msg_filter_init(&filter);
@@ -51,7 +50,8 @@ static int remove_replaced(const msg_call *call, const msg_message *send, bool r
   for (msg_message m; rc == MSG_OK && (rc = find->ops->find_next(find, &m, err)) == MSG_OK;) {
     const msg_edit edit = {.id = m.id,
                            .removes = true,
-                           .records = records,
+                           .records = true,
+                           .is_replaced = true,
                            .update.expect.refused = MSG_STATES_ALL & ~WAITING_STATES};
     if (msg_filter_match(&filter, &m) && (m.exclusive || m.state != MSG_STATE_READY) &&
         (rc = add_edit(call, &edit, &m, false, err)) == MSG_NOTFOUND)
@@ -64,19 +64,20 @@ done:
   return rc == MSG_NOTFOUND ? MSG_OK : rc;
 }
 
-static int remove_send(const msg_call *call, msg_write *send, bool records, msg_err *err) {
+static int remove_send(const msg_call *call, msg_write *send, const msg_edit *edit, msg_err *err) {
   msg_channel *channel = call->channel;
   const msg_message *m = &send->record.message;
   int rc = msg_buffer_change(&channel->txn->buffer, send, NULL, err);
   if (rc == MSG_OK && m->replaces)
-    rc = remove_replaced(call, m, records, err);
-  if (rc != MSG_OK || !records || !m->exclusive ||
+    rc = remove_replaced(call, m, err);
+  if (rc != MSG_OK || !edit->records || !m->exclusive ||
       msg_policies_current_keep_ms(channel->node, m->topic) == 0)
     return rc;
   const msg_message run = {.id = m->id,
                            .topic = m->topic,
                            .value = m->value,
                            .sender = m->sender,
+                           .reason = edit->is_replaced ? MSG_RUN_REPLACED : NULL,
                            .exclusive = true,
                            .timestamp_ms = m->timestamp_ms,
                            .attempts = m->attempts};
@@ -219,7 +220,7 @@ static int add_edit(const msg_call *call, const msg_edit *edit, const msg_messag
       check_revival(channel, scanned, err) != MSG_OK)
     return MSG_MISUSE;
   const int rc = !send           ? edit_stored(channel, edit, scanned, is_checked, err)
-                 : edit->removes ? remove_send(call, send, edit->records, err)
+                 : edit->removes ? remove_send(call, send, edit, err)
                                  : update_send(channel, send, &edit->update, err);
   return rc == MSG_OK && edit->removes
              ? msg_channel_drop_duplicates(channel, scanned, &edit->id, err)

@@ -46,8 +46,8 @@ msg_message msg_overlay_view(const msg_write *w, int64_t now_ms) {
   return m;
 }
 
-/* `send` is the write that sends the message, or NULL if the store has it. */
-static bool is_replaced(const msg_channel *channel, const msg_message *m, const msg_write *send) {
+bool msg_overlay_is_replaced(const msg_channel *channel, const msg_message *m,
+                             const msg_write *send) {
   if (m->state != MSG_STATE_DELAYED && m->state != MSG_STATE_BLOCKED &&
       (m->state != MSG_STATE_READY || !m->exclusive))
     return false;
@@ -72,7 +72,8 @@ static int add_write(overlay *o, const msg_filter *filter, const msg_write *w, i
   if (sends ? !msg_oid_is_zero(&w->duplicate_of) : !r->is_edit || r->edit.removes)
     return MSG_OK;
   const msg_message view = msg_overlay_view(w, now_ms);
-  if (!msg_filter_match(filter, &view) || is_replaced(o->channel, &view, sends ? w : NULL))
+  if (!msg_filter_match(filter, &view) ||
+      msg_overlay_is_replaced(o->channel, &view, sends ? w : NULL))
     return MSG_OK;
   const msg_write *settle = msg_buffer_find_id(&o->channel->txn->buffer, w->store, &view.id, true);
   if (!sends && settle && settle->record.how.verb == MSG_SETTLE_ACK)
@@ -166,7 +167,7 @@ static int read_values(overlay *o, msg_err *err) {
 static bool is_hidden(const overlay *o, const msg_message *m) {
   return (o->hidden_count > 0 &&
           bsearch(&m->id, o->hidden, o->hidden_count, sizeof *o->hidden, compare_ids)) ||
-         is_replaced(o->channel, m, NULL);
+         msg_overlay_is_replaced(o->channel, m, NULL);
 }
 
 static int read_ahead(overlay *o, msg_err *err) {
@@ -225,7 +226,7 @@ static int start(overlay *o, const msg_call *call, const msg_filter *filter, msg
     return rc;
   if (filter->id_count == 1 && o->own.n + o->hidden_count > 0)
     return MSG_OK;
-  /* The store's rows need what is_replaced compares, and the limit must count only
+  /* The store's rows need their topics and keys for a replacement, and the limit must count only
    * those that are shown. */
   msg_filter wider = *filter;
   wider.unused &= ~(MSG_FIELD_BIT(TOPIC) | MSG_FIELD_BIT(KEY));

@@ -15,6 +15,10 @@ int msg_overlay_get(const msg_call *call, msg_filter filter, const msg_oid *id, 
  *  shows only what a failover cannot undo. Errors: MSG_NOTFOUND. */
 int msg_overlay_get_state(const msg_call *call, const msg_oid *id, bool durable, msg_message *out,
                           msg_err *err);
+/** Tells whether a send of the transaction replaces the message. `send` is the write that sends
+ *  that message, or NULL if the store has it. */
+bool msg_overlay_is_replaced(const msg_channel *channel, const msg_message *m,
+                             const msg_write *send);
 /** Returns the message of a send or an update as a scan shows it. This borrows from the write. */
 msg_message msg_overlay_view(const msg_write *w, int64_t now_ms);
 

@@ -123,6 +123,7 @@ static const struct field {
     FIELD(151, FLAG, edit.update.makes_ready),
     FIELD(152, FLAG, edit.update.keeps_alive),
     FIELD(153, NUMBER, edit.update.content_fields),
+    FIELD(154, FLAG, edit.is_replaced),
     FIELD(160, NUMBER, edit.update.expect.refused),
     FIELD(161, FLAG, edit.update.expect.is_job),
     FIELD(162, BYTES, edit.update.expect.token),

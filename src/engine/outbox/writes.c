@@ -141,8 +141,7 @@ static const msg_message *find_claim(const msg_list *claims, const msg_settle_it
 
 /* --- settles ------------------------------------------------------------------------------- */
 
-/* Tells whether the open transaction has ended the claim, by a settlement or with its job. */
-static bool is_settled(const msg_channel *channel, const msg_oid *id) {
+bool msg_channel_ends_claim(const msg_channel *channel, const msg_oid *id) {
   const msg_buffer *buffer = &channel->txn->buffer;
   return msg_buffer_find_id(buffer, channel->store, id, true) ||
          msg_buffer_removes(buffer, channel->store, id);
@@ -153,7 +152,7 @@ static int extend_now(msg_channel *channel, const msg_actor *actor, const msg_se
                       msg_settle_item *items, size_t n, msg_err *err) {
   int rc = MSG_OK;
   for (size_t start = 0, end = 0; rc == MSG_OK && start < n; start = ++end) {
-    while (end < n && !is_settled(channel, &items[end].id))
+    while (end < n && !msg_channel_ends_claim(channel, &items[end].id))
       end++;
     if (end > start)
       rc = channel->session->ops->settle(channel->session, actor, how, items + start, end - start,
@@ -239,7 +238,7 @@ static int buffer_settles(msg_channel *channel, const msg_actor *actor, const ms
   for (size_t i = 0; rc == MSG_OK && i < n; i++) {
     const msg_message *claim =
         reads ? find_claim(&claims, &items[i], how->verb, actor->node) : items[i].claim;
-    items[i].done = claim && !is_settled(channel, &claim->id);
+    items[i].done = claim && !msg_channel_ends_claim(channel, &claim->id);
     if (items[i].done)
       rc = buffer_settle(channel, actor, how, &items[i], claim, err);
   }

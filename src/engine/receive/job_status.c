@@ -128,10 +128,35 @@ static int look_at_own_removal(msg_channel *channel, search *s) {
     return MSG_OK;
   const msg_message *job = w->scanned ? w->scanned : &w->record.message;
   const bool has_run = job->exclusive && (w->record.is_cancelled || w->record.edit.records);
+  const char *error = w->record.edit.is_replaced ? MSG_RUN_REPLACED : w->record.message.reason;
   const int rc =
-      has_run ? note_cancelled(channel->session, job, NULL, msg_clock_now_ms(), s) : MSG_OK;
+      has_run ? note_cancelled(channel->session, job, error, msg_clock_now_ms(), s) : MSG_OK;
   s->found = s->out->final = true;
   return rc;
+}
+
+static bool replaces_any(const msg_buffer *buffer) {
+  size_t i = 0;
+  while (i < buffer->n && !buffer->at[i]->record.message.replaces)
+    i++;
+  return i < buffer->n;
+}
+
+static int look_at_replacement(msg_channel *channel, search *s) {
+  const msg_buffer *buffer = &channel->txn->buffer;
+  const msg_write *send = msg_buffer_find_unapplied(buffer, channel->store, s->id, MSG_RECORD_SEND);
+  const msg_write *own =
+      send ? send : msg_buffer_find_unapplied(buffer, channel->store, s->id, MSG_RECORD_EDIT);
+  msg_message stored = MSG_MESSAGE_INIT;
+  int rc = own ? MSG_OK : msg_overlay_get_state(&channel->own_call, s->id, false, &stored, s->err);
+  const msg_message job = own ? msg_overlay_view(own, msg_clock_now_ms()) : stored;
+  if (rc == MSG_OK && !(own && own->record.edit.removes) && job.exclusive &&
+      msg_overlay_is_replaced(channel, &job, send)) {
+    rc = note_cancelled(channel->session, &job, MSG_RUN_REPLACED, msg_clock_now_ms(), s);
+    s->found = s->out->final = true;
+  }
+  msg_message_clear(&stored);
+  return rc == MSG_NOTFOUND ? MSG_OK : rc;
 }
 
 static int look_at_channel(msg_channel *channel, search *s) {
@@ -139,8 +164,11 @@ static int look_at_channel(msg_channel *channel, search *s) {
   const msg_write *own = msg_buffer_find_id(buffer, channel->store, s->id, false);
   if (!own)
     own = msg_buffer_find_id(buffer, channel->store, s->id, true);
-  int rc = own ? note_record(s, &own->record) : MSG_OK;
-  s->out->final = s->found && own && own->record.settles;
+  int rc = replaces_any(buffer) ? look_at_replacement(channel, s) : MSG_OK;
+  if (rc == MSG_OK && own && !s->found) {
+    rc = note_record(s, &own->record);
+    s->out->final = s->found && own->record.settles;
+  }
   if (rc == MSG_OK && !s->found)
     rc = look_at_own_removal(channel, s);
   if (rc != MSG_OK || s->found || !channel->settings.outbox)

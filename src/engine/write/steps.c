@@ -166,7 +166,7 @@ static int check_in_store(msg_use *u, const msg_call *call, msg_step *step, msg_
   int rc = msg_handoff_settle(u, call, &claim, 1, NULL, err);
   if (rc != MSG_OK || (rc = msg_session_lock(call->session, err)) != MSG_OK)
     return rc;
-  if (channel && msg_buffer_find_id(&channel->txn->buffer, channel->store, &step->id, true))
+  if (channel && msg_channel_ends_claim(channel, &step->id))
     return MSG_NOTFOUND;
   const msg_barrier barrier = {MSG_BARRIER_CLAIMS, .items = &claim, .n = 1};
   if (channel && (rc = msg_barrier_wait(channel, NULL, barrier, err)) != MSG_OK)

@@ -279,7 +279,7 @@ class Endings(Race, OwnServer):
             steps += 1
             self.me.con.set_progress_handler(lambda: 1, steps)
             with contextlib.suppress(sqlite3.OperationalError):
-                self.me.rows("DELETE FROM msg_jobs")
+                self.me.rows(f"DELETE FROM msg_jobs -- {steps}")  # A new statement counts its steps anew.
             self.me.con.set_progress_handler(None, 0)
             self.assertEqual(self.me.one("SELECT msg_flush(60000)"), 0)
         self.assertGreater(steps, 10)

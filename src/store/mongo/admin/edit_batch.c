@@ -49,7 +49,7 @@ typedef struct part {
   msg_mongo_locks locks;
   /* Each attempt of a transaction collects its writes here. */
   msg_mongo_bulk updates;
-  msg_mongo_ids removed;
+  msg_mongo_ids removed, replaced; /* The second list is a part of the first. */
   bson_t *keys;
   int64_t bytes;
 } part;
@@ -83,7 +83,8 @@ static int add_write(part *p, const item *one, msg_mongo_target *t, msg_err *err
     return MSG_MISUSE;
   const bool removes = one->edit->removes;
   if (msg_mongo_target_note(t, removes, p->affected) != MSG_OK ||
-      (removes && add_removal(p, m) != MSG_OK))
+      (removes && add_removal(p, m) != MSG_OK) ||
+      (one->edit->is_replaced && msg_mongo_ids_add(&p->replaced, &m->id) != MSG_OK))
     return msg_err_nomem(err);
   return removes ? MSG_OK : add_update(p, t, err);
 }
@@ -119,10 +120,17 @@ static int read_messages(part *p, msg_mongo_use *u, msg_err *err) {
   return msg_mongo_each(u, p->at.names.messages, p->what, filter, opts, read_message, p, err);
 }
 
+static int remove_messages(part *p, msg_mongo_use *u, const msg_mongo_ids *ids, const char *error,
+                           msg_err *err) {
+  msg_auto_bson *filter = MSG_BSON({"_id": {"$in": ObjectIds(ids->at, ids->n)}});
+  const msg_mongo_ending ending = {p->what, filter, .error = error, .policies = p->policies};
+  return ids->n > 0 ? msg_mongo_end(&p->at, u, &ending, 1, NULL, err) : MSG_OK;
+}
+
 static int write_removals(part *p, msg_mongo_use *u, msg_err *err) {
-  msg_auto_bson *filter = MSG_BSON({"_id": {"$in": ObjectIds(p->removed.at, p->removed.n)}});
-  const msg_mongo_ending ending = {p->what, filter, .policies = p->policies};
-  const int rc = msg_mongo_end(&p->at, u, &ending, 1, NULL, err);
+  int rc = remove_messages(p, u, &p->replaced, MSG_RUN_REPLACED, err);
+  if (rc == MSG_OK)
+    rc = remove_messages(p, u, &p->removed, NULL, err);
   if (rc != MSG_OK || bson_empty(p->keys))
     return rc;
   msg_auto_bson *keys = MSG_BSON({
@@ -150,6 +158,7 @@ static int edit_work(msg_mongo_session *at, msg_mongo_use *u, void *arg, msg_err
   if (rc == MSG_OK && p->removed.n > 0)
     rc = write_removals(p, u, err);
   msg_mongo_ids_clear(&p->removed);
+  msg_mongo_ids_clear(&p->replaced);
   bson_destroy(p->keys);
   return rc;
 }

@@ -306,6 +306,7 @@ struct removing {
   msg_mongo_target read;
   msg_expect expect;
   const msg_policies *policies;
+  const char *error; /* This is the error of the run. */
   msg_mongo_affected affected;
 };
 
@@ -349,7 +350,7 @@ static int remove_work(msg_mongo_session *s, msg_mongo_use *u, void *arg, msg_er
     return rc;
   msg_auto_bson *filter = removable(w->read.id);
   append_expected(w, filter);
-  msg_mongo_ending ending = {"delete", filter, .policies = w->policies};
+  msg_mongo_ending ending = {"delete", filter, .error = w->error, .policies = w->policies};
   rc = u->attempt.session ? msg_mongo_end(s, u, &ending, 1, &deleted, err)
                           : msg_mongo_end_all(s, u, &ending, 0, &deleted, err);
   return rc == MSG_OK && deleted == 0 ? MSG_NOTFOUND : rc;
@@ -368,8 +369,12 @@ static int remove_unread_work(msg_mongo_session *s, msg_mongo_use *u, void *arg,
   if (!u->attempt.session)
     return MSG_NOTFOUND;
   msg_auto_bson *filter = removable(read->id);
-  msg_mongo_ending ending = {"delete", filter, .policies = w->policies,
-                             .on_deleted = msg_mongo_target_read, .arg = read};
+  msg_mongo_ending ending = {"delete",
+                             filter,
+                             .error = w->error,
+                             .policies = w->policies,
+                             .on_deleted = msg_mongo_target_read,
+                             .arg = read};
   read->there = false;
   int rc = msg_mongo_outbox_receipt_check(s, u, read->receipt, err);
   if (rc == MSG_OK)
@@ -428,7 +433,8 @@ int msg_mongo_edit_one(msg_mongo_session *s, msg_mongo_use *u, const msg_policie
                        const msg_receipt *receipt, const msg_edit *edit, msg_err *err) {
   struct removing w = {.read = {.id = &edit->id, .given = &edit->update, .receipt = receipt},
                        .expect = edit->update.expect,
-                       .policies = policies};
+                       .policies = policies,
+                       .error = edit->is_replaced ? MSG_RUN_REPLACED : NULL};
   return edit->removes ? msg_mongo_where_each(s, u, &edit->id, remove_at, &w, err)
                        : msg_mongo_where_each(s, u, &edit->id, change_at, &w.read, err);
 }

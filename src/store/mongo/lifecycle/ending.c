@@ -565,8 +565,10 @@ int msg_mongo_runs_add_unstored(msg_mongo_session *s, msg_mongo_use *u, const ms
     for (size_t i = 0; i < n; i++) {
       strcpy(all[i].error, MSG_RUN_DUPLICATE);
       msg_oid_hex(&sends[i].id, all[i].error + strlen(MSG_RUN_DUPLICATE));
-      all[i].ending = (msg_mongo_ending){
-          .what = "commit", .error = sends[i].existed ? all[i].error : NULL, .policies = policies};
+      all[i].ending =
+          (msg_mongo_ending){.what = "commit",
+                             .error = sends[i].existed ? all[i].error : sends[i].message->reason,
+                             .policies = policies};
       l.at[i] = (job){.m = *sends[i].message,
                       .ending = &all[i].ending,
                       .now_ms = msg_mongo_now_ms(s->store),
