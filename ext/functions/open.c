@@ -5,6 +5,7 @@
 #include "ext/convert/json.h"
 #include "ext/functions/functions.h"
 #include "ext/host/values.h"
+#include "store/health.h"
 
 /* --- msg_open, msg_close, msg_node_serial -------------------------------------------------- */
 
@@ -47,19 +48,25 @@ static int reconfigure(msg_invocation *in, msg_opened *o, msg_err *err) {
 
 /* A locked file does not keep the node from being open: the first write announces it. An unnamed
  * node does not even wait for the lock, because it may only want to read, and nobody is looking for
- * it yet. A node that may not write is not announced. */
+ * it yet. A node that may not write is not announced. Neither does an outage keep a node from
+ * opening once the process has reached that server, because its rows and sends can still commit. */
 static int announce(msg_invocation *in, msg_opened *o, msg_err *err) {
   msg_session *session = o->session;
   const struct msg_transaction_ops *ops = &session->ops->transaction;
   const bool tries =
       msg_node_automatic(o->node) && ops->try_lock_only && !ops->blocks_writers(session);
+  const bool has_reached_server = msg_health_is_connected(session->store);
   msg_call call;
+  if (has_reached_server && msg_health_get(session->store) == MSG_HEALTH_DOWN)
+    return MSG_OK;
   if (tries)
     ops->try_lock_only(session, true);
   int rc = msg_in_call(in, NULL, MSG_CALL_SEND, &o, &call, err);
   if (tries)
     ops->try_lock_only(session, false);
-  return rc == MSG_BUSY || rc == MSG_READONLY ? MSG_OK : rc;
+  return rc == MSG_BUSY || rc == MSG_READONLY || (rc == MSG_UNAVAILABLE && has_reached_server)
+             ? MSG_OK
+             : rc;
 }
 
 /* A node that the queue refuses is not open, and can be opened otherwise. */

@@ -140,6 +140,10 @@ int msg_health_connect(msg_store *store, const msg_session *session, msg_err *er
   return rc == MSG_OK ? connect_store(store, err) : rc;
 }
 
+bool msg_health_is_connected(const msg_store *store) {
+  return store->health && store->health->connected;
+}
+
 int msg_health_ping(msg_session *session, msg_err *err) {
   msg_health *h = session->store->health;
   if (!h)

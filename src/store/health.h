@@ -37,6 +37,8 @@ bool msg_health_forbids_wait(const msg_session *session);
 int msg_health_check(const msg_session *session, msg_err *err);
 /** Connect a store that was opened without the network. `session` is the caller's, or NULL. */
 int msg_health_connect(msg_store *store, const msg_session *session, msg_err *err);
+/** Tell whether that has succeeded. */
+bool msg_health_is_connected(const msg_store *store);
 /** Ask whether the server answers. While it is being probed, this fails without waiting. */
 int msg_health_ping(msg_session *session, msg_err *err);
 

@@ -235,8 +235,7 @@ typedef struct msg_edit {
   msg_update update;
   bool records;     /* A removed job gets a cancelled run if its topic keeps history. */
   bool is_replaced; /* That run has the error MSG_RUN_REPLACED. */
-  bool
-      uses_sets; /* The job has part_of or wait_for, so the edit keeps its place among the others. */
+  bool uses_sets;   /* The job has part_of or wait_for, so the edit keeps its place. */
 } msg_edit;
 
 /* A server can make this many edits in one transaction with the other writes of their unit. */

@@ -140,7 +140,9 @@ int msg_barrier_wait(msg_channel *channel, const msg_call *call, msg_barrier bar
   if (rule->load_stops != NO_LOAD) {
     if (!channel->settings.outbox)
       return MSG_OK;
-    int rc = msg_channel_refresh(channel, MSG_REFRESH_ADDED, err);
+    int rc = barrier.kind == MSG_BARRIER_EDITS
+                 ? msg_channel_load_edits(channel, err)
+                 : msg_channel_refresh(channel, MSG_REFRESH_ADDED, err);
     if (rule->load_stops & 1U << rc)
       return rc;
   }

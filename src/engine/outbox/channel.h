@@ -56,8 +56,9 @@ typedef struct msg_channel {
   char *destination;
   bool read_only; /* the channel shows the outbox, but delivers nothing */
   msg_channel_file *files;
-  msg_texts filled; /* the topics whose limits are enforced after the commit */
-  msg_err fallback; /* why the last commit could not use the outbox; rc is MSG_OK if it could */
+  int64_t edits_due_ms; /* msg_channel_load_edits reads the files again from this monotonic time. */
+  msg_texts filled;     /* the topics whose limits are enforced after the commit */
+  msg_err fallback;     /* why the last commit could not use the outbox; rc is MSG_OK if it could */
 } msg_channel;
 
 /* These are the rows that the host's files hold for one queue. Some may be delivered already. */
@@ -89,6 +90,10 @@ int msg_channel_attach(msg_channel *channel, const msg_outbox_file *file, msg_ch
                        msg_err *err);
 /** Catches up with every file of the host. Returns MSG_NOTFOUND if none has an outbox table. */
 int msg_channel_refresh(msg_channel *channel, enum msg_refresh what, msg_err *err);
+/** Loads the rows of other processes for a frequent call that must not overtake their edits. It
+ *  skips the files for 20 ms afterwards, because reading them costs as much as a round trip. Such
+ *  an edit is still concurrent with the call: its COMMIT waits longer for the delivery. */
+int msg_channel_load_edits(msg_channel *channel, msg_err *err);
 /** Tells whether the host or the channel holds the write lock of one of the host's files. */
 bool msg_channel_holds_write_lock(const void *channel);
 /** Holds the write lock of main, so that no settlement commits there. This does nothing if the host

@@ -102,9 +102,14 @@ int msg_channel_order_edits(const msg_channel *channel, msg_write ***out, size_t
   for (size_t i = waiting; i-- > 0;)
     if (sorted[i]->record.edit.removes)
       list[(*n)++] = sorted[i];
-  for (size_t i = 0; i < buffer->n; i++)
-    if (is_edit(channel, buffer->at[i]) && !buffer->at[i]->scanned->wait_for)
-      list[(*n)++] = buffer->at[i];
+  /* A removal must not finish a set of which the transaction revives another member. */
+  for (int removes = 0; removes <= 1; removes++) {
+    for (size_t i = 0; i < buffer->n; i++) {
+      msg_write *w = buffer->at[i];
+      if (is_edit(channel, w) && !w->scanned->wait_for && w->record.edit.removes == removes)
+        list[(*n)++] = w;
+    }
+  }
   for (size_t i = 0; i < waiting; i++)
     if (!sorted[i]->record.edit.removes)
       list[(*n)++] = sorted[i];

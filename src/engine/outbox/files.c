@@ -77,6 +77,17 @@ int msg_channel_refresh(msg_channel *channel, enum msg_refresh what, msg_err *er
   return result;
 }
 
+int msg_channel_load_edits(msg_channel *channel, msg_err *err) {
+  enum { PAUSE_MS = 20 };
+  const int64_t now_ms = msg_clock_mono_ms();
+  if (now_ms < channel->edits_due_ms)
+    return MSG_OK;
+  const int rc = msg_channel_refresh(channel, MSG_REFRESH_ADDED, err);
+  if (rc == MSG_OK || rc == MSG_NOTFOUND)
+    channel->edits_due_ms = now_ms + PAUSE_MS;
+  return rc;
+}
+
 bool msg_channel_holds_write_lock(const void *channel) {
   const msg_channel *c = channel;
   msg_outbox_file file;

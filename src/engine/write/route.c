@@ -113,7 +113,10 @@ static int await_outbox(const msg_call *call, const struct msg_unit_settle *s, m
   const msg_barrier claims = {MSG_BARRIER_CLAIMS, .items = s->items, .n = s->n};
   const msg_barrier members = {MSG_BARRIER_MEMBERS, .items = s->items, .n = s->n};
   if (call->channel->settings.outbox) {
-    msg_channel_refresh(call->channel, MSG_REFRESH_ADDED, NULL);
+    if (s->how.verb == MSG_SETTLE_RELEASE || s->how.verb == MSG_SETTLE_REJECT)
+      msg_channel_refresh(call->channel, MSG_REFRESH_ADDED, NULL);
+    else
+      msg_channel_load_edits(call->channel, NULL);
     int rc = msg_barrier_wait(call->channel, NULL, claims, err);
     if (rc != MSG_OK)
       return rc;

@@ -582,7 +582,7 @@ class ForPrograms(Case):
             cursors[0].close()
             self.assertEqual(state(), [(1,), (1,)])
             self.assertEqual(cursors[1].fetchall(), [(1,), (2,), (3,)])
-            self.assertEqual(state(), [(1,), (0,), (0,)])
+            self.assertEqual(state(), [(1,), (0,)])
             self.assertEqual(db.execute("SELECT msg_node_serial()").fetchall(), [(None,)])
 
     def test_the_write_transaction_of_another_connection(self):

@@ -1,6 +1,7 @@
 """A statement changes only what it saw, although others go on between its scan and its writes."""
 
 import contextlib
+import itertools
 import sqlite3
 
 from harness import HOUR_MS, Background, Case, OwnServer, clock, date, home, java_message, locks, main, now_ms, oid
@@ -277,9 +278,10 @@ class Endings(Race, OwnServer):
         steps = 0
         while (left := self.left()) == 10:
             steps += 1
-            self.me.con.set_progress_handler(lambda: 1, steps)
+            countdown = itertools.count(steps, -1)
+            self.me.con.set_progress_handler(lambda countdown=countdown: next(countdown) == 1, 3)
             with contextlib.suppress(sqlite3.OperationalError):
-                self.me.rows(f"DELETE FROM msg_jobs -- {steps}")  # A new statement counts its steps anew.
+                self.me.rows("DELETE FROM msg_jobs")
             self.me.con.set_progress_handler(None, 0)
             self.assertEqual(self.me.one("SELECT msg_flush(60000)"), 0)
         self.assertGreater(steps, 10)

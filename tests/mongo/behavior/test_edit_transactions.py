@@ -516,7 +516,9 @@ class RoundTrips(ProxyCase):
     def count_commands(self, sql):
         self.proxy.commands.clear()
         self.me.rows(sql)
-        commands = [each[:2] for each in list(self.proxy.commands) if not is_sweep(each)]
+        # Only the getMore with which the watch waits has a time limit.
+        own = [each for each in list(self.proxy.commands) if each.name != "getMore" or b"maxTimeMS" not in each.body]
+        commands = [each[:2] for each in own if not is_sweep(each)]
         self.assertEqual(self.me.one("SELECT changes()"), 200)
         self.assertEqual(self.me.rows("SELECT * FROM msg_pending"), [])
         return commands

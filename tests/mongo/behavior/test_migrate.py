@@ -9,6 +9,9 @@ from harness import Background, OwnServer, java_message, main, mongod, support, 
 sys.path.insert(1, os.path.join(support.SOURCE, "tests", "support"))
 import move  # noqa: E402
 
+# The copier may make an event's job during the run, and that job then counts as left too.
+LATE_JOBS = "SELECT count(*) AS jobs FROM migrate_left WHERE topic = 'billing';\n"
+
 
 class Base(OwnServer):
     """On a server that gives up the transaction of a dead mover soon, not after a minute."""
@@ -62,9 +65,7 @@ class MongodbToLocal(move.Moves, Base):
         events = self.slow_backlog_of_java_events()
         with open(move.BIG_BANG, encoding="utf-8") as script:
             with_one_claim = script.read().replace("claims < 30", "claims < 1")
-        # The copier may make the last job during the run, and that job then counts as left too.
-        late_jobs = "SELECT count(*) AS jobs FROM migrate_left WHERE topic = 'billing';\n"
-        summary, late = self.mover().run(with_one_claim + late_jobs)[-2:]
+        summary, late = self.mover().run(with_one_claim + LATE_JOBS)[-2:]
         self.assertIn(late["jobs"], (0, 1))
         self.assertEqual(summary["left"], len(events) + late["jobs"])
         self.assertEqual(self.mover().big_bang()["left"], 0)
@@ -80,11 +81,14 @@ class MongodbToLocal(move.Moves, Base):
             file.write(f"touch {reached}; until [ -e {published} ]; do sleep 0.05; done")
         pause = f".system timeout 20 sh {waiter}\n"
         with open(move.BIG_BANG, encoding="utf-8") as script:
-            running = Background(self.mover().run, script.read().replace(after_claims, pause + after_claims))
+            paused = script.read().replace(after_claims, pause + after_claims)
+        running = Background(self.mover().run, paused + LATE_JOBS)
         until(lambda: os.path.exists(reached))
         self.insert(event)
         open(published, "w").close()
-        self.assertEqual(running.result()[-1]["left"], 1)
+        summary, late = running.result()[-2:]
+        self.assertIn(late["jobs"], (0, 1))
+        self.assertEqual(summary["left"], 1 + late["jobs"])
         self.assertEqual(self.mover().big_bang()["left"], 0)
         self.assert_one_job_for_each([event["_id"]["$oid"]])
 

@@ -65,6 +65,17 @@ class Outage(Shop):
         self.outage.end()
         until(lambda: self.succeeds(db, "SELECT msg_ping() AND msg_flush() = 0"))
 
+    def test_a_new_connection_of_the_process_opens_and_commits_too(self):
+        first = self.till()
+        self.begin_outage()
+        for number in 1, 2:  # The second connection opens when the outage is known.
+            db = self.db(None, {"write_timeout_ms": 300})
+            self.commit_sale(db, number)
+        self.end_outage(first)
+        self.assert_sold([1, 2])
+        self.assertEqual(len(db.claims("t", 2)), 2)
+        self.assertIn(db.one("SELECT msg_config('sender_id')"), self.reader.column("SELECT node FROM msg_participants"))
+
     def test_rows_and_sends_commit_and_their_jobs_arrive_once(self):
         db = self.till()
         self.commit_sale(db, 1)
