@@ -1,6 +1,5 @@
 """A statement changes only what it saw, although others go on between its scan and its writes."""
 
-import contextlib
 import itertools
 import sqlite3
 
@@ -275,17 +274,21 @@ class Endings(Race, OwnServer):
         self.assertEqual(self.other.column("SELECT value FROM msg_jobs WHERE priority = 1"), [])
 
     def test_an_interrupted_statement_deletes_all_rows_or_none(self):
-        steps = 0
-        while (left := self.left()) == 10:
-            steps += 1
+        outcomes = set()
+        for steps in range(1, 120, 3):
             countdown = itertools.count(steps, -1)
             self.me.con.set_progress_handler(lambda countdown=countdown: next(countdown) == 1, 3)
-            with contextlib.suppress(sqlite3.OperationalError):
+            try:
                 self.me.rows("DELETE FROM msg_jobs")
+                expected = 0
+            except sqlite3.OperationalError:
+                expected = 10
             self.me.con.set_progress_handler(None, 0)
-            self.assertEqual(self.me.one("SELECT msg_flush(60000)"), 0)
-        self.assertGreater(steps, 10)
-        self.assertEqual(left, 0)
+            self.assertEqual((self.me.one("SELECT msg_flush(60000)"), self.left()), (0, expected), steps)
+            outcomes.add(expected)
+            if expected == 0:
+                self.enqueue(10)
+        self.assertEqual(outcomes, {0, 10})
 
     def test_the_statement_reports_a_missing_right(self):
         self.refuse()

@@ -74,7 +74,7 @@ class Outage(Shop):
         self.end_outage(first)
         self.assert_sold([1, 2])
         self.assertEqual(len(db.claims("t", 2)), 2)
-        self.assertIn(db.one("SELECT msg_config('sender_id')"), self.reader.column("SELECT node FROM msg_participants"))
+        self.assertIn(db.one("SELECT owner FROM msg_locks"), self.reader.column("SELECT node FROM msg_participants"))
 
     def test_rows_and_sends_commit_and_their_jobs_arrive_once(self):
         db = self.till()
