@@ -18,7 +18,7 @@ msg_oid msg_oid_new(void);
 msg_oid msg_oid_at(int64_t now_ms);
 /** Return the time at which a generated id was made, in seconds since 1970. */
 int64_t msg_oid_seconds(const msg_oid *id);
-/** Returns the seconds of the id followed by its counter, which is the seq of a message on MongoDB. */
+/** Returns the seconds of the id followed by its counter. This is a message's seq on MongoDB. */
 int64_t msg_oid_seq(const msg_oid *id);
 /** Lower-case hex, NUL-terminated, into out[25]. */
 void msg_oid_hex(const msg_oid *id, char out[MSG_OID_HEX + 1]);

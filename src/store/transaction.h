@@ -51,7 +51,7 @@ struct msg_transaction_ops {
    *  An edit is skipped if its message is gone or no longer admits it. With a receipt, the edits
    *  are made in parts before all other writes, and a repeated or late one changes nothing. Without
    *  one, a store with MSG_CAP_WHOLE makes up to MSG_ATOMIC_EDITS_MAX of them in the transaction of
-   *  the other writes. In any other case they are made last, in parts, and a failure leaves some. */
+   *  the other writes. Otherwise they are made last, in parts, and a failure leaves some. */
   int (*apply)(msg_session *, const msg_actor *, msg_unit *, msg_err *);
   /** Take back what apply did or may have done, as far as nobody has acted on it since: messages
    *  that nobody has taken are removed, what was settled is ready again. Where the store is out of

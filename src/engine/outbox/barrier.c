@@ -57,6 +57,9 @@ static bool names_row(const msg_channel *channel, const msg_barrier *barrier,
   const bool edits = msg_record_is_edit(row->body, row->size);
   msg_oid id;
   switch (barrier->kind) {
+  case MSG_BARRIER_ALL: /* A settlement does not name the key of the job that it finishes. */
+    return (settles && barrier->keyed->keeps) ||
+           msg_record_has_key(row->body, row->size, barrier->keyed->key);
   case MSG_BARRIER_SETTLEMENTS: return settles || edits;
   case MSG_BARRIER_EDITS: return edits;
   case MSG_BARRIER_JOB:
@@ -154,7 +157,8 @@ int msg_barrier_wait(msg_channel *channel, const msg_call *call, msg_barrier bar
     if (own_rows ? c->store != channel->store : c != channel)
       continue;
     for (const msg_channel_file *f = c->files; f; f = f->next) {
-      const enum finding found = rule->action == WAIT ? WAITING_ROW : scan(channel, &barrier, f);
+      const enum finding found =
+          rule->action == WAIT && !barrier.keyed ? WAITING_ROW : scan(channel, &barrier, f);
       if (found == NOTHING)
         continue;
       if (rule->action == ASK_STORE)

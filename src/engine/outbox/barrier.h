@@ -12,15 +12,15 @@ enum msg_barrier_kind {
   /* The following kinds first load the rows that other processes have committed. They do nothing
    * if the setting `outbox` is off. */
 
-  /* The call follows every row. */
+  /* The call follows every row, or with `keyed` those that decide whether that is a duplicate. */
   MSG_BARRIER_ALL,
   /* A channel that opens follows every row, but progress does not extend its timeout. */
   MSG_BARRIER_OPEN,
   /* A claim of a job that has run before follows every row, because one may acknowledge the job.
    * The result is MSG_NOTFOUND if no file has an outbox table. */
   MSG_BARRIER_REDELIVERY,
-  /* The call follows the send, the edits and the settlements of `job`. An acknowledgement always takes effect,
-   * so the result is MSG_NOTFOUND if one remains in the outbox after a brief wait. */
+  /* The call follows the send, the edits and the settlements of `job`. An acknowledgement always
+   * takes effect, so the result is MSG_NOTFOUND if one remains after a brief wait. */
   MSG_BARRIER_JOB,
   /* The call follows the settlements and edits of all jobs. */
   MSG_BARRIER_SETTLEMENTS,
@@ -45,6 +45,7 @@ enum msg_barrier_kind {
 typedef struct msg_barrier {
   enum msg_barrier_kind kind;
   const msg_oid *job;
+  const msg_message *keyed;
   const msg_settle_item *items;
   size_t n;
   bool no_wait;    /* The timeout is 0 instead of write_timeout_ms. */

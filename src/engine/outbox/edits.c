@@ -36,7 +36,7 @@ static int update_send(msg_channel *channel, msg_write *send, const msg_update *
 /* The send that would have replaced these messages never reaches the store. */
 static int remove_replaced(const msg_call *call, const msg_message *send, msg_err *err) {
   msg_filter filter;
-  msg_find *find;
+  msg_find *find = NULL;
   msg_filter_init(&filter);
   filter.states = WAITING_STATES;
   filter.unused = MSG_FIELDS_PAYLOAD;
@@ -45,7 +45,7 @@ static int remove_replaced(const msg_call *call, const msg_message *send, msg_er
                                       msg_value_text(send->key)) == MSG_OK
                ? msg_overlay_find(call, &filter, &find, err)
                : msg_err_nomem(err);
-  if (rc != MSG_OK)
+  if (!find)
     goto done;
   for (msg_message m; rc == MSG_OK && (rc = find->ops->find_next(find, &m, err)) == MSG_OK;) {
     const msg_edit edit = {.id = m.id,

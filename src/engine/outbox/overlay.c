@@ -256,11 +256,11 @@ int msg_overlay_find(const msg_call *call, const msg_filter *filter, msg_find **
 int msg_overlay_get(const msg_call *call, msg_filter filter, const msg_oid *id, msg_message *out,
                     msg_err *err) {
   msg_oid wanted = *id;
-  msg_find *find;
+  msg_find *find = NULL;
   filter.ids = &wanted;
   filter.id_count = 1;
   int rc = msg_overlay_find(call, &filter, &find, err);
-  if (rc != MSG_OK)
+  if (!find)
     return rc;
   rc = find->ops->find_next(find, out, err);
   find->ops->find_close(find);

@@ -11,6 +11,7 @@
 enum {
   SETTLES_TAG = 1,
   ID_TAG = 2,
+  KEY_TAG = 26,
   KIND_TAG = 80,
   PART_OF_TAG = 100,
   WAIT_FOR_TAG = 101,
@@ -60,7 +61,7 @@ static const struct field {
     FIELD(23, NUMBER, message.ttl_ms),
     FIELD(24, NUMBER, message.delete_at_ms),
     FIELD(25, NUMBER, message.deliver_at_ms),
-    FIELD(26, TEXT, message.key),
+    FIELD(KEY_TAG, TEXT, message.key),
     FIELD(27, TEXT, message.group),
     FIELD(28, NUMBER, message.state),
     FIELD(29, NUMBER, message.attempts),
@@ -352,6 +353,12 @@ bool msg_record_settles(const void *body, size_t size) {
 
 bool msg_record_is_edit(const void *body, size_t size) {
   return size > 1 && ((const uint8_t *)body)[1] == EDIT_TAG; /* This flag is the first field. */
+}
+
+bool msg_record_has_key(const void *body, size_t size, const char *key) {
+  uint32_t length;
+  const uint8_t *found = find_field(body, size, KEY_TAG, &length);
+  return found && length == strlen(key) && memcmp(found, key, length) == 0;
 }
 
 bool msg_record_part_of(const void *body, size_t size, char set[MSG_KEY_MAX + 1]) {

@@ -86,6 +86,8 @@ bool msg_record_step_id(const void *body, size_t size, msg_oid *id);
 /** Tells whether a stored record is a settlement, or an edit. */
 bool msg_record_settles(const void *body, size_t size);
 bool msg_record_is_edit(const void *body, size_t size);
+/** Tells whether a stored send or edit has this key, on any topic. */
+bool msg_record_has_key(const void *body, size_t size, const char *key);
 /** Reads only the set that a stored send adds to. Returns false if the record is no member. */
 bool msg_record_part_of(const void *body, size_t size, char set[MSG_KEY_MAX + 1]);
 /** Tells whether a stored record is a settlement, or a send without a set. */

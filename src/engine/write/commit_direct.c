@@ -169,7 +169,7 @@ static int check_direct_removals(const msg_commit_plan *plans, size_t n, msg_err
   return MSG_OK;
 }
 
-/* Queues with settlements or edits go last, so that another queue's failure finds no job changed. */
+/* Queues with settlements or edits go last, so that another's failure finds no job changed. */
 int msg_commit_directly(msg_txn *txn, const msg_commit_plan *plans, size_t n, msg_err *err) {
   const msg_store *failed = NULL;
   int rc = check_direct_removals(plans, n, err);

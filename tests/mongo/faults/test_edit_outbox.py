@@ -57,6 +57,16 @@ class Scans(Waiting):
         self.flush(self.me)
         self.assertEqual(self.me.column("SELECT value FROM msg_jobs ORDER BY value"), [1, 2])
 
+    def test_the_search_for_a_duplicate_does_not_depend_on_the_rows_of_other_keys(self):
+        add_jobs(self.other, "t", 2)
+        stored = self.other.enqueue("u", key="k")
+        with self.no_delivery():
+            self.commit_undelivered(self.me, "UPDATE msg_jobs SET priority = 1 WHERE topic = 't'")
+            begin(self.me)
+            self.assertEqual(self.me.enqueue("u", key="k"), stored)
+            self.me.rows("ROLLBACK")
+        self.flush(self.me)
+
     def test_a_query_does_not_wait_for_another_process(self):
         add_jobs(self.other, "t", 1)
         with self.no_delivery():
