@@ -55,11 +55,11 @@ static bool names_row(const msg_channel *channel, const msg_barrier *barrier,
                       const msg_outbox_row *row) {
   const bool settles = msg_record_settles(row->body, row->size);
   const bool edits = msg_record_is_edit(row->body, row->size);
-  msg_oid id;
-  switch (barrier->kind) {
-  case MSG_BARRIER_ALL: /* A settlement does not name the key of the job that it finishes. */
+  if (barrier->keyed) /* A settlement does not name the key of the job that it finishes. */
     return (settles && barrier->keyed->keeps) ||
            msg_record_has_key(row->body, row->size, barrier->keyed->key);
+  msg_oid id;
+  switch (barrier->kind) {
   case MSG_BARRIER_SETTLEMENTS: return settles || edits;
   case MSG_BARRIER_EDITS: return edits;
   case MSG_BARRIER_JOB:
