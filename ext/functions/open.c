@@ -48,25 +48,24 @@ static int reconfigure(msg_invocation *in, msg_opened *o, msg_err *err) {
 
 /* A locked file does not keep the node from being open: the first write announces it. An unnamed
  * node does not even wait for the lock, because it may only want to read, and nobody is looking for
- * it yet. A node that may not write is not announced. Neither does an outage keep a node from
- * opening once the process has reached that server, because its rows and sends can still commit. */
-static int announce(msg_invocation *in, msg_opened *o, msg_err *err) {
+ * it yet. A node that may not write is not announced. A node with an outbox also opens in an outage
+ * once the process has reached that server, because its rows and sends can still commit. */
+static int announce(msg_invocation *in, msg_opened *o, bool has_outbox, msg_err *err) {
   msg_session *session = o->session;
   const struct msg_transaction_ops *ops = &session->ops->transaction;
   const bool tries =
       msg_node_automatic(o->node) && ops->try_lock_only && !ops->blocks_writers(session);
-  const bool has_reached_server = msg_health_is_connected(session->store);
+  const bool opens_in_outage = has_outbox && msg_health_is_connected(session->store);
   msg_call call;
-  if (has_reached_server && msg_health_get(session->store) == MSG_HEALTH_DOWN)
+  if (opens_in_outage && msg_health_get(session->store) == MSG_HEALTH_DOWN)
     return MSG_OK;
   if (tries)
     ops->try_lock_only(session, true);
   int rc = msg_in_call(in, NULL, MSG_CALL_SEND, &o, &call, err);
   if (tries)
     ops->try_lock_only(session, false);
-  return rc == MSG_BUSY || rc == MSG_READONLY || (rc == MSG_UNAVAILABLE && has_reached_server)
-             ? MSG_OK
-             : rc;
+  return rc == MSG_BUSY || rc == MSG_READONLY || (rc == MSG_UNAVAILABLE && opens_in_outage) ? MSG_OK
+                                                                                            : rc;
 }
 
 /* A node that the queue refuses is not open, and can be opened otherwise. */
@@ -80,7 +79,7 @@ static int open_node(msg_invocation *in, const char *target, const msg_settings 
   if (msg_in_has(in, 1))
     rc = reconfigure(in, opening.o, err);
   if (rc == MSG_OK && announces)
-    rc = announce(in, opening.o, err);
+    rc = announce(in, opening.o, settings->outbox, err);
   if (rc == MSG_OK)
     msg_result_text(in->ctx, msg_node_id(opening.o->node));
   else

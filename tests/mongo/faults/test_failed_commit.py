@@ -76,6 +76,13 @@ class Outage(Shop):
         self.assertEqual(len(db.claims("t", 2)), 2)
         self.assertIn(db.one("SELECT owner FROM msg_locks"), self.reader.column("SELECT node FROM msg_participants"))
 
+    def test_a_new_connection_without_an_outbox_does_not_open(self):
+        first = self.till()
+        self.begin_outage()
+        with self.assertRaisesRegex(sqlite3.Error, "UNAVAILABLE"):
+            self.db(None, {"write_timeout_ms": 300, "outbox": False})
+        self.end_outage(first)
+
     def test_rows_and_sends_commit_and_their_jobs_arrive_once(self):
         db = self.till()
         self.commit_sale(db, 1)

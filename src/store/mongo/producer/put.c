@@ -258,14 +258,14 @@ static int put_at(msg_mongo_session *s, msg_mongo_use *u, msg_mongo_putting *p,
 
 static int read_unknown_history(msg_mongo_session *s, msg_mongo_use *u, const msg_mongo_putting *p,
                                 msg_err *err) {
-  msg_put *item = p->items, *end = item + p->n;
-  while (item < end && item->keep_ms != MSG_KEEP_UNKNOWN)
-    item++;
+  size_t i = 0;
+  while (i < p->n && p->items[i].keep_ms != MSG_KEEP_UNKNOWN)
+    i++;
   msg_policies *policies = NULL;
-  const int rc = item < end ? msg_mongo_policies_load(s, u, &policies, err) : MSG_OK;
-  for (; rc == MSG_OK && item < end; item++)
-    if (item->keep_ms == MSG_KEEP_UNKNOWN)
-      item->keep_ms = msg_policies_keep_ms(policies, item->message->topic);
+  const int rc = i < p->n ? msg_mongo_policies_load(s, u, &policies, err) : MSG_OK;
+  for (; rc == MSG_OK && i < p->n; i++)
+    if (p->items[i].keep_ms == MSG_KEEP_UNKNOWN)
+      p->items[i].keep_ms = msg_policies_keep_ms(policies, p->items[i].message->topic);
   msg_policies_release(policies);
   return rc;
 }
