@@ -358,7 +358,6 @@ class Keys(support.Case):
         ids = {a.enqueue("t1", 1, key="k"), a.enqueue("t2", 1, key="k"), b.enqueue("t1", 1, key="k")}
         self.assertEqual(len(ids), 3)
 
-    @support.local_only("on MongoDB a send is not seen before COMMIT, by nobody")
     def test_a_rolled_back_key_was_never_seen(self):
         a = self.db("a")
         a.rows("BEGIN")

@@ -106,7 +106,7 @@ class Poison(support.Case):
             self.assertEqual(self.state(), DEAD)
             self.a.rows("SELECT msg_redrive('work')")
 
-    @support.local_only("on MongoDB a redrive acts at once")
+    @support.local_only("on MongoDB a redrive is refused inside a transaction")
     def test_a_redrive_starts_anew_after_redrives_that_were_rolled_back(self):
         self.bury()
         for end in ("ROLLBACK", "ROLLBACK", "COMMIT"):

@@ -5,7 +5,8 @@ import unittest
 import support
 from support import HOUR_MS, MONGODB, clock
 
-moves = unittest.skipIf(MONGODB and support.LAYOUT == "multi", "The layout multi refuses a new topic.")
+MULTI = MONGODB and support.LAYOUT == "multi"
+moves = unittest.skipIf(MULTI, "The layout multi refuses a new topic.")
 KEPT = "SELECT id, seq, state, attempts, priority, timestamp, deliver_at, reason, sender FROM msg_jobs ORDER BY seq"
 
 
@@ -163,15 +164,16 @@ class Refusals(Mending):
     def test_a_claimed_job_fails_the_whole_statement(self):
         self.enqueue()
         self.me.rows("SELECT id FROM msg_claim('t', 1, '1h') WHERE value = 4")
-        for change in "value = -1", "map = '{}'", "topic = 'u'":
+        for change in "value = -1", "map = '{}'":
             self.refused("MISUSE: update: a worker has taken job", change)
+        self.refused("UNSUPPORTED" if MULTI else "MISUSE: update: a worker has taken job", "topic = 'u'")
         self.me.rows("UPDATE msg_jobs SET value = -1 WHERE state <> 'claimed'")
         self.assertEqual(self.me.column("SELECT value FROM msg_jobs ORDER BY seq"), [-1, -1, -1, -1, 4, -1])
 
     def test_the_checks_of_a_send_apply(self):
         self.enqueue()
         for topic in None, "", 5, "a*", "a\0b", "x" * 1000:
-            self.refused("INVALID", "topic = iif(value = 4, ?, 'u')", topic)
+            self.refused("INVALID", "topic = iif(value = 4, ?, ?)", topic, "t" if MULTI else "u")
         for text in "[]", "{", 5:
             self.refused("INVALID", "map = iif(value = 4, ?, '{}')", text)
 
@@ -194,10 +196,10 @@ class Refusals(Mending):
         self.refused("TOOBIG", "value = ?", "v" * (8 << 20))
         self.refused("INVALID: map has an empty key", "map = ?", '{"": 1}')
         self.enqueue()
-        if support.LAYOUT == "multi":
+        if MULTI:
             self.refused("UNSUPPORTED: update: the topic of a job cannot change, because the layout", "topic = 'u'")
 
-    @support.local_only("On MongoDB an edit takes effect at once.")
+    @moves
     def test_a_rollback_undoes_the_change(self):
         self.enqueue(2)
         self.me.con.executescript("BEGIN; UPDATE msg_jobs SET topic = 'u', value = 9; ROLLBACK")

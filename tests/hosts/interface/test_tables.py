@@ -266,7 +266,6 @@ class Writes(support.Case):
         a.rows("DELETE FROM msg_messages")
         self.assertEqual(a.rows("SELECT * FROM msg_messages"), [])
 
-    @support.local_only("on MongoDB DELETE and UPDATE act at once")
     def test_writes_belong_to_the_transaction(self):
         a = self.db("a")
         id = a.enqueue("work", 1)

@@ -4,7 +4,6 @@ import sqlite3
 
 import support
 
-UNSENT = "on MongoDB a send is not seen before COMMIT, by nobody"
 ELSEWHERE = "on MongoDB messages are no part of the host's snapshot"
 
 
@@ -96,7 +95,6 @@ class Commit(support.Case):
         self.a.rows("ROLLBACK")
         self.assertEqual(self.b.claim("work")["id"], id)
 
-    @support.local_only("on MongoDB an await counts at once")
     def test_a_seen_mark_rolled_back_comes_again(self):
         self.a.send("news", 1)
         self.b.rows("BEGIN")
@@ -115,7 +113,7 @@ class Commit(support.Case):
             self.assertEqual(self.a.rows("SELECT state, until, attempts, reason FROM msg_messages"),
                              before, verb)
 
-    @support.local_only(UNSENT)
+    @support.local_only("on MongoDB a job cannot be claimed before COMMIT")
     def test_the_first_verb_of_all_may_be_rolled_back(self):
         path = self.path + "2"
         db = self.db(path=path)
@@ -128,7 +126,6 @@ class Commit(support.Case):
         db.enqueue("work", 2)
         self.assertEqual(db.claim("work")["value"], 2)
 
-    @support.local_only(UNSENT)
     def test_tables_in_temp_come_back_after_a_rollback(self):
         db = self.db(path=self.path + "2")
         db.rows("BEGIN")

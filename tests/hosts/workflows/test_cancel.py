@@ -113,7 +113,6 @@ class Cancel(Case):
         self.app.rows("SELECT msg_config('record_deletes', 0)")
         self.assertEqual([self.cancel(job), self.status(job)], [1, None])
 
-    @local_only("On MongoDB a cancellation takes effect at once.")
     def test_a_rollback_undoes_it(self):
         job, waiting = self.app.enqueue("t", part_of="s"), self.app.enqueue("t", wait_for="s")
         self.app.rows("BEGIN")
