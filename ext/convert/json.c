@@ -1,6 +1,7 @@
 #include <stdio.h>
 #include <string.h>
 
+#include "base/process.h"
 #include "base/str.h"
 #include "ext/connection/nested.h"
 #include "ext/convert/json.h"
@@ -280,41 +281,67 @@ int msg_options_read(msg_connection *c, sqlite3_value *json, enum msg_verb verb,
 
 /* --- settings ------------------------------------------------------------------------------ */
 
+/* Each mask has one bit for each row of the table of settings. */
 struct settings_reader {
   msg_settings *s;
-  uint64_t given; /* one bit a row of the table */
+  uint64_t ignored; /* These are left as they are. */
+  uint64_t given;   /* These have been read with a value. */
+  uint64_t nulls;   /* These have been read with null. */
 };
 
-static int note_given(struct settings_reader *r, const char *key, msg_err *err) {
-  for (size_t i = 0; i < msg_settings_count() && i < SETTINGS_MAX; i++) {
-    if (strcmp(msg_settings_info(i)->name, key) != 0)
-      continue;
-    if (r->given & (UINT64_C(1) << i))
-      return msg_err_set(err, MSG_INVALID, "setting '%s' is given twice: keep one", key);
-    r->given |= UINT64_C(1) << i;
-  }
-  return MSG_OK;
+/* Returns 0 for an unknown name. */
+static uint64_t bit_of(const char *name) {
+  for (size_t i = 0; i < msg_settings_count() && i < SETTINGS_MAX; i++)
+    if (strcmp(msg_settings_info(i)->name, name) == 0)
+      return UINT64_C(1) << i;
+  return 0;
 }
 
 static int read_setting(void *arg, const char *key, const msg_value *v, bool is_bool,
                         msg_err *err) {
   struct settings_reader *r = arg;
-  msg_value current;
-  if (v->type == MSG_NULL && msg_settings_get(r->s, key, &current))
+  uint64_t bit = bit_of(key);
+  if (r->ignored & bit)
     return MSG_OK;
+  if (bit && v->type == MSG_NULL) {
+    r->nulls |= bit;
+    return MSG_OK;
+  }
   int rc = msg_settings_set(r->s, key, v, is_bool, false, err);
-  return rc == MSG_OK ? note_given(r, key, err) : rc;
+  if (rc == MSG_OK && (r->given & bit))
+    return msg_err_set(err, MSG_INVALID, "setting '%s' is given twice: keep one", key);
+  r->given |= bit;
+  return rc;
 }
 
-int msg_settings_read_text(msg_connection *c, const msg_value *json, msg_settings *s,
-                           msg_err *err) {
-  struct settings_reader r = {s, 0};
-  return msg_json_object(c, json, "options", read_setting, &r, err);
-}
-
-int msg_settings_read(msg_connection *c, sqlite3_value *json, msg_settings *s, msg_err *err) {
+static int read_argument(msg_connection *c, sqlite3_value *json, struct settings_reader *r,
+                         msg_err *err) {
   msg_value text;
   bool given;
   int rc = object_argument(json, "options", &text, &given, err);
-  return rc == MSG_OK && given ? msg_settings_read_text(c, &text, s, err) : rc;
+  return rc == MSG_OK && given ? msg_json_object(c, &text, "options", read_setting, r, err) : rc;
+}
+
+static int read_environment(msg_connection *c, struct settings_reader *r, msg_err *err) {
+  msg_value text = msg_value_text(msg_process_env("MSG_OPTIONS"));
+  int rc = text.n > 0 ? msg_json_object(c, &text, "options", read_setting, r, err) : MSG_OK;
+  if (rc != MSG_OK && rc != MSG_NOMEM && err)
+    msg_err_set(err, err->rc, "environment variable MSG_OPTIONS: %s", err->text);
+  return rc;
+}
+
+int msg_settings_read(msg_connection *c, sqlite3_value *json, msg_settings *s, msg_err *err) {
+  return read_argument(c, json, &(struct settings_reader){.s = s}, err);
+}
+
+int msg_settings_read_with_environment(msg_connection *c, sqlite3_value *json, msg_settings *s,
+                                       msg_err *err) {
+  struct settings_reader own = {.s = s};
+  int rc = json ? read_argument(c, json, &own, err) : MSG_OK;
+  if (rc != MSG_OK)
+    return rc;
+  uint64_t overridden = own.given | own.nulls;
+  if (!s->read_only) /* SQL may ask for read_only, but may not lift that of the environment. */
+    overridden &= ~bit_of("read_only");
+  return read_environment(c, &(struct settings_reader){.s = s, .ignored = overridden}, err);
 }

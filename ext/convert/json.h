@@ -35,7 +35,11 @@ int msg_options_read(msg_connection *c, sqlite3_value *json, enum msg_verb verb,
                      msg_err *err);
 /** Settings object (JSON text or SQL NULL) onto *s. */
 int msg_settings_read(msg_connection *c, sqlite3_value *json, msg_settings *s, msg_err *err);
-int msg_settings_read_text(msg_connection *c, const msg_value *json, msg_settings *s, msg_err *err);
+/** This does the same, and takes the settings that `json` does not mention from the environment
+ *  variable MSG_OPTIONS. A setting that is null in `json` therefore keeps its default. Nothing
+ *  overrides a true read_only in the variable. `json` may be a null pointer. */
+int msg_settings_read_with_environment(msg_connection *c, sqlite3_value *json, msg_settings *s,
+                                       msg_err *err);
 
 /** The message as the JSON object of the scalar forms, with JSON subtype. Keys: id, topic, value
  *  (always there), msg, map, additional, sender, sender_host, recipients, in_answer_to, exclusive,

@@ -92,9 +92,9 @@ int msg_run_open(msg_invocation *in, msg_err *err) {
   msg_settings_init(&settings);
   const char *target = "";
   int rc = msg_in_has(in, 0) ? msg_in_text(in, 0, "target", &target, err) : MSG_OK;
+  sqlite3_value *options = in->argc > 1 ? in->argv[1] : NULL;
   if (rc != MSG_OK ||
-      (!target[0] && (rc = msg_connection_env_settings(in->c, &settings, err)) != MSG_OK) ||
-      (in->argc > 1 && (rc = msg_settings_read(in->c, in->argv[1], &settings, err)) != MSG_OK) ||
+      (rc = msg_settings_read_with_environment(in->c, options, &settings, err)) != MSG_OK ||
       (rc = open_node(in, target, &settings, err)) != MSG_OK)
     msg_connection_open_failed(in->c,
                                in->argc ? (const char *)sqlite3_value_text(in->argv[0]) : NULL);

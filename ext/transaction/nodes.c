@@ -129,28 +129,6 @@ static void adopt(msg_connection *c, msg_opened *o, msg_opening *out) {
     msg_opened_free(o);
 }
 
-int msg_connection_env_settings(msg_connection *c, msg_settings *settings, msg_err *err) {
-  msg_value json = msg_value_text(msg_process_env("MSG_OPTIONS"));
-  int rc = json.n > 0 ? msg_settings_read_text(c, &json, settings, err) : MSG_OK;
-  if (rc != MSG_OK && rc != MSG_NOMEM && err)
-    msg_err_set(err, err->rc, "environment variable MSG_OPTIONS: %s", err->text);
-  return rc;
-}
-
-/* read_only in MSG_OPTIONS holds for every target, whatever SQL asks for. A variable that does not
- * mention it is not parsed, so its mistakes do not affect an explicit target. */
-static int enforce_read_only(msg_connection *c, msg_settings *settings, msg_err *err) {
-  const char *json = msg_process_env("MSG_OPTIONS");
-  msg_settings env;
-  msg_settings_init(&env);
-  int rc = json && strstr(json, "read_only") ? msg_connection_env_settings(c, &env, err) : MSG_OK;
-  settings->read_only = settings->read_only || env.read_only;
-  if (settings->read_only)
-    settings->journal_mode = NULL; /* Switching it would change the file. */
-  msg_settings_clear(&env);
-  return rc;
-}
-
 /* A node that is already open in this process keeps its settings, and may be read-only too. */
 static int note_settings(msg_opened *o, bool asked, msg_err *err) {
   msg_settings settings;
@@ -168,14 +146,14 @@ int msg_connection_open(msg_connection *c, const char *target, const msg_setting
                         msg_opening *out, msg_err *err) {
   const msg_adapter *adapter = NULL;
   msg_settings effective = *settings; /* borrows the texts */
+  if (effective.read_only)
+    effective.journal_mode = NULL; /* Switching it would change the file. */
   msg_connection_abandon_inherited(c);
   int rc = msg_connection_check_fork(c, err);
   if (rc == MSG_OK)
     rc = resolve(target, &target, err);
   if (rc == MSG_OK)
     rc = find_adapter(target, &adapter, err);
-  if (rc == MSG_OK)
-    rc = enforce_read_only(c, &effective, err);
   if (rc != MSG_OK)
     return rc;
   msg_opened *o = msg_zalloc(sizeof *o);
@@ -210,7 +188,7 @@ static int open_default(msg_connection *c, msg_opened **out, msg_err *err) {
   msg_settings settings;
   msg_opening opening;
   msg_settings_init(&settings);
-  int rc = msg_connection_env_settings(c, &settings, err);
+  int rc = msg_settings_read_with_environment(c, NULL, &settings, err);
   if (rc == MSG_OK)
     rc = msg_connection_open(c, NULL, &settings, &opening, err);
   if (rc == MSG_OK)

@@ -39,7 +39,4 @@ bool msg_opened_same_queue(const msg_opened *a, const msg_opened *b);
 /** Iterate over the open nodes: NULL starts. */
 msg_opened *msg_connection_next(msg_connection *c, msg_opened *after);
 
-/** Apply the settings in the environment variable MSG_OPTIONS, if it is set, to *settings. */
-int msg_connection_env_settings(msg_connection *c, msg_settings *settings, msg_err *err);
-
 #endif

@@ -57,12 +57,15 @@ class ReadOnly(Case):
             self.assertEqual(db.one("PRAGMA journal_mode"), "delete")
             self.assertEqual(db.dump(), before)
 
-    def test_open_without_a_target_uses_the_environment(self):
+    def test_the_options_of_an_open_override_the_environment_one_by_one(self):
         for arguments, wanted in (
             ("", ("shop", 7)),
             ("''", ("shop", 7)),
             ("NULL, json_object('lease_ms', 8)", ("shop", 8)),
-            (":target", ("msg", 30000)),
+            (":target", ("shop", 7)),
+            (":target, json_object('queue', 'other')", ("other", 7)),
+            (":target, json_object('queue', NULL)", ("msg", 7)),
+            ("NULL, json_object('lease_ms', NULL)", ("shop", 30000)),
         ):
             with self.subTest(arguments), environment(queue="shop", lease_ms=7):
                 con = connect(self.path)
@@ -70,6 +73,16 @@ class ReadOnly(Case):
                 con.execute(f"SELECT msg_open({arguments})", {"target": target_of(self.path)})
                 found = con.execute("SELECT msg_config('queue'), msg_config('lease_ms')")
                 self.assertEqual(found.fetchall(), [wanted])
+
+    def test_read_only_holds_if_either_the_options_or_the_environment_give_it(self):
+        for own, inherited in ((None, True), (True, False)):
+            with self.subTest(own), environment(read_only=inherited):
+                self.assertFails("READONLY", self.db(options={"read_only": own}).enqueue, "t")
+
+    def test_a_mistake_in_the_environment_fails_an_open_with_a_target(self):
+        db = self.db()
+        with environment(qeue="shop"):
+            self.assertFails("MSG_OPTIONS: unknown setting 'qeue'", db.open, "other")
 
 
 if __name__ == "__main__":
