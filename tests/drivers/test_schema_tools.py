@@ -1,11 +1,13 @@
-"""The settings of docs/operations/checklist.md keep real schema tools away from the queue's tables."""
+"""The Alembic plugin and the settings of docs/operations/checklist.md keep schema tools away from the queue."""
 
 import json
 import re
+import shutil
 import sys
+import tomllib
 
 import sqlite_msg
-from installed import SOURCE, Case, column
+from installed import MONGODB, SOURCE, Case, column
 
 PAGE = (SOURCE / "docs/operations/checklist.md").read_text("utf-8")
 
@@ -16,7 +18,28 @@ from alembic.migration import MigrationContext
 
 with sqlalchemy.create_engine("sqlite:///shop.db").connect() as connection:
     for options in ({}, {"include_name": include_name}):
+        options["autogenerate_plugins"] = ["alembic.autogenerate.*", "~alembic.autogenerate.sqlite_msg"]
         print(bool(compare_metadata(MigrationContext.configure(connection, opts=options), sqlalchemy.MetaData())))
+"""
+ALEMBIC_ENV = """
+import sqlalchemy as sa
+from alembic import context
+
+models = sa.MetaData()
+sa.Table("msg_store_orders", models, sa.Column("id", sa.Integer, primary_key=True, index=True))
+with sa.create_engine("sqlite:///shop.db").connect() as connection:
+    connection.exec_driver_sql("ATTACH 'other.db' AS other")
+    connection.commit()
+    context.configure(connection, target_metadata=models, include_schemas=True, render_as_batch=True)
+    with context.begin_transaction():
+        context.run_migrations()
+"""
+ALEMBIC_IMPORT = """
+import sys
+import alembic
+from sqlite_msg_alembic import plugin
+
+print("sqlite_msg" in sys.modules, list(plugin) == [plugin])
 """
 DRIZZLE_SCHEMA = """
 import { integer, sqliteTable } from "drizzle-orm/sqlite-core";
@@ -59,7 +82,7 @@ class SchemaTools(Case):
         (self.folder / "shop.db").rename(self.folder / "development.db")
         self.run_program("ruby", "-ractive_record", "-e", initializer + RAILS)
 
-    def test_alembic_finds_nothing_to_change(self):
+    def test_alembic_without_the_plugin_finds_nothing_to_change(self):
         self.fill()
         self.assertEqual(self.run_program(sys.executable, "-c", setting("Alembic") + ALEMBIC), "True\nFalse\n")
 
@@ -87,3 +110,48 @@ class SchemaTools(Case):
         self.load_rails_schema("")
         self.fill()
         self.check_job()
+
+
+class AlembicPlugin(Case):
+    def setUp(self):
+        """Installs the plugin as pip would, because the tests run on a copy of the package without its metadata."""
+        super().setUp()
+        site = self.folder / "site"
+        shutil.copytree(SOURCE / "bindings/python/sqlite_msg_alembic", site / "sqlite_msg_alembic")
+        project = tomllib.loads((SOURCE / "pyproject.toml").read_text("utf-8"))["project"]
+        [(name, value)] = project["entry-points"]["alembic.plugins"].items()
+        metadata = site / f"sqlite_msg-{project['version']}.dist-info"
+        metadata.mkdir()
+        (metadata / "entry_points.txt").write_text(f"[alembic.plugins]\n{name} = {value}\n")
+
+    def python(self, *arguments):
+        return self.run_program(sys.executable, "-W", "error::DeprecationWarning", *arguments, PYTHONPATH="site")
+
+    def alembic(self, *arguments):
+        return self.python("-m", "alembic", *arguments)
+
+    def test_a_migration_changes_only_the_tables_of_the_application(self):
+        with self.connect() as db:
+            db.execute("SELECT msg_create_tables()")
+            sqlite_msg.enqueue(db, "mail", "welcome")
+            db.execute("CREATE TABLE msg_storefront(id INTEGER PRIMARY KEY)")
+        db.execute("VACUUM INTO ?", [str(self.folder / "other.db")])
+        self.alembic("init", "migrations")
+        (self.folder / "migrations/env.py").write_text(ALEMBIC_ENV)
+
+        self.alembic("revision", "--autogenerate")
+        [script] = (self.folder / "migrations/versions").glob("*.py")
+        for direction in script.read_text().split("def downgrade"):
+            self.assertEqual(set(re.findall(r"\bmsg_store\w*", direction)), {"msg_store_orders", "msg_storefront"})
+
+        self.alembic("upgrade", "head")
+        self.assertIn("No new upgrade operations detected", self.alembic("check"))
+        self.alembic("downgrade", "base")
+        self.assertEqual(column(db, "SELECT value FROM msg_claim('mail')"), ["welcome"])
+
+    def test_the_entry_point_is_iterable_for_older_versions_and_does_not_import_the_package(self):
+        self.assertEqual(self.python("-c", ALEMBIC_IMPORT), "False True\n")
+
+
+class AlembicPluginOnMongoDB(AlembicPlugin):
+    target = MONGODB
