@@ -1,4 +1,4 @@
-"""The Alembic plugin and the settings of docs/operations/checklist.md keep schema tools away from the queue."""
+"""The Alembic plugin and the settings of docs/operations/backup.md keep schema tools away from the queue."""
 
 import json
 import re
@@ -9,7 +9,7 @@ import tomllib
 import sqlite_msg
 from installed import MONGODB, SOURCE, Case, column
 
-PAGE = (SOURCE / "docs/operations/checklist.md").read_text("utf-8")
+PAGE = (SOURCE / "docs/operations/backup.md").read_text("utf-8")
 
 ALEMBIC = """
 import sqlalchemy
@@ -60,7 +60,7 @@ load "./schema.rb"
 
 
 def setting(tool):
-    return re.search(rf"^For {tool}, .*?^```\w+\n(.*?)^```", PAGE, re.DOTALL | re.MULTILINE)[1]
+    return re.search(rf"^For {tool}\b.*?^```\w+\n(.*?)^```", PAGE, re.DOTALL | re.MULTILINE)[1]
 
 
 class SchemaTools(Case):

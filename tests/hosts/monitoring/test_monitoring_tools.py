@@ -22,7 +22,7 @@ class Tools(support.Case):
                                   capture_output=True, check=False)
             self.assertEqual((done.returncode, done.stderr), (0, b""))
 
-    def test_the_alerts_of_the_checklist_fire_for_real_metrics(self):
+    def test_the_alerts_of_the_manual_fire_for_real_metrics(self):
         db = self.db()
         db.rows("INSERT INTO msg_policies(topic, high_water) VALUES ('full', 1), ('healthy', 9)")
         db.enqueue("waiting")
@@ -36,7 +36,7 @@ class Tools(support.Case):
             CREATE TABLE msg_store_outbox(seq, destination, writer, batch, created_at, body);
             INSERT INTO msg_store_outbox(destination, created_at) VALUES ('former:27017/app#standard#msg', 1)""")
         samples = re.findall(r"^(msg_\S+) (\S+)$", db.one("SELECT msg_metrics()"), re.MULTILINE)
-        page = pathlib.Path(support.SOURCE, "docs/operations/checklist.md").read_text("utf-8")
+        page = pathlib.Path(support.SOURCE, "docs/operations/monitoring.md").read_text("utf-8")
         pathlib.Path(self.directory, "rules.yml").write_text(re.search(r"```yaml\n(.*?)```", page, re.DOTALL)[1])
         firing = {"JobsStalled": "waiting", "DeadLetters": "broken", "TopicFull": "full"}
         case = {

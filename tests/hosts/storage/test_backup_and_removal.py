@@ -160,7 +160,7 @@ class Removal(Case):
 
 
 def alert_query():
-    page = (ROOT / "docs/operations/checklist.md").read_text("utf-8")
+    page = (ROOT / "docs/operations/monitoring.md").read_text("utf-8")
     return re.search(r"SELECT 'stalled'.*?;", page, re.DOTALL)[0]
 
 
