@@ -59,10 +59,6 @@ func (db *DB) run(ctx context.Context, function, topic string, handler Handler, 
 	if err != nil || ctx.Err() != nil {
 		return err
 	}
-	// If this check fails, the call below reports the cause or outlasts it.
-	if rows, err := c.query("SELECT msg_check_layout()"); err == nil && rows[0][0] != nil {
-		slog.WarnContext(ctx, "sqlitemsg: the queue has nodes of another layout", "warning", rows[0][0])
-	}
 	defer c.wakeWhenDone(ctx)()
 	_, err = c.query("SELECT "+function+"(?, nullif(?, ''), ?)", topic, options.Commit, options.json())
 	return err

@@ -1,7 +1,7 @@
 // call(): any number of open calls, which one hub sends and whose answers it receives.
 "use strict";
 const { errorOf, LEFT, UNSENT } = require("./background.js");
-const { CHECK_LAYOUT, isTemporary, milliseconds } = require("./connection.js");
+const { isTemporary, milliseconds } = require("./connection.js");
 const { bind, encodeOptions } = require("./convert.js");
 const { Hub, onAbort } = require("./hub.js");
 const { messageOf } = require("./received.js");
@@ -45,8 +45,6 @@ class Caller {
   /** @type {Map<string | undefined, OpenCall>} */
   #sent = new Map();
   #usedAt = performance.now();
-  /** @type {string | null} */
-  #layoutWarning = null;
 
   /** @param {Hub} hub */
   constructor(hub) {
@@ -78,7 +76,6 @@ class Caller {
   timeOut(call, timeoutMs) {
     const { outage, isLocal } = this.#hub;
     let fate = "It was sent, and its handler may have run. Check the topic's responders, or raise the timeout.";
-    if (this.#layoutWarning) fate = `It was sent, and its handler may have run. Warning: ${this.#layoutWarning}.`;
     if (!this.remove(call)) {
       if (!call.id) fate = "It may have been sent, but the store has not confirmed that in time.";
     } else if (!isLocal) fate = `It was not sent, because MongoDB has not answered in time. ${outage?.error ?? ""}`;
@@ -101,9 +98,6 @@ class Caller {
       batches.set(call.topic, batch);
     }
     for (const batch of batches.values()) await this.#send(batch.filter((call) => this.#unsent.has(call)));
-    if (batches.size > 0 && !this.#hub.isLocal) {
-      this.#layoutWarning = (await this.#hub.background.query(CHECK_LAYOUT))[0].warning;
-    }
     for (const row of await this.#hub.receive(this.#unsent.size === 0)) {
       const call = this.#sent.get(row.in_answer_to);
       if (row.call_error === null) call?.end(undefined, messageOf(row));

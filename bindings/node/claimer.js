@@ -1,7 +1,7 @@
 // When a worker claims, how many jobs, and when it leaves the write lock to other connections.
 "use strict";
 const { Attempt, nowMs } = require("./attempt.js");
-const { CHECK_LAYOUT, inTransaction, query } = require("./connection.js");
+const { inTransaction, query } = require("./connection.js");
 const { COLUMNS } = require("./received.js");
 
 const BEGIN_TRIES = 4;
@@ -18,7 +18,6 @@ class Claimer {
   /** The next claim asks for at most this many jobs. */
   #limit = Infinity;
   #beginTries = 0;
-  #hasCheckedLayout = false;
   /** @type {number | undefined} The worker has had a backlog since this time. */
   #busySince;
 
@@ -44,11 +43,6 @@ class Claimer {
     const startedAt = nowMs();
     const { length } = await access.background.call({ sql, parameters, yields: true }, add);
     if (length > 0) access.answeredAt = Math.max(access.answeredAt, startedAt);
-    if (!access.isLocal && !this.#hasCheckedLayout) {
-      this.#hasCheckedLayout = true; // After a claim, the node knows the answer without asking the server.
-      const [{ warning }] = await access.background.query(CHECK_LAYOUT);
-      if (warning) this.#plan.onError(new Error(`The worker has found ${warning}.`));
-    }
     return length;
   }
 

@@ -6,8 +6,6 @@ const { adapterOf, open, sourceOf } = require("./drivers/index.js");
 const { explainMissingLibrary, LIBRARY } = require("./library.js");
 /** @typedef {import("./index.js").Connection} Connection */
 
-const CHECK_LAYOUT = "SELECT msg_check_layout() AS warning";
-
 /**
  * The targets that load() opened. SQL cannot tell them, because they may hold a password.
  * @type {WeakMap<Connection, string | null>}
@@ -199,7 +197,6 @@ function storeOf(db, files = filesOf(db)) {
 
 module.exports = {
   atomically,
-  CHECK_LAYOUT,
   evaluate,
   filesOf,
   getLoadablePath,

@@ -1,6 +1,5 @@
-"""The commands and the dashboard with a bare MongoDB address, and the warnings about another layout."""
+"""The commands and the dashboard with a bare MongoDB address, and on a queue of another layout."""
 
-import json
 import re
 import sqlite3
 import subprocess
@@ -15,7 +14,6 @@ from sqlite_msg._cli.command import _COMMANDS
 from web_support import PAGES
 
 READING = ["status", "top", "jobs", "runs", "dead", "show", "schedules", "subscriptions", "workers", "doctor"]
-ADVICE = "use the setting layout 'multi' to reach that node"
 
 
 class Commands(Case):
@@ -112,13 +110,6 @@ class OtherLayout(Commands):
         sqlite_msg.load(db, self.target, queue=self.queue, **settings)
         return db
 
-    def test_the_commands_warn_on_stderr_and_keep_their_results(self):
-        out, error = self.command("jobs", *self.address, "--json")
-        self.assertEqual(json.loads(out), [])
-        self.assertIn(ADVICE, error)
-        self.assertIn(ADVICE, self.command("enqueue", *self.address, "mail", "astray")[1])
-        self.assertIn(ADVICE, self.dashboard(*self.address)("").replace("&#39;", "'"))
-
     def test_only_readers_take_the_layout_auto(self):
         auto = *self.address, "--layout=auto"
         out, error = self.command("jobs", *auto)
@@ -139,22 +130,3 @@ class OtherLayout(Commands):
         printed = self.command("pause", *self.address, "mongodb://shop:s3cret@localhost/db")
         self.assertIn("Paused", printed[0])
         self.assertNotIn("s3cret", "".join(printed))
-
-    def test_a_python_worker_and_caller_are_told(self):
-        db = self.node()
-        with self.assertLogs("sqlite_msg", "WARNING") as logged:
-            self.assertEqual(sqlite_msg.Worker(db, "mail", print, idle_ms=600).run(), 0)
-        self.assertEqual([ADVICE in line for line in logged.output], [True])
-        with self.assertRaisesRegex(TimeoutError, ADVICE):
-            sqlite_msg.call(db, "price", 1, 3000)
-
-    @needs("node")
-    def test_a_worker_and_caller_in_node_are_told(self):
-        script = f"""const msg = require("sqlite-msg"), db = require("better-sqlite3")(":memory:");
-            msg.load(db, process.env.MSG_TARGET, {{ queue: "{self.queue}" }});
-            const onError = (error) => console.log(error.message);
-            new msg.Worker(db, "mail", () => {{}}, {{ idleMs: 600, onError }}).run()
-              .then(() => msg.call(db, "price", 1, 3000)).catch(onError);"""
-        worker, caller = self.run_program("node", "-e", script).splitlines()
-        self.assertRegex(worker, f"^The worker has found .*{ADVICE}")
-        self.assertRegex(caller, f"got no answer .*{ADVICE}")

@@ -141,11 +141,6 @@ impl Worker {
         handler: impl FnMut(&Message) -> HandlerResult<T> + Send + 'static,
     ) -> Result<()> {
         self.define_functions(handler)?;
-        // If this check fails, the call below reports the cause or outlasts it.
-        let check = "SELECT msg_check_layout()";
-        if let Ok(warning) = self.db.query_row(check, [], |row| row.get::<_, String>(0)) {
-            log::warn!("The worker has found {warning}.");
-        }
         // This statement settles the job itself, because no other can be compiled while the schema
         // of a shared cache is locked.
         let run = format!(

@@ -4,7 +4,7 @@ import os
 import re
 import sqlite3
 from collections.abc import Callable, Generator, Iterator, Mapping
-from contextlib import closing, contextmanager, suppress
+from contextlib import closing, contextmanager
 from pathlib import Path
 from typing import Any
 from urllib.parse import quote
@@ -136,10 +136,6 @@ class Database:
             self.value(f"CREATE VIRTUAL TABLE IF NOT EXISTS temp.{name} USING {name}")
         store = self.value("SELECT store FROM msg_cursors WHERE is_current")
         self.is_local: bool = os.path.isabs(store)
-        if not settings.get("offline"):
-            with suppress(AdminError):  # The statements that follow report an outage or a missing right.
-                if warning := self.value("SELECT msg_check_layout()"):
-                    self._warn(f"Warning: {warning}.")
 
     def _warn(self, sentence: str) -> None:
         if sentence not in (self.warning or ""):

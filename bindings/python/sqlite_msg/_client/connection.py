@@ -159,13 +159,6 @@ def _load(db: sqlite3.Connection, target: str | None, settings: dict[str, object
     db.create_function("sqlite_msg_loaded", 0, lambda: opened is not None)
 
 
-def layout_warning(db: sqlite3.Connection) -> str | None:
-    """Return the warning about live nodes of another layout, if there are any."""
-    with suppress(sqlite3.DatabaseError):  # An authorizer may forbid this.
-        return cast(str | None, query(db, "SELECT msg_check_layout()")[0][0])
-    return None
-
-
 def serial_of(db: sqlite3.Connection | None) -> int:
     """Return the serial number of a connection that load() has seen, or else 0. Any thread may call this."""
     opened = _opened.get(id(db))

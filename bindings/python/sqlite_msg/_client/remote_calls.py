@@ -12,7 +12,7 @@ from contextlib import contextmanager
 from itertools import islice
 
 from .background import WAIT_MS
-from .connection import ask_engine, layout_warning, query, serial_of
+from .connection import ask_engine, query, serial_of
 from .errors import engine_code
 from .hooks import enqueue_hooks
 from .hosts import PlainHost, lent
@@ -104,8 +104,6 @@ class _Call:
             raise copy.copy(self.ending)  # Several calls may share one error.
         if self.caller.remove(self):
             advice = "Check its responders, or raise the timeout. The handler may have run."
-            if self.caller.layout_warning:
-                advice = f"The handler may have run. Warning: {self.caller.layout_warning}."
         elif self.caller.second.is_local:
             advice = "It was not sent, because the file was locked or the timeout is too short. Commit before a call."
         else:
@@ -125,7 +123,6 @@ class _Caller(SharedNode):
 
     def __init__(self, queue: Queue) -> None:
         super().__init__(queue)
-        self.layout_warning: str | None = None
         self._waking: set[asyncio.AbstractEventLoop] = set()  # Each loop adds and removes only itself.
         # The lock guards these two.
         self._unsent: dict[_Call, None] = {}
@@ -163,8 +160,6 @@ class _Caller(SharedNode):
                 by_topic[call.topic].append(call)
         for calls in by_topic.values():
             self._send(db, calls)
-        if by_topic and not self.second.is_local:
-            self.layout_warning = layout_warning(db)
         rows = self._receive(db, "in_answer_to, call_error", 0 if self._unsent else WAIT_MS)
         endings: _Endings = {}
         for row in rows:

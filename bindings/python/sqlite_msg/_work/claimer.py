@@ -10,7 +10,7 @@ from collections.abc import Callable, Sequence
 from concurrent.futures import Future
 from contextlib import suppress
 
-from .._client.connection import layout_warning, query, query_messages
+from .._client.connection import query, query_messages
 from .._client.options import duration_ms
 from .attempt import CLAIM, Attempt, Job
 from .base import MAX_JOBS, BaseWorker
@@ -80,7 +80,6 @@ class Claimer:
         self._yields = (is_local or worker.batch > 1) and keeps_connection
         self._busy_since: float | None = None  # The worker has had a backlog since this time.
         self._least_pause_ms = 0
-        self._checks_layout = not is_local
         self.outbox_file: str | None = None  # On MongoDB, a step is in this file until the server has it.
         if not is_local:
             # The usual msg_acks locks the file, so even a job that wrote nothing would go through the outbox.
@@ -121,10 +120,6 @@ class Claimer:
         options = self._isolate, prefetch, worker._renews_leases, self.release_on_hang, *topics
         rows = query_messages(db, sql, pattern, count, self._lease_ms, wait_ms, *options)
         attempts = [Attempt(row, self) for row in rows]
-        if self._checks_layout:  # After a claim, the node knows the answer without asking the server.
-            self._checks_layout = False
-            if warning := layout_warning(db):
-                _log.warning("The worker has found %s.", warning)
         if len(self._kinds) > 1:
             found = {attempt.is_async for attempt in attempts}
             self._backlog_kind = found.pop() if kind is None and len(attempts) == count and len(found) == 1 else None
