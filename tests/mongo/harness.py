@@ -258,6 +258,16 @@ class OwnServer(Case):
             os.environ["MSG_TEST_MONGODB_URI"] = shared
 
 
+class WithoutTransactions(OwnServer):
+    """A proxy announces the server as PoppyDB, the only supported server that has no transactions."""
+
+    @classmethod
+    def setUpClass(cls):
+        super().setUpClass()
+        proxy = cls.enterClassContext(Between(cls.cluster.nodes[0].name, {b"setName\0": b"poppyDB\0"}))
+        os.environ["MSG_TEST_MONGODB_URI"] = f"mongodb://{proxy}/?directConnection=true"
+
+
 class JavaNode:
     """Morphium's node by polling, without its waits, of the layout under test. `owned` and `got`
     are what its listeners saw: exclusive messages by the lock, others by their mark. order:

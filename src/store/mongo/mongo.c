@@ -16,6 +16,7 @@
 #include "store/mongo/client/chores.h"
 #include "store/mongo/client/cluster.h"
 #include "store/mongo/client/events.h"
+#include "store/mongo/client/server.h"
 #include "store/mongo/client/warnings.h"
 #include "store/mongo/consumer/consumer.h"
 #include "store/mongo/lifecycle/compensation.h"
@@ -74,7 +75,6 @@ static void store_close(msg_store *base) {
   msg_free(store->db);
   msg_free(store->pool_key);
   mongoc_uri_destroy(store->uri);
-  msg_free(store->unknown_options);
   msg_free(store);
 }
 
@@ -91,7 +91,10 @@ static int session_open(msg_store *base, msg_host *host, const char *queue,
     return msg_err_nomem(err);
   s->base = (msg_session){.ops = &SESSION_OPS, .store = base};
   s->store = (msg_mongo_store *)base;
+  s->read_only = settings->read_only;
   int rc = msg_mongo_session_set(s, queue, layout, err);
+  if (rc == MSG_OK && !settings->offline) /* An offline node opens whatever the server is. */
+    rc = msg_mongo_server_check(s, err);
   if (rc != MSG_OK) {
     msg_free(s);
     return rc;
@@ -104,7 +107,6 @@ static int session_open(msg_store *base, msg_host *host, const char *queue,
   s->registry = settings->registry_enabled;
   s->sweeps = settings->dm_cleanup_orphans_on_startup;
   s->lean = strcmp(msg_settings_indexes(settings), "lean") == 0;
-  s->read_only = settings->read_only;
   s->check = msg_settings_implementation_check(settings)[0];
   *out = &s->base;
   return MSG_OK;

@@ -12,7 +12,6 @@
 #include "store/mongo/client/server.h"
 #include "store/mongo/client/store.h"
 #include "store/mongo/client/transaction_leftovers.h"
-#include "store/mongo/client/warnings.h"
 #include "store/mongo/format/uri.h"
 #include "store/mongo/lifecycle/compensation.h"
 #include "store/mongo/lifecycle/seen_marks.h"
@@ -70,6 +69,10 @@ static bool names_hosts(const mongoc_uri_t *uri) {
 }
 
 static int parse(const char *text, mongoc_uri_t **out, msg_err *err) {
+  /* This comes first, because the driver's errors can quote a part of an option's password. */
+  int rc = msg_mongo_uri_check_options(text, err);
+  if (rc != MSG_OK)
+    return rc;
   bson_error_t error = {0};
   mongoc_uri_t *uri = mongoc_uri_new_with_error(text, &error);
   if (uri && !names_hosts(uri)) {
@@ -198,14 +201,6 @@ int msg_mongo_connect(msg_store *base, msg_err *err) {
   return rc;
 }
 
-static void warn_of_options(msg_mongo_store *s) {
-  char text[256];
-  snprintf(text, sizeof text, "unknown options of the connection string are ignored: %s",
-           s->unknown_options);
-  if (s->unknown_options[0])
-    msg_mongo_warn(s, MSG_MONGO_WARN_OPTIONS, text);
-}
-
 static const msg_mongo_task TASKS[] = {msg_mongo_marks_try_locked, msg_mongo_compensate_locked,
                                        msg_mongo_leftovers_try_locked, NULL};
 
@@ -214,18 +209,16 @@ static int build(msg_mongo_store *s, const char *text, mongoc_uri_t *uri, msg_er
   s->generation = msg_fork_generation();
   s->hosts = hosts_of(uri);
   s->db = msg_strdup(mongoc_uri_get_database(uri));
-  s->unknown_options = msg_mongo_uri_unknown_options(text);
   s->mtx = msg_mutex_new();
   s->tend = msg_mongo_tend_new();
   s->worker.tasks = TASKS;
-  if (!s->hosts || !s->db || !s->unknown_options || !s->mtx || !s->tend)
+  if (!s->hosts || !s->db || !s->mtx || !s->tend)
     return msg_err_nomem(err);
   if (!set_defaults(uri))
     return msg_err_set(err, MSG_INVALID,
                        "target 'mongodb': the time limits of the connection string cannot be set: "
                        "leave them out");
   set_appname(uri);
-  warn_of_options(s);
   s->uri = mongoc_uri_copy(uri);
   s->pool_key = msg_mongo_uri_pool_key(text, uri);
   return s->uri && s->pool_key ? MSG_OK : msg_err_nomem(err);

@@ -8,7 +8,7 @@
 
 /** Which cluster, database and user a connection string means, for the registry: equal strings give
  *  equal keys. No password in it, but a digest of all its options. out: MSG_MONGO_KEY_MAX bytes.
- *  Errors: MSG_INVALID not a connection string, or it names no database. */
+ *  Errors: MSG_INVALID not a connection string, it names no database, or an option is wrong. */
 int msg_mongo_identify(const char *uri, char *out, msg_err *err);
 
 /** A store on that cluster and database. Time limits and concerns are ours, whatever the string

@@ -159,21 +159,6 @@ static void only_equal_credentials_and_options_share(void **state) {
   assert_false(share("mongodb://h/a", "mongodb://g/a"));
 }
 
-static void assert_unknown(const char *uri, const char *expected) {
-  char *names = msg_mongo_uri_unknown_options(uri);
-  assert_string_equal(names, expected);
-  msg_free(names);
-}
-
-static void unknown_options_are_named_without_secrets(void **state) {
-  (void)state;
-  assert_unknown("mongodb://h/a", "");
-  assert_unknown("mongodb://h/a?", "");
-  assert_unknown("mongodb://h/a?TLS=true&w=1&authsource=x&replicaSet=r&wTimeoutMS=1&", "");
-  assert_unknown("mongodb://h/a?tsl=true&w=1&pwd=secret", "tsl, pwd");
-  assert_unknown("mongodb://h/a?tlsCertificateKeyFilePassword=se&cr=et", "option 2");
-}
-
 static void assert_broadcast_arrives(sqlite3 *sender, sqlite3 *listener) {
   host_run(sender, "SELECT msg_send('t', 1)");
   assert_true_time(host_int(listener, "SELECT timestamp FROM msg_await('t', %d, 1)", PATIENCE_MS));
@@ -359,7 +344,6 @@ int main(void) {
       cmocka_unit_test(a_store_connects_later_from_any_thread),
       cmocka_unit_test(each_queue_adds_to_the_limit_of_change_streams),
       cmocka_unit_test(only_equal_credentials_and_options_share),
-      cmocka_unit_test(unknown_options_are_named_without_secrets),
       cmocka_unit_test(broadcasts_survive_clock_steps),
       cmocka_unit_test(ages_follow_the_servers_clock),
       cmocka_unit_test(a_deadline_replaces_a_shorter_socket_timeout),

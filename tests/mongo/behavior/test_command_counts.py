@@ -5,7 +5,7 @@ import contextlib
 import functools
 import json
 
-from harness import HOUR_MS, Case, OwnServer, clock, main, until
+from harness import HOUR_MS, Case, WithoutTransactions, clock, main, until
 
 MOST = 30  # This covers a commit's check, its delivery, and the work on groups and sets that follows.
 # A write can start a sweep, whose commands the proxy also sees. Even so, a command for each of 100 items is too many.
@@ -326,8 +326,7 @@ class Multi(Counting):
         self.assertEqual(self.me.one("SELECT sum(result) FROM msg_runs"), 101)
 
 
-class Standalone(Counting, OwnServer):
-    how = {"standalone": True}
+class PoppyDb(Counting, WithoutTransactions):
     test_verbs = Settlements.test_different_verbs_delays_and_reasons
     test_late_acks = Settlements.test_late_acks_hold_and_late_rejections_are_skipped
 

@@ -8,7 +8,7 @@ import unittest
 
 from between import is_sweep
 from edits import EditCase, ProxyCase, add_jobs, begin, commit, reject_all
-from harness import HOUR_MS, LAYOUT, OwnServer, clock, main
+from harness import HOUR_MS, LAYOUT, WithoutTransactions, clock, main
 
 JOBS = """SELECT topic, value, map, state, priority, attempts, ttl, deliver_at > timestamp + 1800000 FROM msg_jobs
     ORDER BY id"""
@@ -139,7 +139,7 @@ class Basics:
 
 
 class Sets:
-    """A standalone server has no sets."""
+    """PoppyDB has no sets."""
 
     def test_exchanging_the_last_member_of_a_set_does_not_start_the_waiting_job(self):
         for name, order in ("a", 1), ("b", -1):
@@ -246,8 +246,7 @@ class InMemory(WithoutOutbox, EditCase):
         return db
 
 
-class Standalone(Basics, EditCase, OwnServer):
-    how = {"standalone": True}
+class PoppyDb(Basics, EditCase, WithoutTransactions):
     rules = ["ignore"]  # The rule 'keep' needs transactions.
 
     def test_without_an_outbox_a_transaction_cannot_both_remove_and_send(self):

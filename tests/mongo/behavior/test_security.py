@@ -67,6 +67,18 @@ class Rights(OwnServer):
                         blockConnection=True, blockTimeMS=8000)
         self.assertFails("msg: UNAVAILABLE", lambda: db.enqueue("t", bytes(600000), key="k"))
 
+    def test_a_login_during_a_shutdown_is_no_wrong_password(self):
+        db = self.open("n")
+        # A large job with a key needs a new connection, which is that of a long transaction.
+        self.fail_point("alwaysOn", failCommands=["saslContinue"], appName="sqlite-msg-long", errorCode=91)
+        self.assertFails("msg: UNAVAILABLE", lambda: db.enqueue("t", bytes(600000), key="k"))
+        self.fail_point("off")
+        self.assertEqual(db.state(db.enqueue("t", bytes(600000), key="k")), "ready")
+
+    def test_a_password_that_has_never_worked_is_wrong_at_once(self):
+        db = self.open("n")
+        self.assertFails("msg: AUTH", db.one, "SELECT msg_open(?)", os.environ["SHOP"].replace(PASSWORD, "other"))
+
     def test_read_write_on_the_database_is_enough(self):
         a, b = self.open("a"), self.open("b")
         b.one("SELECT msg_listen('news')")

@@ -4,7 +4,7 @@ import contextlib
 import sqlite3
 import threading
 
-from harness import HOUR_MS, Background, OwnServer, main, until
+from harness import HOUR_MS, Background, OwnServer, WithoutTransactions, main, until
 from intercept import intercepted
 
 ID, OTHER_ID = "ab" * 12, "cd" * 12
@@ -167,9 +167,7 @@ class ReplicaSet(CompensationCase):
         self.assertEqual((self.n.enqueue("t", "third", id=ID), self.values()), (ID, ["insert"]))
 
 
-class Standalone(CompensationCase):
-    how = {"standalone": True}
-
+class PoppyDb(CompensationCase, WithoutTransactions):
     def interrupt(self, collection, **options):
         """Sends a job that fails after its insert into the collection."""
         with self.unconfirmed("insert", namespace=f"{self.database}.{collection}"):

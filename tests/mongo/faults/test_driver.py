@@ -94,11 +94,11 @@ class Driver(OwnServer):
             check=True,
         )
 
-    def test_an_unknown_option_is_reported(self):
-        done = self.shell("tsl=true", "SELECT item, value FROM msg_doctor;")
-        self.assertIn("unknown connection options|tsl\n", done.stdout)
-        self.assertEqual(done.stderr.count("tsl"), 1)
-        self.assertEqual(doctor(self.node(), "unknown connection options"), [])
+    def test_an_unknown_option_is_refused(self):
+        db = self.node()
+        for settings in "{}", '{"offline": true}', '{"read_only": true}':
+            target = support.target_of(self.path) + "&tsl=true"
+            self.assertFails("option 'tsl' is not supported", db.one, "SELECT msg_open(?, ?)", target, settings)
 
     def test_the_read_concern_of_the_connection_string_is_ignored(self):
         done = self.shell(

@@ -7,7 +7,7 @@ import sqlite3
 import subprocess
 import time
 
-from harness import Background, OwnServer, clock, main, support, until
+from harness import Background, OwnServer, WithoutTransactions, clock, main, support, until
 
 LAYOUTS = ("standard", "multi", "dual")
 OFFLINE = {"offline": True}
@@ -468,9 +468,7 @@ class Offline(OutboxCase):
                          (support.target_of(self.path), json.dumps(OFFLINE)))
 
 
-class Standalone(OutboxCase):
-    how = {"standalone": True}
-
+class PoppyDb(OutboxCase, WithoutTransactions):
     def test_a_batch_without_its_receipt_is_completed_by_id(self):
         db = self.db()
         self.stall("update")

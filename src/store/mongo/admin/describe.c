@@ -13,6 +13,7 @@
 #include "store/mongo/client/clock.h"
 #include "store/mongo/client/fail.h"
 #include "store/mongo/client/pool.h"
+#include "store/mongo/client/server.h"
 #include "store/mongo/client/transaction_leftovers.h"
 #include "store/mongo/client/warnings.h"
 #include "store/mongo/format/document.h"
@@ -75,13 +76,6 @@ static int tell_driver(const struct telling *t) {
                       strncmp(h->host, "127.", 4) == 0 || strcmp(h->host, "::1") == 0);
   return report(t, "TLS", tls ? "on" : "off",
                 tls || local ? NULL : "messages and names pass in the clear: add tls=true");
-}
-
-static int tell_options(const struct telling *t) {
-  const char *names = t->s->store->unknown_options;
-  return names[0] ? report(t, "unknown connection options", names,
-                           "libmongoc ignores them: correct the connection string")
-                  : MSG_OK;
 }
 
 /* --- the servers --------------------------------------------------------------------------- */
@@ -156,9 +150,7 @@ static int tell_topology(const struct telling *t) {
     msg_str_append(&s, "standalone");
     advice = t->s->store->plain
                  ? "no transactions: of several messages sent at once, some may stay if others fail"
-                 : "no change streams and no transactions: polled every poll_pause_ms; start "
-                   "mongod with "
-                   "--replSet";
+                 : "only read_only nodes can use this server: " MSG_MONGO_REPLICA_SET_STEPS;
   }
   int rc = ok ? report(t, "topology", s.s ? s.s : "", advice)
               : tell_failure(t, "topology", &error, &reply);
@@ -185,6 +177,8 @@ static int tell_clock(const struct telling *t) {
 
 /* Java's locks and marks are written with the server's default. */
 static int tell_concern(const struct telling *t) {
+  if (!t->s->store->replicated)
+    return MSG_OK;
   bson_t reply;
   bson_error_t error = {0};
   bson_iter_t it, at;
@@ -201,16 +195,14 @@ static int tell_concern(const struct telling *t) {
       snprintf(text, sizeof text, "w: %lld", (long long)bson_iter_as_int64(&at));
   }
   int rc = MSG_OK;
-  if (!t->s->store->replicated)
-    rc = report(t, "default write concern", "w: 1 (standalone)", NULL);
-  else if (!ok && msg_mongo_classify(&error, &reply, MSG_MONGO_READ).rc == MSG_AUTH)
+  if (!ok && msg_mongo_classify(&error, &reply, MSG_MONGO_READ).rc == MSG_AUTH)
     rc = report(t, "default write concern", "unknown without the role clusterMonitor", NULL);
   else if (!ok && error.code == MSG_MONGO_ATLAS_ERROR)
     rc = report(t, "default write concern", "unknown on this tier of Atlas", NULL);
   else if (!ok)
     rc = tell_failure(t, "default write concern", &error, &reply);
   bson_destroy(&reply);
-  if (!ok || !t->s->store->replicated)
+  if (!ok)
     return rc;
   return report(t, "default write concern", text,
                 majority
@@ -345,9 +337,9 @@ int msg_mongo_describe(msg_session *base, msg_describe_fn fn, void *arg, msg_err
     return rc;
   const struct telling t = {s, &u, fn, arg};
   static int (*const TELLERS[])(const struct telling *) = {
-      tell_driver,  tell_options,    tell_server,  tell_topology,  tell_clock,
-      tell_concern, tell_quarantine, tell_history, tell_sets,      tell_events,
-      tell_groups,  tell_orphans,    tell_lanes,   tell_collations};
+      tell_driver,     tell_server,  tell_topology,  tell_clock,  tell_concern,
+      tell_quarantine, tell_history, tell_sets,      tell_events, tell_groups,
+      tell_orphans,    tell_lanes,   tell_collations};
   for (size_t i = 0; rc == MSG_OK && i < sizeof TELLERS / sizeof TELLERS[0]; i++)
     rc = TELLERS[i](&t);
   if (rc == MSG_OK)

@@ -151,8 +151,9 @@ static void on_heartbeat(const mongoc_apm_server_heartbeat_started_t *event) {
   msg_thread_block_signals();
 }
 
+/* Unless `login_grace_until_ms` is NULL, each successful command sets it to MSG_NEVER. */
 static mongoc_client_pool_t *new_pool(const mongoc_uri_t *base, bool poppydb, int32_t socket_ms,
-                                      bson_error_t *error) {
+                                      _Atomic int64_t *login_grace_until_ms, bson_error_t *error) {
   mongoc_uri_t *uri = mongoc_uri_copy(base);
   mongoc_uri_set_option_as_int32(uri, MONGOC_URI_SOCKETTIMEOUTMS, socket_ms);
   if (poppydb || !mongoc_uri_has_option(uri, MONGOC_URI_HEARTBEATFREQUENCYMS))
@@ -163,7 +164,7 @@ static mongoc_client_pool_t *new_pool(const mongoc_uri_t *base, bool poppydb, in
     mongoc_apm_callbacks_t *callbacks = mongoc_apm_callbacks_new();
     mongoc_apm_set_server_heartbeat_started_cb(callbacks, on_heartbeat);
     msg_mongo_timeout_callbacks(callbacks);
-    mongoc_client_pool_set_apm_callbacks(pool, callbacks, NULL);
+    mongoc_client_pool_set_apm_callbacks(pool, callbacks, (void *)login_grace_until_ms);
     mongoc_apm_callbacks_destroy(callbacks);
     mongoc_client_pool_set_error_api(pool, MONGOC_ERROR_API_VERSION_2);
   }
@@ -179,7 +180,8 @@ int msg_mongo_cluster_open_long(msg_mongo_store *store, const char *what, msg_er
   char *name = bson_strdup_printf("%s" MSG_MONGO_LONG_SUFFIX, mongoc_uri_get_appname(uri));
   mongoc_uri_set_appname(uri, name);
   bson_free(name);
-  mongoc_client_pool_t *pool = new_pool(uri, false, MSG_MONGO_SOCKET_MS, &error), *none = NULL;
+  mongoc_client_pool_t *pool = new_pool(uri, false, MSG_MONGO_SOCKET_MS, NULL, &error),
+                       *none = NULL;
   mongoc_uri_destroy(uri);
   if (!pool)
     return msg_mongo_fail(store, what, &error, NULL, err);
@@ -201,9 +203,10 @@ static int fill_entry(entry *e, const msg_mongo_store *store, const char *key,
   if (!e->key || !e->changed)
     return msg_err_nomem(err);
   c->poppydb = store->plain;
-  c->operations = new_pool(uri, c->poppydb, MSG_MONGO_SOCKET_MS, &error);
+  /* A change stream can outlive its password, so only operations show that logins work. */
+  c->operations = new_pool(uri, c->poppydb, MSG_MONGO_SOCKET_MS, &c->login_grace_until_ms, &error);
   if (c->operations)
-    c->cursors = new_pool(uri, c->poppydb, MSG_MONGO_AWAIT_MS + ANSWER_MS, &error);
+    c->cursors = new_pool(uri, c->poppydb, MSG_MONGO_AWAIT_MS + ANSWER_MS, NULL, &error);
   if (c->cursors)
     return msg_thread_start(&e->closer, "msg-close", close_when_idle, e, err);
   if (!mongoc_uri_get_srv_hostname(uri))

@@ -28,6 +28,9 @@ typedef struct msg_mongo_cluster {
   bool poppydb; /* The pools send no heartbeats, which PoppyDB refuses. */
   _Atomic enum msg_mongo_server_kind kind;
   _Atomic enum msg_mongo_orphans orphans;
+  /* A failed login counts as an outage until this monotonic time. It is 0 before the first login,
+   * and MSG_NEVER from each successful operation to the next failed login. */
+  _Atomic int64_t login_grace_until_ms;
   msg_mongo_clock clock;
 } msg_mongo_cluster;
 

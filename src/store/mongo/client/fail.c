@@ -2,6 +2,7 @@
  * credentials. */
 #include <string.h>
 
+#include "base/clock.h"
 #include "base/str.h"
 #include "store/health.h"
 #include "store/mongo/client/cluster.h"
@@ -9,7 +10,8 @@
 #include "store/mongo/client/pool_bounded.h"
 #include "store/mongo/client/store.h"
 
-#define DUPLICATE_KEY 11000
+#define DUPLICATE_KEY  11000
+#define LOGIN_GRACE_MS 60000
 
 static bool has_label(const bson_t *reply, const char *label) {
   return reply && mongoc_error_has_label(reply, label);
@@ -192,9 +194,22 @@ int msg_mongo_command_fail(msg_mongo_use *u, const char *what, const bson_error_
   return msg_mongo_fail(u->store, what, error, reply, err);
 }
 
+/* The driver hides why a login has failed, so a server that is shutting down looks like a wrong
+ * password. A password that has worked is therefore trusted for a while after the first failure. */
+static bool is_in_login_grace(msg_mongo_cluster *cluster) {
+  const int64_t now_ms = msg_clock_mono_ms();
+  int64_t until_ms = MSG_NEVER;
+  atomic_compare_exchange_strong(&cluster->login_grace_until_ms, &until_ms,
+                                 now_ms + LOGIN_GRACE_MS);
+  return now_ms < until_ms;
+}
+
 int msg_mongo_fail(const msg_mongo_store *store, const char *what, const bson_error_t *error,
                    const bson_t *reply, msg_err *err) {
-  const msg_mongo_verdict verdict = msg_mongo_classify(error, reply, MSG_MONGO_WORK);
+  msg_mongo_verdict verdict = msg_mongo_classify(error, reply, MSG_MONGO_WORK);
+  const bool is_failed_login = verdict.rc == MSG_AUTH && !is_of_server(error);
+  if (is_failed_login && store->cluster && is_in_login_grace(store->cluster))
+    verdict = (msg_mongo_verdict){.rc = MSG_UNAVAILABLE, .is_transient = true};
   const int rc = verdict.rc;
   const char *advice =
       error->code == MSG_MONGO_CACHE_FULL

@@ -48,7 +48,8 @@ msg_mongo_verdict msg_mongo_classify(const bson_error_t *error, const bson_t *re
 int msg_mongo_command_fail(msg_mongo_use *u, const char *what, const bson_error_t *error,
                            const bson_t *reply, msg_err *err);
 /** Returns the error's classification, with the text "<what>: <cause> (MongoDB at <hosts>)".
- *  err->native is the server's or the driver's code. */
+ *  err->native is the server's or the driver's code. If the store's pools have logged in before,
+ *  failed logins are MSG_UNAVAILABLE for a minute, and only then MSG_AUTH. */
 int msg_mongo_fail(const msg_mongo_store *store, const char *what, const bson_error_t *error,
                    const bson_t *reply, msg_err *err);
 /** Tells whether a command or a transaction has failed for its contents or its user. Such a

@@ -71,7 +71,9 @@ static void diagnose(const mongoc_uri_t *uri, msg_err *err) {
     msg_err_native(err, err->rc, err->domain, err->native, "open: %s is %s%s%s, not of '%s'%s: %s",
                    host->host_and_port, set[0] ? "of replica set '" : "no member of a replica set",
                    msg_show(set).s, set[0] ? "'" : "", msg_show(wanted).s,
-                   set[0] ? ": correct replicaSet" : ": leave replicaSet out", before);
+                   set[0] ? ": correct replicaSet"
+                          : ": start it with --replSet, or leave replicaSet out",
+                   before);
     err->retry = true;
     return;
   }
@@ -99,7 +101,9 @@ static enum msg_mongo_server_kind kind_of(const bson_t *hello) {
     return MSG_MONGO_POPPYDB;
   if (role && strcmp(role, "isdbgrid") == 0)
     return MSG_MONGO_SHARDED;
-  return text_of(hello, "setName") ? MSG_MONGO_REPLICA_SET : MSG_MONGO_STANDALONE;
+  /* A member that is starting, or is not initiated yet, does not know the name of its set. */
+  const bool is_member = text_of(hello, "setName") || number_of(hello, "isreplicaset");
+  return is_member ? MSG_MONGO_REPLICA_SET : MSG_MONGO_STANDALONE;
 }
 
 /* One reply tells both the server's kind and its time. */
@@ -142,4 +146,15 @@ int msg_mongo_server_meet(msg_mongo_store *s, const mongoc_uri_t *uri, msg_err *
   s->sharded = kind == MSG_MONGO_SHARDED;
   s->replicated = s->sharded || kind == MSG_MONGO_REPLICA_SET;
   return MSG_OK;
+}
+
+int msg_mongo_server_check(const msg_mongo_session *s, msg_err *err) {
+  const msg_mongo_store *store = s->store;
+  if (s->read_only || !store->cluster || store->replicated || store->plain)
+    return MSG_OK;
+  return msg_err_set(
+      err, MSG_UNSUPPORTED,
+      "the server is a standalone mongod, which has no transactions: " MSG_MONGO_REPLICA_SET_STEPS
+      ", and then restart this program (MongoDB at %s)",
+      store->hosts);
 }

@@ -108,7 +108,6 @@ typedef struct msg_mongo_store {
   /* immutable after open */
   char *hosts; /* "host:port,host:port": the place, for texts */
   char *db;
-  char *unknown_options; /* The connection options that libmongoc ignores; "" if none. */
   mongoc_uri_t *uri;
   char *pool_key; /* The key holds the password and must never be shown. */
   /* msg_mongo_connect sets the next five fields once, and `cluster` last. */

@@ -51,6 +51,9 @@ static void note_reply(bool is_progress) {
 /* The server reports its own timeouts in successful replies, and an abort follows a failure. */
 static void on_succeeded(const mongoc_apm_command_succeeded_t *event) {
   const bson_t *reply = mongoc_apm_command_succeeded_get_reply(event);
+  _Atomic int64_t *login_grace_until_ms = mongoc_apm_command_succeeded_get_context(event);
+  if (login_grace_until_ms)
+    *login_grace_until_ms = MSG_NEVER;
   overloads += msg_mongo_is_overload(0, reply);
   note_reply(!bson_has_field(reply, "writeErrors") && !bson_has_field(reply, "writeConcernError") &&
              strcmp(mongoc_apm_command_succeeded_get_command_name(event), "abortTransaction") != 0);

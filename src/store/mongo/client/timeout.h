@@ -28,7 +28,8 @@ typedef struct msg_mongo_timeout {
   struct msg_mongo_timeout *outer; /* The thread enforced this timeout before. */
 } msg_mongo_timeout;
 
-/** Adds the callbacks by which a pool reports its commands. */
+/** Adds the callbacks by which a pool reports its commands. Their context is NULL, or points to the
+ *  login_grace_until_ms of cluster.h. */
 void msg_mongo_timeout_callbacks(mongoc_apm_callbacks_t *callbacks);
 /** Enforces the reply deadline for the commands of this thread, until the same thread calls
  *  msg_mongo_timeout_end. Without this, each reply has the pool's socket timeout. A later call

@@ -11,7 +11,6 @@ enum msg_mongo_warning_kind {
   MSG_MONGO_WARN_LAYOUT,  /* Another node uses a different layout. */
   MSG_MONGO_WARN_POLLING, /* There is no change stream. */
   MSG_MONGO_WARN_ADVICE,  /* The chosen layout needs care. */
-  MSG_MONGO_WARN_OPTIONS, /* The connection string has unknown options. */
   MSG_MONGO_WARN_HISTORY, /* The server has refused a run or its indexes. */
   MSG_MONGO_WARN_SETS,    /* The server has refused a decision about a set. */
   MSG_MONGO_WARN_EVENTS,  /* The server has refused the job of a subscription. */

@@ -1,16 +1,17 @@
-/* uri.h - facts about a connection string that libmongoc does not report. Each function takes a
- * string that libmongoc has accepted, and returns a text for msg_free, or NULL without memory. */
+/* uri.h - facts about a connection string that libmongoc does not report. */
 #ifndef MSG_MONGO_FORMAT_URI_H
 #define MSG_MONGO_FORMAT_URI_H
 
+#include "base/err.h"
 #include "store/mongo/format/driver.h"
 
 /** Strings with equal keys can share connections: they differ at most in a database that plays no
- *  part in authentication. The key contains the password. */
+ *  part in authentication. libmongoc must have accepted the string. The key contains the password,
+ *  and is for msg_free. It is NULL without memory. */
 char *msg_mongo_uri_pool_key(const char *text, const mongoc_uri_t *uri);
 
-/** The names of the options that libmongoc ignores, separated by commas; "" if there are none.
- *  A name that may be the rest of an unescaped password is replaced by its position. */
-char *msg_mongo_uri_unknown_options(const char *text);
+/** Fails with MSG_INVALID if libmongoc would ignore an option, unless that does no harm. The text
+ *  need not be a valid connection string. The error shows nothing that may be part of a password. */
+int msg_mongo_uri_check_options(const char *text, msg_err *err);
 
 #endif
