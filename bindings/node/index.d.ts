@@ -356,7 +356,7 @@ export function schedule(
 /** Removes a schedule and returns whether it existed. It is part of the open transaction. */
 export function unschedule(db: Connection, name: string): boolean;
 
-/** Takes or renews a lock. Resolves to its fencing number, or null if another node holds it. */
+/** Takes or renews a lock. Resolves to its fencing number, or null if another connection holds it. */
 export function lock(
   db: Connection,
   name: string,
@@ -364,7 +364,7 @@ export function lock(
   waitMs?: Duration,
 ): Promise<number | null>;
 
-/** Frees a lock and returns whether this node still held it. */
+/** Frees a lock and returns whether this connection still held it. */
 export function unlock(db: Connection, name: string): boolean;
 
 /** What a task uses of a Standard Schema, such as those of zod, Valibot and ArkType. */

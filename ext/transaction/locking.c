@@ -48,13 +48,17 @@ int64_t msg_locking_unlocked_fence(const msg_connection *c, const msg_opened *o,
   return 0;
 }
 
+static msg_lock_request request_of(const msg_connection *c, const msg_opened *o, const char *name) {
+  return (msg_lock_request){name, c->serial, msg_locking_unlocked_fence(c, o, name)};
+}
+
 static bool needs_journal(msg_connection *c, const msg_opened *o) {
   return o->channel && msg_connection_in_transaction(c, o);
 }
 
 int msg_locking_acquire(msg_connection *c, msg_opened *o, msg_call *call, const char *name,
                         int64_t lease_ms, int64_t wait_ms, int64_t *fence, msg_err *err) {
-  const msg_lock_request request = {name, msg_locking_unlocked_fence(c, o, name)};
+  const msg_lock_request request = request_of(c, o, name);
   msg_lock_tenure tenure;
   int rc = msg_named_lock_acquire(o->node, call, &request, lease_ms, wait_ms, &tenure, err);
   if (rc != MSG_OK)
@@ -70,9 +74,9 @@ int msg_locking_acquire(msg_connection *c, msg_opened *o, msg_call *call, const 
 
 int msg_locking_release(msg_connection *c, msg_opened *o, const msg_call *call, const char *name,
                         int64_t fence, bool *released, msg_err *err) {
+  const msg_lock_request request = request_of(c, o, name);
   if (!needs_journal(c, o))
-    return msg_named_lock_release(o->node, call, name, fence, released, err);
-  const msg_lock_request request = {name, msg_locking_unlocked_fence(c, o, name)};
+    return msg_named_lock_release(o->node, call, &request, fence, released, err);
   msg_lock_tenure tenure;
   int rc = msg_named_lock_find(o->node, call, &request, fence, &tenure, err);
   *released = rc == MSG_OK;

@@ -11,7 +11,7 @@
 /** Takes or renews a lock, as msg_named_lock_acquire does. */
 int msg_locking_acquire(msg_connection *c, msg_opened *o, msg_call *call, const char *name,
                         int64_t lease_ms, int64_t wait_ms, int64_t *fence, msg_err *err);
-/** Frees the lock if it has this fencing number, whoever holds it. With 0 it must be the node's. */
+/** Frees the lock if it has this fencing number, whoever holds it. With 0 it must be ours. */
 int msg_locking_release(msg_connection *c, msg_opened *o, const msg_call *call, const char *name,
                         int64_t fence, bool *released, msg_err *err);
 /** Returns the fencing number under which the open transaction has unlocked the name, or 0. */

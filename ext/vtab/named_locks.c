@@ -48,9 +48,10 @@ static int remove_row(msg_table *table, const msg_value *row, msg_err *err) {
   int rc = msg_table_call(table, NULL, MSG_CALL_WRITE, &o, &call, err);
   if (rc != MSG_OK)
     return rc;
+  const msg_lock_request request = {.name = row[NAME].p};
   /* A commit could not report a failure, so a DELETE outside BEGIN does not wait for its own. */
   if (sqlite3_get_autocommit(msg_connection_db(table->c)))
-    return msg_named_lock_release(o->node, &call, row[NAME].p, row[FENCE].i, &released, err);
+    return msg_named_lock_release(o->node, &call, &request, row[FENCE].i, &released, err);
   return msg_locking_release(table->c, o, &call, row[NAME].p, row[FENCE].i, &released, err);
 }
 

@@ -14,7 +14,7 @@
 enum { POLL_MS = 50, LOCAL_POLL_MS = 500, NUMBERS = 4 };
 
 int msg_named_lock_decode(const msg_named_record *record, msg_named_lock *out, msg_err *err) {
-  int64_t *numbers[NUMBERS] = {&out->fence, &out->since_ms, &out->until_ms, &out->process};
+  int64_t *numbers[NUMBERS] = {&out->fence, &out->since_ms, &out->until_ms, &out->holder};
   out->owner = record->body;
   for (size_t i = 0; i < NUMBERS; i++) {
     char *end = NULL;
@@ -28,9 +28,10 @@ int msg_named_lock_decode(const msg_named_record *record, msg_named_lock *out, m
   return MSG_OK;
 }
 
-static int64_t this_process(void) {
+static int64_t holder_of(const msg_lock_request *request) {
   uint64_t host = msg_hash_text(MSG_HASH_INIT, msg_process_host());
-  return (int64_t)(msg_hash_text(host, msg_process_self()) >> 2U);
+  uint64_t process = msg_hash_text(host, msg_process_self());
+  return (int64_t)(msg_hash_bytes(process, &request->connection, sizeof request->connection) >> 2U);
 }
 
 typedef struct change {
@@ -49,7 +50,8 @@ typedef struct change {
 static void decide(change *c, const char *body) {
   const bool has_lapsed = c->lock.until_ms <= c->now_ms;
   const bool is_unlocked = !has_lapsed && c->lock.fence == c->request.unlocked_fence;
-  const bool ours = c->lock.process == this_process() && strcmp(c->lock.owner, c->node->id) == 0;
+  const bool ours =
+      c->lock.holder == holder_of(&c->request) && strcmp(c->lock.owner, c->node->id) == 0;
   const bool is_free = (has_lapsed && !c->restored) || is_unlocked;
   c->allowed = is_free ? c->lease_ms > 0 : c->fence ? c->fence == c->lock.fence : ours;
   c->tenure = (msg_lock_tenure){.fence = c->lock.fence + is_free, .is_new = is_free};
@@ -82,7 +84,8 @@ static int compare_and_set(msg_session *session, void *arg, msg_err *err) {
     const int64_t until_ms = c->lease_ms ? c->now_ms + c->lease_ms : 0;
     char body[MSG_NAMED_LOCK_BODY_SIZE];
     snprintf(body, sizeof body, "%lld %lld %lld %lld %s", (long long)c->tenure.fence,
-             (long long)since_ms, (long long)until_ms, (long long)this_process(), c->node->id);
+             (long long)since_ms, (long long)until_ms, (long long)holder_of(&c->request),
+             c->node->id);
     msg_named_record record = {MSG_NAMED_LOCK_KIND, c->request.name,
                                c->restored ? c->restored : body, c->version};
     rc = MSG_STORE(c, session, records.put, &record, err);
@@ -131,9 +134,9 @@ int msg_named_lock_acquire(msg_node *node, msg_call *call, const msg_lock_reques
   return rc;
 }
 
-int msg_named_lock_release(msg_node *node, const msg_call *call, const char *name, int64_t fence,
-                           bool *released, msg_err *err) {
-  change c = {.node = node, .request.name = name, .fence = fence};
+int msg_named_lock_release(msg_node *node, const msg_call *call, const msg_lock_request *request,
+                           int64_t fence, bool *released, msg_err *err) {
+  change c = {.node = node, .request = *request, .fence = fence};
   int rc = msg_session_run(call->session, compare_and_set, &c, err);
   if (rc == MSG_OK)
     *released = c.allowed;

@@ -25,6 +25,19 @@ class NamedLocks(support.Case):
         for arguments, text in [("'', 1", "name"), ("'l', 0", "lease"), ("'l', NULL", "lease"), ("'l', 1, -1", "wait")]:
             self.assertFails(text, a.one, f"SELECT msg_lock({arguments})")
 
+    def test_connections_of_one_node_exclude_each_other(self):
+        holder, other = self.db("web"), self.db("web")
+        self.assertEqual([holder.one(LOCK), other.one(LOCK), other.one(UNLOCK), holder.one(LOCK)], [1, None, 0, 1])
+        for db, unlocked, end in [(other, 0, "COMMIT"), (holder, 1, "ROLLBACK")]:
+            db.rows("BEGIN")
+            self.assertEqual(db.one(UNLOCK), unlocked)
+            db.rows(end)
+            self.assertEqual([other.one(LOCK), holder.one(LOCK)], [None, 1])
+        holder.rows("BEGIN")
+        self.assertEqual([holder.one(WAIT), holder.one(UNLOCK)], [1, 1])
+        holder.rows("COMMIT")
+        self.assertEqual([other.one(LOCK), holder.one(LOCK)], [2, None])
+
     def test_a_wait_ends_by_expiry_interrupt_or_unlock(self):
         killed, a, b = self.worker(), self.db(), self.db()
         self.assertEqual(killed.one("SELECT msg_lock('l', 300)"), 1)

@@ -28,7 +28,7 @@ def unschedule(db: PlainHost, name: str) -> bool:
 
 
 def lock(db: PlainHost, name: str, lease_ms: Duration, wait_ms: Duration = 0) -> int | None:
-    """Take or renew a lock. Return its fencing number, or None if another node holds it."""
+    """Take or renew a lock. Return its fencing number, or None if another connection holds it."""
     durations = milliseconds("lease_ms", lease_ms), milliseconds("wait_ms", wait_ms)
     with lent(db) as db:
         rows = query(db, "SELECT msg_lock(?, ?, ?)", name, *durations)
@@ -36,6 +36,6 @@ def lock(db: PlainHost, name: str, lease_ms: Duration, wait_ms: Duration = 0) ->
 
 
 def unlock(db: PlainHost, name: str) -> bool:
-    """Free a lock and return whether this node still held it."""
+    """Free a lock and return whether this connection still held it."""
     with lent(db) as db:
         return bool(query(db, "SELECT msg_unlock(?)", name)[0][0])
