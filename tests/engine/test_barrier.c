@@ -58,13 +58,19 @@ static int read_body(msg_outbox_table *table, msg_outbox_row *row, msg_err *err)
   return MSG_OK;
 }
 
+static int sync_file(const msg_outbox_file *file, msg_err *err) {
+  (void)file, (void)err;
+  return MSG_OK;
+}
+
 static const msg_outbox_ops OUTBOX_OPS = {.file = describe_file,
                                           .is_attached = is_attached,
                                           .identify = identify,
                                           .open = open_table,
                                           .close = close_table,
                                           .scan = scan_table,
-                                          .read_body = read_body};
+                                          .read_body = read_body,
+                                          .sync = sync_file};
 
 /* --- the store ----------------------------------------------------------------------------- */
 
@@ -247,7 +253,8 @@ static void load(void) {
 static void adopt_rows(void) {
   load();
   for (msg_channel_file *f = channel->files; f; f = f->next)
-    f->last_serial = msg_backlog_committed(msg_relay_backlog(f->relay), &f->added, &f->discarded);
+    f->last_serial =
+        msg_backlog_committed(msg_relay_backlog(f->relay), &f->added, &f->discarded, false);
 }
 
 static size_t undelivered(void) {

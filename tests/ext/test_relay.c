@@ -371,6 +371,119 @@ static void an_exclusively_locked_file_has_its_outbox(void **state) {
   host_close(db);
 }
 
+/* --- syncing the file ---------------------------------------------------------------------- */
+
+/* This VFS wraps the default one. It tells the relay's journals by the flag that they are opened
+ * with, and notes how many messages the store had when one of them was last synced. */
+static sqlite3_vfs *default_vfs, counting_vfs;
+static atomic_int relay_syncs, delivered_at_sync;
+static atomic_bool sync_fails;
+
+static int count_sync(sqlite3_file *file, int flags) {
+  (void)file, (void)flags;
+  if (sync_fails)
+    return SQLITE_IOERR_FSYNC;
+  msg_mutex_lock(mtx);
+  delivered_at_sync = (int)remote.n;
+  msg_mutex_unlock(mtx);
+  relay_syncs++;
+  return SQLITE_OK;
+}
+
+static int open_counted(sqlite3_vfs *vfs, const char *name, sqlite3_file *file, int flags,
+                        int *out_flags) {
+  (void)vfs;
+  int code = default_vfs->xOpen(default_vfs, name, file, flags, out_flags);
+  if (code == SQLITE_OK && (flags & SQLITE_OPEN_SUPER_JOURNAL)) {
+    sqlite3_io_methods *methods = (void *)((char *)file + default_vfs->szOsFile);
+    *methods = *file->pMethods;
+    methods->xSync = count_sync;
+    file->pMethods = methods;
+  }
+  return code;
+}
+
+static const char *counted(const char *file) {
+  static char uri[300];
+  snprintf(uri, sizeof uri, "file:%s?vfs=counting", file);
+  return uri;
+}
+
+static int setup_counting(void **state) {
+  setup(state);
+  path = counted(path);
+  relay_syncs = 0;
+  if (default_vfs)
+    return 0;
+  default_vfs = sqlite3_vfs_find(NULL);
+  counting_vfs = *default_vfs;
+  counting_vfs.zName = "counting";
+  counting_vfs.szOsFile += (int)sizeof(sqlite3_io_methods);
+  counting_vfs.xOpen = open_counted;
+  return sqlite3_vfs_register(&counting_vfs, 0);
+}
+
+static void the_relay_syncs_what_a_commit_has_not(void **state) {
+  static const struct {
+    const char *pragmas;
+    int syncs;
+  } CASES[] = {
+      {"journal_mode = wal; PRAGMA synchronous = normal", 1},
+      {"journal_mode = wal; PRAGMA synchronous = off", 1},
+      {"journal_mode = wal; PRAGMA synchronous = full", 0},
+      {"journal_mode = wal; PRAGMA synchronous = extra", 0},
+      {"locking_mode = exclusive; PRAGMA journal_mode = wal; PRAGMA synchronous = normal", 1},
+      {"journal_mode = truncate; PRAGMA synchronous = normal", 1},
+      {"journal_mode = delete; PRAGMA synchronous = normal", 0},
+  };
+  for (size_t i = 0; i < sizeof CASES / sizeof *CASES; i++) {
+    setup_counting(state);
+    sqlite3 *db = open_node(0, "");
+    host_run(db, "PRAGMA %s", CASES[i].pragmas);
+    send_with_row(db, 1);
+    send_with_row(db, 2);
+    assert_string_equal(delivered(), "1 2");
+    assert_int_equal(relay_syncs, 2 * CASES[i].syncs);
+    assert_true(relay_syncs == 0 || delivered_at_sync == 1);
+    host_close(db);
+  }
+}
+
+static void an_attached_file_is_synced_by_its_own_setting(void **state) {
+  (void)state;
+  path = host_path();
+  sqlite3 *db = open_node(0, "");
+  host_run(db, "ATTACH '%s' AS other", counted(host_path()));
+  host_run(db, "PRAGMA main.synchronous = full; PRAGMA other.journal_mode = wal;"
+               "PRAGMA other.synchronous = normal; CREATE TABLE other.orders(x);"
+               "INSERT INTO orders VALUES (msg_send('t', 1))");
+  assert_string_equal(delivered(), "1");
+  assert_int_equal(relay_syncs, 1);
+  host_close(db);
+}
+
+static void rows_wait_for_a_sync_that_succeeds_in_any_process(void **state) {
+  (void)state;
+  sync_fails = true;
+  sqlite3 *db = open_node(0, OFFLINE), *other = open_node(1, OFFLINE);
+  host_run(db, "PRAGMA journal_mode = wal; PRAGMA synchronous = normal");
+  host_run(other, "PRAGMA synchronous = full");
+  send_with_row(db, 1);
+  send_with_row(db, 2);
+  host_run(db, "SELECT msg_close()");
+  UNTIL(host_int(other, "SELECT count(*) FROM msg_pending WHERE state <> 'refused'"
+                        " AND last_error LIKE '%%cannot be synced%%'") > 0);
+  assert_int_equal(applies, 0);
+  sync_fails = false;
+  assert_int_equal(host_int(other, "SELECT msg_flush()"), 0);
+  assert_string_equal(delivered(), "1 2");
+  assert_true(relay_syncs > 0);
+  host_close(other);
+  host_close(db);
+}
+
+/* --- refusals and discards ----------------------------------------------------------------- */
+
 static void a_refused_batch_is_kept_and_blocks_nothing(void **state) {
   (void)state;
   away = refuses_poison = true;
@@ -478,6 +591,9 @@ int main(void) {
       cmocka_unit_test_setup(threads_and_competing_relays_keep_commit_order, setup),
       cmocka_unit_test_setup(an_idle_node_delivers_what_another_left, setup),
       cmocka_unit_test_setup(an_exclusively_locked_file_has_its_outbox, setup),
+      cmocka_unit_test(the_relay_syncs_what_a_commit_has_not),
+      cmocka_unit_test_setup(an_attached_file_is_synced_by_its_own_setting, setup_counting),
+      cmocka_unit_test_setup(rows_wait_for_a_sync_that_succeeds_in_any_process, setup_counting),
       cmocka_unit_test_setup(a_refused_batch_is_kept_and_blocks_nothing, setup),
       cmocka_unit_test_setup(a_discard_reaches_the_relay_of_another_process, setup),
       cmocka_unit_test_setup(a_read_only_node_delivers_nothing, setup),

@@ -260,14 +260,35 @@ static void drop_locked(msg_backlog *b, const msg_row_keys *sorted, bool listed,
   msg_cond_broadcast(b->changed);
 }
 
-uint64_t msg_backlog_committed(msg_backlog *b, msg_entries *added, const msg_row_keys *discarded) {
+uint64_t msg_backlog_committed(msg_backlog *b, msg_entries *added, const msg_row_keys *discarded,
+                               bool is_synced) {
   msg_mutex_lock(b->mtx);
+  const uint64_t before = b->last_serial;
   if (discarded->n > 0)
-    drop_locked(b, discarded, true, b->last_serial);
+    drop_locked(b, discarded, true, before);
   append_locked(b, added);
   uint64_t serial = b->last_serial;
+  /* The commit has also synced all earlier ones. If another thread has loaded its rows first, the
+   * newest entry may belong to a later commit. */
+  if (is_synced && serial > before)
+    b->synced_serial = serial;
   msg_mutex_unlock(b->mtx);
   return serial;
+}
+
+int msg_backlog_sync(msg_backlog *b, uint64_t serial, msg_err *err) {
+  msg_mutex_lock(b->mtx);
+  const bool is_synced = serial <= b->synced_serial;
+  const uint64_t newest = b->last_serial;
+  msg_mutex_unlock(b->mtx);
+  if (is_synced)
+    return MSG_OK;
+  const int rc = b->ops->sync(&b->file, err);
+  msg_mutex_lock(b->mtx);
+  if (rc == MSG_OK && newest > b->synced_serial)
+    b->synced_serial = newest;
+  msg_mutex_unlock(b->mtx);
+  return rc;
 }
 
 void msg_backlog_delivered_locked(msg_backlog *b, const msg_receipt *receipt, int64_t last) {

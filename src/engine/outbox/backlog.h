@@ -55,6 +55,7 @@ typedef struct msg_backlog {
   uint64_t last_serial;
   uint64_t member_serial;  /* This is the serial of the last entry that adds to a set. */
   uint64_t complex_serial; /* This is the serial of the last entry that is not plain (record.h). */
+  uint64_t synced_serial;  /* The rows of the entries up to this serial are on the disk. */
   int64_t last_batch;
   int64_t last_created_ms;
   int64_t set_back_ms; /* the sum of the steps by which the clock went back from row to row */
@@ -78,8 +79,13 @@ void msg_backlog_clear(msg_backlog *b);
 /** Numbers a new batch. The caller holds the file's write lock, so numbers follow commit order. */
 int64_t msg_backlog_next_batch(msg_backlog *b);
 /** Takes over the entries of a transaction that has committed, and drops those it discarded,
- *  whose keys must be sorted. Returns the serial of the backlog's newest entry. */
-uint64_t msg_backlog_committed(msg_backlog *b, msg_entries *added, const msg_row_keys *discarded);
+ *  whose keys must be sorted. `is_synced` says that the commit has synced the file.
+ *  Returns the serial of the backlog's newest entry. */
+uint64_t msg_backlog_committed(msg_backlog *b, msg_entries *added, const msg_row_keys *discarded,
+                               bool is_synced);
+/** Makes sure that a power cut cannot undo the commits of the entries up to `serial`.
+ *  Errors: those of msg_outbox_ops.sync. */
+int msg_backlog_sync(msg_backlog *b, uint64_t serial, msg_err *err);
 /** Adds the table's rows that are not known yet. The table must show no uncommitted row. */
 int msg_backlog_load(msg_backlog *b, msg_outbox_table *table, msg_err *err);
 /** Deletes up to `most` delivered rows from the table. */

@@ -40,6 +40,7 @@ typedef struct msg_channel_file {
   bool has_table;       /* The channel has committed to the outbox table, so that exists. */
   int64_t first_batch;  /* 0 if nothing was recorded */
   bool awaited;         /* the commit waits for their delivery */
+  bool commit_syncs;    /* The host's commit syncs the file, so the relay need not. */
   msg_entries added;
   msg_row_keys discarded;
 } msg_channel_file;
@@ -90,9 +91,13 @@ int msg_channel_attach(msg_channel *channel, const msg_outbox_file *file, msg_ch
                        msg_err *err);
 /** Catches up with every file of the host. Returns MSG_NOTFOUND if none has an outbox table. */
 int msg_channel_refresh(msg_channel *channel, enum msg_refresh what, msg_err *err);
-/** Loads the rows of other processes for a frequent call that must not overtake their edits. It
- *  skips the files for 20 ms afterwards, because reading them costs as much as a round trip. Such
- *  an edit is still concurrent with the call: its COMMIT waits longer for the delivery. */
+/** Loads the outbox rows that other processes have committed, so that the caller can wait for the
+ *  edits among them. It does nothing within 20 ms of its last load, because frequent calls such as
+ *  acknowledgements use it, and reading the files costs as much as a round trip to the server.
+ *
+ *  A call can therefore miss an undelivered edit that is less than 20 ms old. That is harmless: the
+ *  COMMIT of an edit waits longer than that for its delivery, so it has not returned yet, and
+ *  nobody can rely on the edit coming before the call. */
 int msg_channel_load_edits(msg_channel *channel, msg_err *err);
 /** Tells whether the host or the channel holds the write lock of one of the host's files. */
 bool msg_channel_holds_write_lock(const void *channel);

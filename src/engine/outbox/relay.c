@@ -225,6 +225,10 @@ static int deliver(msg_relay *r, msg_session *session, delivery *d, bool left, m
   if (r->backlog.file.read_only)
     return msg_err_set(err, MSG_READONLY,
                        "relay: this node is read-only: open the file with one that may write");
+  /* After a power cut, the store must not have the writes of a commit that the file has lost. */
+  const int synced = msg_backlog_sync(&r->backlog, d->last_serial, err);
+  if (synced != MSG_OK)
+    return synced;
   if (d->error.rc == MSG_OK)
     d->error.rc = apply(r, session, d, d->n, &d->error);
   if (d->error.rc == MSG_OK) {
@@ -256,7 +260,7 @@ static int deliver(msg_relay *r, msg_session *session, delivery *d, bool left, m
 
 /* This process's nodes must see the broadcasts and edits at once, whichever relay has delivered
  * them. */
-static void announce_broadcasts(const msg_relay *r, const delivery *d) {
+static void notify_local_nodes(const msg_relay *r, const delivery *d) {
   if (d->n > 0 && d->records->is_edit)
     msg_deliver_doubt(r->store);
   for (size_t i = 0; i < d->n; i++) {
@@ -299,7 +303,7 @@ static int deliver_next(msg_relay *r, msg_session *session, msg_err *err) {
 
   rc = rc == MSG_OK ? deliver(r, session, &d, left, err) : msg_err_nomem(err);
   if (rc == MSG_OK)
-    announce_broadcasts(r, &d);
+    notify_local_nodes(r, &d);
   msg_holds_clear(&d.holds);
   for (size_t i = 0; i < d.n; i++)
     msg_record_clear(&d.records[i]);

@@ -190,8 +190,10 @@ static int record(const msg_commit_plan *p, msg_err *err) {
   /* A claim after the commit must not get a job that it has removed. */
   p->file->awaited =
       !p->is_in_outage && (!p->offline || !p->channel->settings.offline || p->edits > 0);
+  int rc = b->ops->commit_syncs(p->table, &p->file->commit_syncs, err);
   /* Deleting delivered rows here saves them a transaction of their own. */
-  int rc = msg_backlog_clean(b, p->table, p->count + MSG_BATCH_RECORDS, err);
+  if (rc == MSG_OK)
+    rc = msg_backlog_clean(b, p->table, p->count + MSG_BATCH_RECORDS, err);
   /* Steps go first, because a retry needs them, and then settles, whose leases are running. Each
    * kind gets batches of its own, so that a refused send cannot hold back an ack and make its
    * finished job run again. Edits precede the sends, which may use the keys and ids that they
@@ -350,8 +352,8 @@ void msg_txn_commit(msg_txn *txn) {
   for (const msg_channel *c = txn->channels; txn->recorded && c; c = c->next) {
     for (msg_channel_file *f = c->files; f; f = f->next) {
       bool adds = f->added.first != NULL, waits = adds && f->awaited;
-      uint64_t serial =
-          msg_backlog_committed(msg_relay_backlog(f->relay), &f->added, &f->discarded);
+      uint64_t serial = msg_backlog_committed(msg_relay_backlog(f->relay), &f->added, &f->discarded,
+                                              f->commit_syncs);
       if (adds) {
         f->last_serial = serial;
         f->has_table = true;

@@ -51,3 +51,10 @@ int msg_local_schema_changed(sqlite3 *host, const char *schema, bool *out) {
   *out = code != SQLITE_ERROR;
   return *out ? code : SQLITE_OK;
 }
+
+int msg_local_schema_syncs(sqlite3 *host, const char *schema, bool *out) {
+  answer level;
+  int code = ask(host, schema, "synchronous", &level);
+  *out = strcmp(level.text, "2") == 0 || strcmp(level.text, "3") == 0;
+  return code;
+}

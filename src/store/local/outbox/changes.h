@@ -1,4 +1,4 @@
-/* changes.h - tells a file that the host's transaction has changed from one that it only locks. */
+/* changes.h - asks the host what its transaction has changed in a file, and how it commits. */
 #ifndef MSG_LOCAL_OUTBOX_CHANGES_H
 #define MSG_LOCAL_OUTBOX_CHANGES_H
 
@@ -8,5 +8,9 @@
  *  that forbids pragmas, the schema counts as changed. Returns an SQLite result code. After a
  *  failure SQLite may have rolled the transaction back. */
 int msg_local_schema_changed(sqlite3 *host, const char *schema, bool *out);
+
+/** Tells whether the schema has synchronous = FULL or higher. The answer is false where SQLite
+ *  cannot be asked. The result is as above. */
+int msg_local_schema_syncs(sqlite3 *host, const char *schema, bool *out);
 
 #endif

@@ -10,6 +10,7 @@
 #include "store/local/db/connect.h"
 #include "store/local/db/local.h"
 #include "store/local/outbox/changes.h"
+#include "store/local/outbox/sync.h"
 
 #define TABLE "@.msg_store_outbox"
 #define ROWS  "SELECT seq, writer, batch, created_at FROM " TABLE " WHERE destination = ?1"
@@ -395,6 +396,11 @@ static int reset_changes(msg_outbox_table *t, msg_err *err) {
   return run(t, LOCK, err);
 }
 
+static int commit_syncs(msg_outbox_table *t, bool *out, msg_err *err) {
+  int code = msg_local_schema_syncs(t->db, t->schema, out);
+  return code == SQLITE_OK ? MSG_OK : fail(t, code, err);
+}
+
 const msg_outbox_ops msg_local_outbox_ops = {
     .file = describe_file,
     .written_file = written_file,
@@ -409,4 +415,6 @@ const msg_outbox_ops msg_local_outbox_ops = {
     .remove = remove_row,
     .changed_rows = changed_rows,
     .reset_changes = reset_changes,
+    .commit_syncs = commit_syncs,
+    .sync = msg_local_outbox_sync,
 };
