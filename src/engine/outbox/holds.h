@@ -1,9 +1,10 @@
 /* holds.h - which holds (store/hold.h) the relay writes and removes.
  *
  * A batch with members has a hold from the moment that an earlier part of its transaction reaches
- * the store, or that the store refuses it. The hold ends when the batch is stored or its members
- * are discarded. The relay derives holds from the rows of the members. Only a discard, which
- * leaves no such row, records the removal as a row of its own. */
+ * the store, or that the store refuses it. If that part has edits, the hold precedes it. The hold
+ * ends when the batch is stored or its members are discarded. The relay derives holds from the rows
+ * of the members. Only a discard, which leaves no such row, records the removal as a row of its
+ * own. */
 #ifndef MSG_ENGINE_OUTBOX_HOLDS_H
 #define MSG_ENGINE_OUTBOX_HOLDS_H
 

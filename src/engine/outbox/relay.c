@@ -156,8 +156,10 @@ static void gather_locked(const msg_relay *r, const msg_entry *entry, delivery *
                   topics.n == MSG_BATCH_TOPICS || row->created_ms - ahead_ms >= keys_until_ms ||
                   d->batches >= msg_retry_most_parts(&r->retry);
       bool mixes = d->writers > 1 || msg_oid_cmp(&row->writer, &receipt->writer) != 0;
-      /* The store makes a unit's edits first, and each of its messages can have only one. */
+      /* The store makes a unit's edits first, and each of its messages can have only one. The holds
+       * that precede the edits must all belong to their transaction, or some might never end. */
       if (single || msg_record_is_edit(row->body, row->size) ||
+          (d->records->is_edit && row->created_ms != d->first.created_ms) ||
           (full && !joins_sends(d, &last->row, row)) ||
           (mixes && !(may_mix && is_plain_transaction(entry))) || !(receipt = receipt_for(d, row)))
         return;
@@ -186,15 +188,16 @@ static void gather_locked(const msg_relay *r, const msg_entry *entry, delivery *
   }
 }
 
-/* Applies the first `n` records together with the receipts. */
-static int apply(msg_relay *r, msg_session *session, const delivery *d, size_t n, msg_err *err) {
-  msg_unit_builder builder = {.unit.receipt = d->receipts};
+/* Applies the holds and the first `n` records together with a list of receipts. */
+static int apply(msg_relay *r, msg_session *session, const delivery *d, const msg_receipt *receipts,
+                 size_t n, msg_err *err) {
+  msg_unit_builder builder = {.unit.receipt = receipts};
   msg_actor actor = {.node = "", .process = msg_process_self(), .settings = &r->settings};
   int rc = msg_holds_add_changes(&d->holds, &builder, err);
   for (size_t i = 0; rc == MSG_OK && i < n; i++)
     rc = msg_unit_builder_add(&builder, &d->records[i], err);
   if (rc == MSG_OK)
-    rc = msg_retry_apply(&r->retry, session, &actor, &builder.unit, d->batches, err);
+    rc = msg_retry_apply(&r->retry, session, &actor, &builder.unit, n > 0 ? d->batches : 1, err);
   if (rc == MSG_TOOBIG && builder.unit.is_divisible)
     rc = MSG_LOCKED; /* This counts as no failure, and the next round takes fewer batches. */
   if (rc == MSG_OK && d->holds.last_serial > r->held_serial)
@@ -229,8 +232,13 @@ static int deliver(msg_relay *r, msg_session *session, delivery *d, bool left, m
   const int synced = msg_backlog_sync(&r->backlog, d->last_serial, err);
   if (synced != MSG_OK)
     return synced;
+  /* An edit could finish a set, and the store makes it before the other writes of its unit. The
+   * holds therefore go first. Their receipt covers no batch, and only stops a late relay. */
+  const msg_receipt empty = {receipt->writer, receipt->first, .last = receipt->first - 1};
+  if (d->error.rc == MSG_OK && d->records->is_edit && d->holds.n > 0)
+    d->error.rc = apply(r, session, d, &empty, 0, &d->error);
   if (d->error.rc == MSG_OK)
-    d->error.rc = apply(r, session, d, d->n, &d->error);
+    d->error.rc = apply(r, session, d, receipt, d->n, &d->error);
   if (d->error.rc == MSG_OK) {
     for (size_t i = 0; i < d->writers; i++)
       d->outcomes[i] = (msg_receipt_state){.delivered = d->receipts[i].last};
@@ -255,7 +263,7 @@ static int deliver(msg_relay *r, msg_session *session, delivery *d, bool left, m
   /* The store records the refusal, or another process would take the batch for delivered. */
   *outcome = (msg_receipt_state){.refused = true, .error = d->error};
   receipt->refusal = d->error.text;
-  return receipt->retry ? MSG_OK : apply(r, session, d, 0, err);
+  return receipt->retry ? MSG_OK : apply(r, session, d, receipt, 0, err);
 }
 
 /* This process's nodes must see the broadcasts and edits at once, whichever relay has delivered

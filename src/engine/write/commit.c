@@ -163,15 +163,10 @@ static int add_row(const msg_commit_plan *p, batch *open, const msg_record *reco
   return MSG_OK;
 }
 
-/* The relay writes the holds of a transaction's members with the receipt of its first batch. That
- * must precede the edits, which could finish a set, so a row that changes nothing goes first. */
 static int add_edit_rows(const msg_commit_plan *p, batch *open, msg_err *err) {
-  const msg_record nothing = {.change = {.kind = MSG_HOLD_KIND, .name = "none"}};
   msg_write **edits;
   size_t n;
   int rc = msg_channel_order_edits(p->channel, &edits, &n, err);
-  if (rc == MSG_OK && n > 0 && p->adds_members)
-    rc = add_row(p, open, &nothing, msg_record_encode(&nothing, NULL), err);
   for (size_t i = 0; rc == MSG_OK && i < n; i++) {
     /* A refused update must not hold back a removal, whose key a later send may need. */
     if (i == 0 || edits[i]->record.edit.removes != edits[i - 1]->record.edit.removes)

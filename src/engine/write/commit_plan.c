@@ -17,7 +17,6 @@ static void add_write(msg_commit_plan *p, const msg_write *w) {
   p->sends |= sends;
   p->follows_own_rows |= sends && msg_route_follows_own_rows(m);
   p->keys |= sends && m->key;
-  p->adds_members |= sends && m->part_of;
   p->given_ids |= m->id_given;
   p->settles |= r->settles;
   p->edits += r->is_edit;

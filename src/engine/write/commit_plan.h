@@ -11,7 +11,7 @@ typedef struct msg_commit_plan {
   bool ordered;         /* A write must not overtake the outbox. */
   bool follows_own_rows, given_ids, keys, settles;
   size_t edits;
-  bool sends, adds_members, removes, checks_edits;
+  bool sends, removes, checks_edits;
   /* The transaction does nothing but this edit. That is atomic by itself, and only the server can
    * tell whether it meets another client's. */
   const msg_record *lone_edit;

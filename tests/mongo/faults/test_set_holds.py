@@ -103,6 +103,15 @@ class Interruptions(Holds):
         self.db()
         self.assert_late_member_counts()
 
+    def test_a_kill_after_the_removal_of_the_last_member(self):
+        self.other.rows(MEMBER)
+        self.other.rows(WAITER)
+        self.kill_in_commit(self.worker(), "DELETE FROM msg_jobs WHERE topic = 'm'", LATE_MEMBER)
+        self.assert_held()
+        self.repaired = True
+        self.db()
+        self.assert_late_member_counts()
+
     def test_an_offline_discard_ends_the_hold_after_its_process_has_gone(self):
         self.kill_in_commit(self.worker(), WAITER, FULL_BATCH, LATE_MEMBER)
         operator = self.worker(None, OFFLINE)
