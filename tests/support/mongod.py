@@ -8,7 +8,7 @@
   mongod.py fixture-stop FILE
   mongod.py available FILE TEST...       without URI in FILE: 77, and the tests that did not run;
                                          FILE none: there is no adapter
-CLUSTER: --nodes N (1), --standalone, --data FOLDER (else in memory, where there is room)
+CLUSTER: --nodes N (1), --data FOLDER (else in memory, where there is room)
 
 The server is that of $MSG_TEST_MONGODB_URI, else a new one of the mongod that mongod_fetch finds.
 Clusters need the build's host_admin (MSG_BUILD). As module: Cluster, Admin and what tests need.
@@ -173,7 +173,6 @@ def main():
     parser = argparse.ArgumentParser(usage=__doc__)
     parser.add_argument("verb")
     parser.add_argument("--nodes", type=int, default=1)
-    parser.add_argument("--standalone", action="store_true")
     parser.add_argument("--sharded", action="store_true")
     parser.add_argument("--port", type=int)
     parser.add_argument("--data")
@@ -184,7 +183,7 @@ def main():
     a = parser.parse_args(words[:end])
     try:
         if a.verb in ("run", "serve"):
-            cluster = ShardedCluster() if a.sharded else Cluster(a.nodes, a.standalone, a.port, data=a.data)
+            cluster = ShardedCluster() if a.sharded else Cluster(a.nodes, port=a.port, data=a.data)
             return run(cluster, words[end + 1:]) if a.verb == "run" else serve(cluster, a.database)
         if a.verb == "fetch":
             return print(binary())

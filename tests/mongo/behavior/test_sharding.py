@@ -464,6 +464,14 @@ class Routers(Case):
         commands, _, summary = idle_rates(proxy, db)
         self.assertLessEqual(commands, 25, summary)
 
+    def test_a_claim_without_the_count_of_writes_sends_25_commands_a_second(self):
+        proxy = Between(cluster.router.name)
+        proxy.refuse(lambda command: b"$collStats" in command.body, {"code": 13, "errmsg": "not authorized"})
+        db = self.open("app", self.enterContext(proxy))
+        db.claim("mail", wait_ms=3000)
+        commands, _, summary = idle_rates(proxy, db)
+        self.assertLessEqual(commands, 25, summary)
+
     def test_a_worker_that_dies_with_its_mongos_blocks_no_topic(self):
         roles = [{"role": "readWrite", "db": self.database}, {"role": "clusterMonitor", "db": "admin"}]
         cluster.add_user("monitor", roles)

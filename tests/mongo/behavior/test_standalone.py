@@ -1,6 +1,8 @@
 """A standalone mongod can be read, but a node that may write refuses it."""
 
 import json
+import os
+from unittest import mock
 
 from harness import OwnServer, main, support, until
 
@@ -14,9 +16,10 @@ class Standalone(OwnServer):
 
     def test_a_writable_node_is_refused_with_the_remedy(self):
         reader = self.db(None, {"read_only": True})  # The writers find its store connected.
+        target = support.target_of(self.path)
         for settings in {}, {"outbox": False}, {"queue": "other"}:
             for text in "msg: UNSUPPORTED", "mongod --replSet rs0", "rs.initiate()":
-                self.assertFails(text, reader.one, "SELECT msg_open(?, ?)", support.target_of(self.path), json.dumps(settings))
+                self.assertFails(text, reader.one, "SELECT msg_open(?, ?)", target, json.dumps(settings))
         self.assertEqual(self.admin.collections(self.database), [])
 
     def test_a_read_only_node_reads_and_is_told_the_remedy(self):
@@ -24,6 +27,11 @@ class Standalone(OwnServer):
         reader = self.db(None, {"read_only": True})
         self.assertEqual(reader.rows("SELECT topic, value FROM msg_jobs"), [("mail", "welcome")])
         self.assertIn("--replSet", reader.one("SELECT advice FROM msg_doctor WHERE item = 'topology'"))
+
+
+@support.fresh_database
+class Conversion(OwnServer):
+    how = {"standalone": True}
 
     def test_an_offline_node_keeps_its_jobs_until_the_server_is_a_replica_set(self):
         db = self.db(None, OFFLINE)
@@ -47,11 +55,13 @@ class Standalone(OwnServer):
         node.kill()
         self.cluster.set_name = "rs0"
         node.start()
+        # A member that does not know its set yet must not be taken for a standalone server.
+        with mock.patch.dict(os.environ, MSG_TEST_MONGODB_URI=f"mongodb://{node.name}/?directConnection=true"):
+            restarted = self.worker(None, {**OFFLINE, "write_timeout_ms": 500})
+        self.assertNotIn(REFUSAL, until(lambda: restarted.one("SELECT last_error FROM msg_pending")))
         self.cluster.initiate()
-        self.cluster.primary()
-        db = self.db(None, OFFLINE)
-        self.assertEqual(db.one("SELECT msg_flush(30000)"), 0)
-        self.assertEqual(db.column("SELECT value FROM msg_jobs ORDER BY value"), [1, 2])
+        self.assertEqual(restarted.one("SELECT msg_flush(30000)"), 0)
+        self.assertEqual(restarted.rows("SELECT value FROM msg_jobs ORDER BY value"), [[1], [2]])
 
 
 if __name__ == "__main__":

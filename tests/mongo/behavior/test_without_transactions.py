@@ -5,7 +5,6 @@ import sqlite3
 
 from endings import check_endings, keep_history
 from harness import Background, JavaNode, WithoutTransactions, date, main, support, until
-from idle import idle_rates
 
 
 class PoppyDb(WithoutTransactions):
@@ -24,15 +23,6 @@ class PoppyDb(WithoutTransactions):
         b.start("SELECT value FROM msg_claim('t', 1, 30000, 15000)")
         a.enqueue("t", "work")
         self.assertEqual(b.result(), [["work"]])
-
-    def test_a_claim_that_polls_sends_25_commands_a_second(self):
-        """A node on a sharded cluster polls in the same way. Without the count of writes, it polls for jobs."""
-        proxy = self.link()
-        proxy.refuse(lambda command: b"$collStats" in command.body, {"code": 13, "errmsg": "not authorized"})
-        db = self.db()
-        db.claim("mail", wait_ms=500)
-        commands, _, summary = idle_rates(proxy, db)
-        self.assertLessEqual(commands, 25, summary)
 
     def test_an_ack_is_undone_if_the_send_behind_it_fails(self):
         n = self.db("a")
@@ -133,7 +123,7 @@ class PoppyDb(WithoutTransactions):
             before = failures()
             self.fail_point("alwaysOn", failCommands=[command], errorCode=13)
             self.admin.update(self.database, "msg_delayed", {}, {"$set": {"sq.until": date(1)}})
-            until(lambda: failures() > before)
+            until(lambda before=before: failures() > before)
             self.assertEqual(len(self.find(collection="msg_delayed")), 1)
             self.fail_point("off")
             until(lambda: not n.claim("other") and not self.find(collection="msg_delayed"))

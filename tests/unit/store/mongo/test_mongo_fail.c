@@ -38,7 +38,8 @@ static void a_failed_login_is_an_outage_for_a_minute_after_one_has_worked(void *
   assert_true(err.retry);
   assert_in_range(cluster.login_grace_until_ms - MINUTE_MS, before_ms, msg_clock_mono_ms());
 
-  const int64_t until_ms = cluster.login_grace_until_ms -= 1000;
+  cluster.login_grace_until_ms -= 1000;
+  const int64_t until_ms = cluster.login_grace_until_ms;
   assert_int_equal(msg_mongo_fail(&store, "claim", &login, NULL, &err), MSG_UNAVAILABLE);
   assert_int_equal(cluster.login_grace_until_ms, until_ms);
 
