@@ -36,6 +36,11 @@ int msg_connection_new(sqlite3 *db, msg_connection **out, msg_err *err) {
   c->db = db;
   c->refs = 1;
   c->generation = c->first_generation = msg_fork_generation();
+  int rc = msg_connection_list_files(c, err);
+  if (rc != MSG_OK) {
+    msg_free(c);
+    return rc;
+  }
   msg_global_lock();
   c->serial = ++last_serial;
   c->next = connections;
@@ -147,6 +152,7 @@ void msg_opened_free(msg_opened *o) {
 
 static void connection_free(msg_connection *c) {
   unlist(c);
+  msg_connection_unlist_files(c);
   if (msg_connection_forked(c))
     return; /* threads, locks and files behind it are the parent's */
   msg_undo_clear(c);

@@ -2,6 +2,7 @@
 #ifndef MSG_EXT_STATE_H
 #define MSG_EXT_STATE_H
 
+#include "base/open_files.h"
 #include "engine/outbox/channel.h"
 #include "ext/connection/connection.h"
 #include "ext/connection/nested.h"
@@ -19,7 +20,12 @@ struct msg_connection {
   struct msg_connection *next; /* guarded by the global lock */
   msg_waker waker;             /* guarded by the global lock */
   /* the rest: the thread inside the connection */
-  int generation; /* msg_fork_generation() of the process that it belongs to */
+  int generation;      /* msg_fork_generation() of the process that it belongs to */
+  struct {             /* These belong to fork.c. */
+    msg_open_file *at; /* There is one entry for each schema. */
+    int n;
+    uint64_t attached; /* This is a hash of the paths of the attached files. */
+  } files;
   int refs;
   int depth;               /* verbs running inside one another */
   int up;                  /* connected tables of ours, eponymous ones included */
@@ -62,8 +68,11 @@ msg_connection *msg_connection_try_enter(int64_t serial, bool *is_busy);
 bool msg_connection_wake(int64_t serial);
 /** Tells whether the connection still belongs to the parent of this process. */
 bool msg_connection_forked(const msg_connection *c);
-/** Lets a child take the connection over if its databases and messages are all in memory.
- *  Errors: MSG_FORKED. */
+/** Brings the connection's entries in base/open_files.h up to date. Errors: MSG_NOMEM. */
+int msg_connection_list_files(msg_connection *c, msg_err *err);
+void msg_connection_unlist_files(msg_connection *c);
+/** Lets a child take the connection over if its databases and messages are all in memory. Refuses
+ *  the child's own connection if it lacks its locks on a file. Errors: MSG_FORKED, MSG_NOMEM. */
 int msg_connection_check_fork(msg_connection *c, msg_err *err);
 /** In a child, removes the nodes that keep it from taking the connection over. It frees nothing. */
 void msg_connection_abandon_inherited(msg_connection *c);

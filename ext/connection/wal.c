@@ -1,6 +1,9 @@
 #include "ext/connection/wal.h"
 
+#include "base/wal_locks.h"
+
 enum { REGION_BYTES = 32768, FORMAT = 3007000, FRAME_HEADER_BYTES = 24 };
+enum { VERSIONS_OFFSET = 18, WAL_VERSION = 2 }; /* See https://sqlite.org/fileformat.html. */
 
 /* See "The WAL-Index Header" in https://sqlite.org/walformat.html. */
 typedef struct header {
@@ -23,6 +26,35 @@ bool msg_wal_read_index(sqlite3 *db, const char *schema, msg_wal_index *out) {
   out->last_commit = h->change;
   out->needed_bytes = h->copied_frames < frames ? frames * (page_bytes + FRAME_HEADER_BYTES) : 0;
   return true;
+}
+
+bool msg_wal_is_enabled(sqlite3 *db, const char *schema) {
+  sqlite3_file *file = NULL;
+  unsigned char versions[2];
+  sqlite3_file_control(db, schema, SQLITE_FCNTL_FILE_POINTER, (void *)&file);
+  return file && file->pMethods &&
+         file->pMethods->xRead(file, versions, sizeof versions, VERSIONS_OFFSET) == SQLITE_OK &&
+         versions[0] == WAL_VERSION && versions[1] == WAL_VERSION;
+}
+
+/* Writing a rollback journal takes a stronger lock, and so does the exclusive locking mode. */
+bool msg_wal_is_shared(sqlite3 *db, const char *schema) {
+  sqlite3_file *journal = NULL;
+  int lock = SQLITE_LOCK_NONE;
+  sqlite3_file_control(db, schema, SQLITE_FCNTL_JOURNAL_POINTER, (void *)&journal);
+  if (journal && journal->pMethods)
+    sqlite3_file_control(db, schema, SQLITE_FCNTL_LOCKSTATE, &lock);
+  return lock == SQLITE_LOCK_SHARED;
+}
+
+int msg_wal_check_written(msg_connection *c, msg_err *err) {
+  sqlite3 *db = msg_connection_db(c);
+  const char *schema;
+  int rc = MSG_OK;
+  for (int i = 0; rc == MSG_OK && (schema = msg_connection_schema(c, i)) != NULL; i++)
+    if (sqlite3_txn_state(db, schema) == SQLITE_TXN_WRITE && msg_wal_is_shared(db, schema))
+      rc = msg_wal_locks_check_if_changed(sqlite3_db_filename(db, schema), err);
+  return rc;
 }
 
 int64_t msg_wal_file_bytes(sqlite3 *db, const char *schema) {

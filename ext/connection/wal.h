@@ -13,6 +13,12 @@ typedef struct msg_wal_index {
 /** Read the WAL index without a lock, or return false. The file must be in WAL mode and in normal
  *  locking mode, because the call could otherwise create a -shm file. */
 bool msg_wal_read_index(sqlite3 *db, const char *schema, msg_wal_index *out);
+/** Tells whether the header of the database file says that it is in WAL mode. */
+bool msg_wal_is_enabled(sqlite3 *db, const char *schema);
+/** Tells without a system call whether the connection has a WAL open in normal locking mode. */
+bool msg_wal_is_shared(sqlite3 *db, const char *schema);
+/** Applies base/wal_locks.h to the files that the open transaction writes. Errors: MSG_MISUSE. */
+int msg_wal_check_written(msg_connection *c, msg_err *err);
 /** Return the size of the WAL or rollback journal that the connection has open, or 0. */
 int64_t msg_wal_file_bytes(sqlite3 *db, const char *schema);
 

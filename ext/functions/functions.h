@@ -99,9 +99,9 @@ int msg_run_serve(msg_invocation *in, msg_err *err);
 int msg_run_yield_ms(msg_invocation *in, msg_err *err);
 /* check_locks.c */
 int msg_run_check_locks(msg_invocation *in, msg_err *err);
-/** Fails with MSG_MISUSE if a second copy of SQLite has one of the connection's files open.
- *  Sets `warning` if such a file was deleted while in use. */
-int msg_check_locks(msg_connection *c, msg_err *warning, msg_err *err);
+/** Fails with MSG_MISUSE if a second copy of SQLite has one of the connection's files open, or
+ *  if its -shm file was deleted while in use. */
+int msg_check_locks(msg_connection *c, msg_err *err);
 /* check_layout.c */
 int msg_run_check_layout(msg_invocation *in, msg_err *err);
 /** Writes what the node knows of live nodes with another layout, or "". It uses no network. */

@@ -273,12 +273,9 @@ static int work(msg_invocation *in, struct loop *l, bool answers, msg_err *err) 
                        "%s commits its own transactions: COMMIT first, finish other statements, "
                        "and call it in a SELECT that reads no table",
                        in->name);
-  msg_err warning = MSG_ERR_INIT;
-  int rc = msg_check_locks(in->c, &warning, err);
+  int rc = msg_check_locks(in->c, err);
   if (rc != MSG_OK)
     return rc;
-  if (warning.rc != MSG_OK)
-    sqlite3_log(SQLITE_WARNING, "msg: %s", warning.text);
   /* Only the loop writes or needs a server, because it outlasts a locked file and an outage. */
   rc = msg_connection_node(in->c, NULL, &w->o, err);
   if (rc == MSG_OK && !w->o->channel)

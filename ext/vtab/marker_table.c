@@ -2,6 +2,7 @@
  * which has no rows, and msg_owner, which nobody reads. */
 #include "base/mem.h"
 #include "ext/connection/state.h"
+#include "ext/connection/wal.h"
 #include "ext/vtab/empty_scan.h"
 #include "ext/vtab/tables.h"
 
@@ -85,12 +86,14 @@ static int marker_begin(sqlite3_vtab *vtab) {
 
 /* The last step before SQLite's own commit, which may still fail. */
 static int marker_sync(sqlite3_vtab *vtab) {
-  msg_txn *txn = &((marker_table *)vtab)->c->txn;
+  msg_connection *c = ((marker_table *)vtab)->c;
   int code = msg_table_sync(vtab);
   if (code != SQLITE_OK)
     return code;
   msg_err err = MSG_ERR_INIT;
-  err.rc = txn->prepare_rc = msg_txn_prepare(txn, &err);
+  err.rc = c->txn.prepare_rc = msg_txn_prepare(&c->txn, &err);
+  if (err.rc == MSG_OK && c->txn.channels) /* The local store checks its own writes. */
+    err.rc = msg_wal_check_written(c, &err);
   return err.rc == MSG_OK ? SQLITE_OK : msg_vtab_error(vtab, &err);
 }
 

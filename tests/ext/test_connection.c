@@ -2,6 +2,7 @@
 #include "support/cmocka_compat.h"
 
 #include <stdatomic.h>
+#include <stdio.h>
 #include <string.h>
 #include <sys/wait.h>
 #include <unistd.h>
@@ -281,6 +282,21 @@ static void another_schema_change_is_survived(void **state) {
   assert_false(host_exists(path, "-wal"));
 }
 
+static void nothing_commits_once_the_wal_index_is_deleted(void **state) {
+  (void)state;
+  const char *path = host_path();
+  sqlite3 *db = host_open(path);
+  host_run(db, "PRAGMA journal_mode = wal; SELECT msg_enqueue('work', 1), msg_enqueue('work', 2);"
+               "SELECT * FROM msg_claim('work')");
+  if (host_exists("/proc/self/fd", "")) { /* Only Linux lists the descriptors of a process. */
+    assert_int_equal(remove(sqlite3_snprintf(512, (char[512]){0}, "%s-shm", path)), 0);
+    host_fails(db, SQLITE_ERROR, "was deleted", "SELECT msg_enqueue('work', 3)");
+    host_fails(db, SQLITE_ERROR, "was deleted", "SELECT * FROM msg_claim('work')");
+  }
+  assert_int_equal(host_int(db, "SELECT count(*) FROM msg_jobs WHERE state = 'ready'"), 1);
+  host_close(db);
+}
+
 /* --- forks --------------------------------------------------------------------------------- */
 
 static void a_child_gets_the_error(void **state) {
@@ -311,6 +327,27 @@ static void a_child_gets_the_error(void **state) {
   assert_int_equal(status, 0);
   use(db);
   host_close(db);
+}
+
+static void a_child_is_refused_beside_an_inherited_connection(void **state) {
+  not_on_windows("It tests fork.");
+  (void)state;
+  const char *path = host_path();
+  sqlite3 *inherited = host_open(path);
+  host_run(inherited, "PRAGMA journal_mode = wal; SELECT msg_enqueue('work', 1)");
+  child_await_idle_threads();
+  pid_t pid = fork();
+  if (pid == 0) {
+    sqlite3 *db = host_open(path);
+    sqlite3_close(inherited);
+    int bad = !strstr(host_text(db, "SELECT msg_enqueue('work', 2)"), "msg: FORKED: ");
+    sqlite3_close(db);
+    _exit(bad + (strcmp(host_text(host_open(path), "SELECT count(*) FROM msg_jobs"), "1") != 0));
+  }
+  int status;
+  waitpid(pid, &status, 0);
+  assert_int_equal(status, 0);
+  host_close(inherited);
 }
 
 static void hold_the_allocator(void *held) {
@@ -362,7 +399,9 @@ int main(void) {
       cmocka_unit_test(the_first_table_form_gives_each_row_once),
       cmocka_unit_test(temp_tables_come_back_after_rollback),
       cmocka_unit_test(another_schema_change_is_survived),
+      cmocka_unit_test(nothing_commits_once_the_wal_index_is_deleted),
       cmocka_unit_test(a_child_gets_the_error),
+      cmocka_unit_test(a_child_is_refused_beside_an_inherited_connection),
       cmocka_unit_test(a_child_can_allocate_although_a_thread_was_allocating),
   };
   return cmocka_run_group_tests(tests, NULL, NULL);

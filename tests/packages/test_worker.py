@@ -639,7 +639,7 @@ class MongoDB(OnBothStores, Queue):
 
 @unittest.skipUnless(sys.platform == "linux", "Only Linux lists the descriptors of a process.")
 class SecondCopy(Queue):
-    def test_a_worker_refuses_a_second_descriptor_of_the_wal_index_and_warns_of_a_deleted_one(self):
+    def test_a_worker_refuses_a_second_descriptor_of_the_wal_index_and_a_deleted_one(self):
         db, index = self.connect(), self.folder / "shop.db-shm"
         with db:
             msg.enqueue(db, self.topic, 1)
@@ -648,6 +648,4 @@ class SecondCopy(Queue):
             self.assertRaisesRegex(sqlite3.OperationalError, "second copy", worker.run)
         self.assertEqual(worker.run(), 1)
         index.unlink()
-        with self.assertLogs("sqlite_msg", "WARNING") as logs:
-            worker.run()
-        self.assertIn("was deleted", logs.output[0])
+        self.assertRaisesRegex(sqlite3.OperationalError, "was deleted", worker.run)

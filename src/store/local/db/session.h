@@ -64,6 +64,7 @@ typedef struct msg_local_session {
   bool rights_deferred;    /* See msg_local_defer_rights. */
   bool owns_transaction;   /* A call further up the stack runs msg_local_prepare_commit. */
   bool signal_due;         /* A write that may end a wait has not been signalled yet (signal.h). */
+  bool locks_unchecked;    /* A write has not passed msg_local_check_locks yet. */
   bool tries_only, try_failed; /* See try_lock_only in store/transaction.h. */
   bool sets_changed;           /* `before_commit` has to run in this transaction. */
   int (*before_commit)(struct msg_local_session *s, bool for_host, msg_err *err);

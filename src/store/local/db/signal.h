@@ -11,8 +11,9 @@
 #define MSG_LOCAL_SLOW_POLL_MS 500
 
 /** Call this after each successful write. It gives a signal that is due if the write has committed,
- *  and otherwise arranges for it to follow the host's commit.
+ *  and otherwise arranges for it to follow the host's commit. It then sets *follows, and the host
+ *  will call msg_local_prepare_commit.
  *  Errors: only one that has rolled the host's transaction back. */
-int msg_local_signal_after_write(msg_local_session *s, msg_err *err);
+int msg_local_signal_after_write(msg_local_session *s, bool *follows, msg_err *err);
 
 #endif

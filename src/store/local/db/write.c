@@ -1,6 +1,7 @@
 /* write.c - reads and writes as the host's transaction allows them, and waiting for locks. */
 #include "base/mem.h"
 #include "base/patience.h"
+#include "store/local/db/connect.h"
 #include "store/local/db/damage.h"
 #include "store/local/db/lifetimes.h"
 #include "store/local/db/session.h"
@@ -251,6 +252,15 @@ int msg_local_will_change_sets(msg_local_session *s, msg_err *err) {
   return s->host->enlist(s->host->arg, err);
 }
 
+/* This runs once for each transaction, as close to its commit as possible. A connection of our own
+ * does it in its commit hook. */
+static int check_locks(msg_local_session *s, msg_err *err) {
+  int rc =
+      s->locks_unchecked && !s->own ? msg_local_check_locks(s->db, s->schema_raw, err) : MSG_OK;
+  s->locks_unchecked = false;
+  return rc;
+}
+
 /* The flag may be left from a transaction that was rolled back. */
 int msg_local_prepare_commit(msg_session *lent, msg_err *err) {
   msg_local_session *s = (msg_local_session *)lent;
@@ -267,7 +277,7 @@ int msg_local_prepare_commit(msg_session *lent, msg_err *err) {
     sqlite3_set_last_insert_rowid(s->db, rowid);
   }
   s->sets_changed = s->sets_changed && rc != MSG_OK;
-  return rc;
+  return rc == MSG_OK ? check_locks(s, err) : rc;
 }
 
 /* In a savepoint, the write lock taken first. */
@@ -306,12 +316,15 @@ static int attempt(msg_local_session *s, bool many, msg_local_work work, void *a
                    msg_err *err) {
   if (s->history.queue)
     msg_local_forget_policies(s);
+  s->locks_unchecked |= work != NULL;
   /* SQLite refuses to change PRAGMA synchronous inside a transaction. */
   int rc = s->own && sqlite3_get_autocommit(s->db) ? msg_local_habits_keep(s, err) : MSG_OK;
   if (rc == MSG_OK && (many || s->tries_only || !s->schema_known))
     return attempt_many(s, work, arg, p, err);
   if (rc == MSG_OK)
     rc = mark(s, err);
+  if (rc == MSG_OK && !msg_local_pinned(s)) /* The statement of `work` commits by itself. */
+    rc = check_locks(s, err);
   return rc == MSG_OK ? work(s, arg, err) : rc;
 }
 
@@ -346,8 +359,11 @@ static int write_with(msg_local_session *s, const char *what, bool many, bool si
   msg_err e;
   int rc = persist(s, many, work, arg, p, &e);
   s->signal_due |= signals && rc == MSG_OK;
+  bool follows_commit = false;
   if (rc == MSG_OK)
-    rc = msg_local_signal_after_write(s, &e);
+    rc = msg_local_signal_after_write(s, &follows_commit, &e);
+  if (rc == MSG_OK && !follows_commit && !s->owns_transaction)
+    rc = check_locks(s, &e);
   sqlite3_set_last_insert_rowid(s->db, rowid);
   if (rc != MSG_OK && err)
     *err = e;
