@@ -47,12 +47,12 @@ bool msg_wal_is_shared(sqlite3 *db, const char *schema) {
   return lock == SQLITE_LOCK_SHARED;
 }
 
-int msg_wal_check_written(msg_connection *c, msg_err *err) {
+int msg_wal_check_locks(msg_connection *c, int state, msg_err *err) {
   sqlite3 *db = msg_connection_db(c);
   const char *schema;
   int rc = MSG_OK;
   for (int i = 0; rc == MSG_OK && (schema = msg_connection_schema(c, i)) != NULL; i++)
-    if (sqlite3_txn_state(db, schema) == SQLITE_TXN_WRITE && msg_wal_is_shared(db, schema))
+    if (sqlite3_txn_state(db, schema) >= state && msg_wal_is_shared(db, schema))
       rc = msg_wal_locks_check_if_changed(sqlite3_db_filename(db, schema), err);
   return rc;
 }

@@ -93,7 +93,7 @@ static int marker_sync(sqlite3_vtab *vtab) {
   msg_err err = MSG_ERR_INIT;
   err.rc = c->txn.prepare_rc = msg_txn_prepare(&c->txn, &err);
   if (err.rc == MSG_OK && c->txn.channels) /* The local store checks its own writes. */
-    err.rc = msg_wal_check_written(c, &err);
+    err.rc = msg_wal_check_locks(c, SQLITE_TXN_WRITE, &err);
   return err.rc == MSG_OK ? SQLITE_OK : msg_vtab_error(vtab, &err);
 }
 

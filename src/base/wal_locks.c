@@ -11,6 +11,7 @@ enum { PATH_SIZE = 4096, SLOTS = 4096 };
 /* A database's slot holds a hash of the -shm file that has passed last. Databases that share a slot
  * only cause more searches. */
 static _Atomic uint64_t passed[SLOTS];
+static atomic_bool has_failed;
 
 int msg_wal_locks_check(const char *path, msg_err *err) {
   msg_descriptors shm = msg_file_count_descriptors(path, "-shm");
@@ -50,5 +51,11 @@ int msg_wal_locks_check_if_changed(const char *path, msg_err *err) {
   int rc = msg_wal_locks_check(path, err);
   if (rc == MSG_OK)
     passed[name % SLOTS] = file;
+  else
+    has_failed = true;
   return rc;
+}
+
+bool msg_wal_locks_have_failed(void) {
+  return has_failed;
 }

@@ -16,5 +16,7 @@
 int msg_wal_locks_check(const char *path, msg_err *err);
 /** Does the same unless the -shm file is the one that has passed last. That costs one stat. */
 int msg_wal_locks_check_if_changed(const char *path, msg_err *err);
+/** Tells whether that function has ever failed in this process. */
+bool msg_wal_locks_have_failed(void);
 
 #endif

@@ -87,7 +87,8 @@ class Leases(support.Case):
 
     def test_a_forked_child_keeps_its_own_lease(self):
         child = "in_child(lambda: (b := connect(), claim(b), exit_without_close()))"
-        self.assertEqual(self.free_after(f"connect().rows('SELECT msg_open()'); {child}; kill()"), 0)
+        program = f"connect().rows('SELECT msg_open()'); {child}; kill()"
+        self.assertEqual(self.free_after(program, "delete"), 0)  # In WAL mode the child would be refused.
 
     def test_a_job_that_was_claimed_in_the_dispatch_buffer_stays_leased(self):
         program = "a = connect(dispatch='concurrent'); claim(a); a.enqueue('t'); claim(a); "

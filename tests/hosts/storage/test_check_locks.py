@@ -123,13 +123,14 @@ class Writes(InWal):
                 self.assertFails("was deleted", lambda: self.commit(db, sql, begin="BEGIN IMMEDIATE"))
         self.assertEqual(db.column("SELECT state FROM msg_jobs ORDER BY state"), ["claimed", "ready"])
 
-    def test_a_running_worker_ends_and_its_job_stays(self):
+    def test_a_running_worker_ends_and_leaves_the_other_jobs_alone(self):
         db = self.in_wal()
-        db.enqueue("t")
+        db.enqueue("t"), db.enqueue("t")
         db.con.create_function("delete_shm", 0, lambda: os.remove(self.path + "-shm"))
-        work = "SELECT msg_work('t', 'INSERT INTO orders VALUES (delete_shm())', json_object('idle_ms', 0))"
+        work = "SELECT msg_work('t', 'INSERT INTO orders VALUES (delete_shm())', json_object('batch', 1, 'idle_ms', 0))"
         self.assertFails("was deleted", db.one, work)
-        self.assertEqual([db.one("SELECT count(*) FROM orders"), db.one(COUNT)], [0, 1])
+        self.assertEqual(db.rows("SELECT * FROM orders"), [])
+        self.assertEqual(db.column("SELECT attempts FROM msg_jobs ORDER BY 1"), [0, 1])
 
     def test_the_first_write_finds_a_second_copy(self):
         db = self.in_wal()
