@@ -11,7 +11,6 @@ Comments right before a block change that:
   <!-- mongodb -->                   runs only where the messages are in MongoDB (mongo/test_sql.py), with SERVERS
                                      standing for the server; `mongodb, ` may also precede the notes below
   <!-- file NAME -->                 is saved under that name instead of being run
-  <!-- needs MSG_TARGET -->          console: its commands get `local` for that variable, unless it is set
   <!-- continues -->                 sql: in the database of the sql block before
   <!-- terminal NAME -->             console: in a terminal of its own, kept between blocks ("1" if not named)
   <!-- terminal NAME, waits -->      the same, but its last statement ends only during the next block of another
@@ -224,8 +223,7 @@ class Page:
                     self.shells.pop(name).close()
                 self.shells[name] = Shell(text, self.directory)
             elif kind == "bash":
-                env = {"MSG_TARGET": "local", **os.environ} if note == "needs MSG_TARGET" else None
-                self.compare(line, text, self.command(line, ["bash", "-c", text], env=env), wanted)
+                self.compare(line, text, self.command(line, ["bash", "-c", text]), wanted)
             else:
                 shell = self.shells[name]
                 shell.send(text)
