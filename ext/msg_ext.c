@@ -27,8 +27,8 @@ SQLITE_EXTENSION_INIT1
 #include "store/local/db/connect.h"
 #include "store/local/db/host.h"
 #include "store/local/db/lock_probe.h"
-#ifdef MSG_HAVE_MONGODB
 #include "store/local/outbox/table.h"
+#ifdef MSG_HAVE_MONGODB
 #include "store/mongo/destination.h"
 #include "store/mongo/open.h"
 #endif
@@ -137,6 +137,20 @@ static int open_local(msg_connection *c, const char *target, const msg_settings 
   return rc == MSG_OK ? msg_intake_open(c, o, target, reopen_for_intake, err) : rc;
 }
 
+/* A program that lacks MSG_TARGET by mistake would start a second queue, which no worker sees. */
+static int check_default_local(msg_connection *c, msg_err *err) {
+  msg_local_memory memory;
+  if (msg_local_destinations_ruled_out(c->db, "main"))
+    return MSG_OK;
+  int rc = msg_local_outbox_recall(c->db, NULL, &memory, err);
+  if (rc != MSG_OK || !memory.is_remote)
+    return rc;
+  return msg_err_set(err, MSG_MISUSE,
+                     "the queue of this file is on MongoDB, but no target is given: set MSG_TARGET "
+                     "to its connection string, or give that as the target. To use a separate "
+                     "queue in the file itself, give the target 'local'");
+}
+
 /* Who opens the file's new holder must not meet the old one. */
 static int check_local(msg_opened *o, msg_err *err) {
   bool gone;
@@ -239,56 +253,106 @@ static void stop_first(void) {
   stop_first_rc = msg_engine_stop_first(NULL);
 }
 
+typedef struct store_key {
+  char s[MSG_MONGO_KEY_MAX + sizeof "#standard#" + MSG_QUEUE_MAX];
+} store_key;
+
+/* A process has one store for each queue and layout, because all nodes of a store get what its
+ * cursor thread reports. */
+static int identify_mongo(const char *target, const msg_settings *settings, store_key *key,
+                          msg_err *err) {
+  int rc = msg_mongo_identify(target, key->s, err);
+  if (rc != MSG_OK)
+    return rc;
+  char *end = key->s + strlen(key->s);
+  sqlite3_snprintf((int)(key->s + sizeof key->s - end), end, "#%s#%s",
+                   msg_settings_layout(settings), msg_settings_queue(settings));
+  msg_once(&stop_first_once, stop_first);
+  return stop_first_rc == MSG_OK ? MSG_OK : msg_err_nomem(err);
+}
+
 /* A host with a connection for each request would wait under the write lock in every request. So
  * the process keeps this store for good, and later connections learn of the outage from it. */
-static void keep_unreachable(const char *target, const char *key, const msg_settings *settings,
+static void keep_unreachable(msg_connection *c, const char *target, const msg_settings *settings,
                              const msg_err *error) {
   msg_store *store;
-  if (msg_mongo_open_unconnected(target, &store, NULL) == MSG_OK &&
-      msg_registry_add(key, store, &store, NULL) == MSG_OK &&
+  store_key key;
+  if (sqlite3_txn_state(c->db, NULL) == SQLITE_TXN_WRITE &&
+      identify_mongo(target, settings, &key, NULL) == MSG_OK &&
+      msg_mongo_open_unconnected(target, &store, NULL) == MSG_OK &&
+      msg_registry_add(key.s, store, &store, NULL) == MSG_OK &&
       msg_health_open(store, settings, NULL) == MSG_OK)
     msg_health_report(store, MSG_HEALTH_DOWN, error);
 }
 
-/* With a reference. One for each queue and layout: all nodes of a store get what its cursor
- * thread tells. */
-static int find_mongo(msg_connection *c, const char *target, const msg_settings *settings,
-                      msg_store **out, msg_err *err) {
-  char key[MSG_MONGO_KEY_MAX + sizeof "#standard#" + MSG_QUEUE_MAX], *end;
-  msg_store *made = NULL;
-  int rc = msg_mongo_identify(target, key, err);
-  if (rc != MSG_OK)
-    return rc;
-  msg_once(&stop_first_once, stop_first);
-  if (stop_first_rc != MSG_OK)
-    return msg_err_nomem(err);
-  end = key + strlen(key);
-  sqlite3_snprintf((int)(key + sizeof key - end), end, "#%s#%s", msg_settings_layout(settings),
-                   msg_settings_queue(settings));
-  *out = msg_registry_find(key);
-  if (*out)
-    return MSG_OK;
-  rc = settings->offline ? msg_mongo_open_unconnected(target, &made, err)
-                         : msg_mongo_open(target, &made, err);
-  if (rc == MSG_UNAVAILABLE && sqlite3_txn_state(msg_connection_db(c), NULL) == SQLITE_TXN_WRITE)
-    keep_unreachable(target, key, settings, err);
-  return rc == MSG_OK ? msg_registry_add(key, made, out, err) : rc;
+static bool is_known_outage(const char *target, const msg_settings *settings) {
+  store_key key;
+  msg_store *store =
+      identify_mongo(target, settings, &key, NULL) == MSG_OK ? msg_registry_find(key.s) : NULL;
+  const bool is_down = store && msg_health_get(store) == MSG_HEALTH_DOWN;
+  if (store)
+    msg_registry_unref(store);
+  return is_down;
 }
 
-static int open_mongo(msg_connection *c, const char *target, const msg_settings *settings,
-                      msg_opened *o, msg_err *err) {
-  const char *queue = msg_settings_queue(settings), *layout;
-  msg_settings detected = *settings; /* This borrows the texts. */
+/* Returns the layout that the file has recorded for the queue, or else the default. A wrong guess
+ * is refused when the node reaches the server. */
+static int guess_layout(msg_connection *c, const msg_store *store, msg_settings *settings,
+                        msg_err *err) {
+  msg_local_memory memory = {0};
+  char *cluster = msg_mongo_destination(store);
+  char *name = cluster ? msg_destination_name(cluster, "", msg_settings_queue(settings)) : NULL;
+  int rc = name ? msg_local_outbox_recall(c->db, name, &memory, err) : msg_err_nomem(err);
+  settings->layout = (char *)msg_mongo_layout_name(memory.layout);
+  msg_free(name);
+  msg_free(cluster);
+  return rc;
+}
+
+/* Gives the settings, which name no layout, a static one. */
+static int choose_layout(msg_connection *c, const char *target, msg_settings *settings,
+                         msg_err *err) {
   msg_store *store;
-  int rc;
-  if (msg_settings_detects_layout(settings)) {
-    if ((rc = msg_settings_check(settings, err)) != MSG_OK ||
-        (rc = msg_mongo_detect_layout(target, settings, &layout, err)) != MSG_OK)
-      return rc;
-    detected.layout = (char *)layout;
-    settings = &detected;
-  }
-  if ((rc = find_mongo(c, target, settings, &store, err)) != MSG_OK)
+  int rc = msg_mongo_open_unconnected(target, &store, err);
+  if (rc != MSG_OK)
+    return rc;
+  const char *layout = msg_mongo_known_layout(store, msg_settings_queue(settings));
+  msg_settings unnamed = *settings;
+  settings->takes_layout = unnamed.takes_layout = true;
+  if (!layout && (rc = guess_layout(c, store, settings, err)) == MSG_OK && !settings->offline &&
+      !is_known_outage(target, settings))
+    rc = msg_mongo_ask_layout(store, &unnamed, &layout, err);
+  if (layout)
+    settings->layout = (char *)layout;
+  store->ops->store_close(store);
+  return rc;
+}
+
+/* Takes a reference to the store. */
+static int find_mongo(msg_connection *c, const char *target, msg_settings *settings,
+                      msg_store **out, msg_err *err) {
+  store_key key;
+  msg_store *made = NULL;
+  int rc = settings->layout ? MSG_OK : choose_layout(c, target, settings, err);
+  if (rc == MSG_OK)
+    rc = identify_mongo(target, settings, &key, err);
+  if (rc == MSG_OK && (*out = msg_registry_find(key.s)) != NULL)
+    return MSG_OK;
+  if (rc == MSG_OK)
+    rc = settings->offline ? msg_mongo_open_unconnected(target, &made, err)
+                           : msg_mongo_open(target, &made, err);
+  if (rc == MSG_UNAVAILABLE)
+    keep_unreachable(c, target, settings, err);
+  return rc == MSG_OK ? msg_registry_add(key.s, made, out, err) : rc;
+}
+
+static int open_mongo(msg_connection *c, const char *target, const msg_settings *given,
+                      msg_opened *o, msg_err *err) {
+  const char *queue = msg_settings_queue(given);
+  msg_settings chosen = *given, *settings = &chosen; /* This borrows the texts. */
+  msg_store *store;
+  int rc = find_mongo(c, target, settings, &store, err);
+  if (rc != MSG_OK)
     return rc;
   /* The queue works in any mode, so a file that cannot be switched does not fail the open. */
   msg_err why = MSG_ERR_INIT;
@@ -297,6 +361,8 @@ static int open_mongo(msg_connection *c, const char *target, const msg_settings 
   rc = msg_node_open(store, settings, &o->node, err);
   if (rc == MSG_OK)
     rc = store->ops->session_open(store, NULL, queue, settings, &o->session, err);
+  if (rc == MSG_OK && !settings->offline)
+    rc = o->session->ops->membership.join(o->session, err);
   char *cluster = msg_mongo_destination(store);
   if (rc == MSG_OK)
     rc = cluster ? msg_connection_open_channel(c, o, &msg_local_outbox_ops, cluster,
@@ -312,7 +378,8 @@ static int open_mongo(msg_connection *c, const char *target, const msg_settings 
 static const msg_adapter ADAPTERS[] = {
     {"local", open_local, check_local, rights_local, allows_aside_local, refusal_local,
      msg_local_participant_missing, bind_aside_local, close_local, msg_local_write_for,
-     msg_local_keep_leases, msg_local_prepare_commit, msg_local_committed, msg_local_defer_rights},
+     msg_local_keep_leases, msg_local_prepare_commit, msg_local_committed, msg_local_defer_rights,
+     check_default_local},
 #ifdef MSG_HAVE_MONGODB
     {.scheme = "mongodb", .open = open_mongo},
     {.scheme = "mongodb+srv", .open = open_mongo},

@@ -33,6 +33,7 @@ DROP TABLE IF EXISTS main.msg_store_dependency;
 DROP TABLE IF EXISTS main.msg_store_depth;
 DROP TABLE IF EXISTS main.msg_store_depth_message;
 DROP TABLE IF EXISTS main.msg_store_depth_sender;
+DROP TABLE IF EXISTS main.msg_store_destination;
 DROP TABLE IF EXISTS main.msg_store_floor;
 DROP TABLE IF EXISTS main.msg_store_holder;
 DROP TABLE IF EXISTS main.msg_store_key;

@@ -89,6 +89,8 @@ typedef struct msg_adapter {
   void (*after_commit)(msg_session *session);
   /** This replaces `rights` for a connection's first send. NULL: that send is like any other. */
   int (*defer_rights)(msg_session *session, msg_err *err);
+  /** This is called before `open` if the user has named no target. May be NULL. */
+  int (*check_default)(msg_connection *c, msg_err *err);
 } msg_adapter;
 
 /* ---- life ---- */

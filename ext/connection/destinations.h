@@ -5,7 +5,7 @@
 #include "engine/outbox/channel.h"
 #include "ext/connection/connection.h"
 
-/** Calls `fn` once for each destination except that of `own`, which may be NULL, and returns its
+/** Calls `fn` once for each destination except those of `own`, which may be NULL, and returns its
  *  first failure. A file that cannot be read ends the listing without an error, so that it
  *  suppresses no other finding or metric. */
 int msg_connection_destinations(msg_connection *c, const msg_channel *own, msg_destination_fn fn,

@@ -7,7 +7,7 @@
 #include "ext/connection/state.h"
 #include "ext/functions/functions.h"
 
-/* A node on MongoDB has only the outbox in the file. Opening it for writing creates it. */
+/* A node on MongoDB has only the outbox and its destination in the file. */
 static int create_outbox(msg_connection *c, const msg_channel *channel, msg_err *err) {
   const msg_outbox_ops *ops = channel->txn->ops;
   const char *schema = channel->settings.outbox_file ? channel->settings.outbox_file : "main";
@@ -20,10 +20,12 @@ static int create_outbox(msg_connection *c, const msg_channel *channel, msg_err 
     msg_outbox_table *table;
     file.host_only = &host_only;
     ops->identify(&file);
-    int rc = ops->open(c->db, &file, channel->destination, MSG_OUTBOX_WRITE,
+    int rc = ops->open(c->db, &file, &channel->address, MSG_OUTBOX_WRITE,
                        channel->settings.busy_timeout_ms, &table, err);
-    if (rc == MSG_OK)
-      ops->close(table);
+    if (rc != MSG_OK)
+      return rc;
+    rc = ops->record(table, err);
+    ops->close(table);
     return rc;
   }
   return msg_err_set(err, MSG_INVALID,
@@ -33,7 +35,7 @@ static int create_outbox(msg_connection *c, const msg_channel *channel, msg_err 
 }
 
 int msg_run_create_tables(msg_invocation *in, msg_err *err) {
-  static const char *const OUTBOX[] = {"msg_store_outbox", NULL};
+  static const char *const OUTBOX[] = {"msg_store_destination", "msg_store_outbox", NULL};
   const char *const *names = OUTBOX;
   msg_opened *o;
   /* msg_in_call would announce the node, which a damaged store does not allow. */

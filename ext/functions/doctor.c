@@ -120,8 +120,8 @@ static int tell_unattended_outbox(void *arg, const msg_destination *destination,
   snprintf(text, sizeof text, "up to %lld entries wait for %s", (long long)destination->rows,
            destination->name);
   return tell(arg, "outbox of another queue", text,
-              "only a node with these hosts, this database, layout and queue delivers them: open "
-              "one on this file, or if the server has moved, update msg_store_outbox.destination");
+              "only a node of that queue and layout delivers them: open one on this file, or to "
+              "send them to another queue, update msg_store_outbox.destination");
 }
 
 static msg_lock_probe stays_locked;

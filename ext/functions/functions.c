@@ -109,8 +109,6 @@ static const msg_function FUNCTIONS[] = {
      "Answers each request with the result of the SQL."},
     {"msg_check_locks", 0, 0, DIRECT, 0, msg_run_check_locks, "msg_check_locks()",
      "Fails if it finds that a second copy of SQLite in this process uses the file."},
-    {"msg_check_layout", 0, 0, DIRECT, 0, msg_run_check_layout, "msg_check_layout()",
-     "Returns a warning if a live node of the queue uses another layout, or NULL."},
     {"msg_connection_state", 0, 0, DIRECT | GIVES_JSON, 0, msg_run_connection_state,
      "msg_connection_state()",
      "Returns as JSON whether the connection has a transaction or statements open."},

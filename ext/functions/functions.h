@@ -102,10 +102,6 @@ int msg_run_check_locks(msg_invocation *in, msg_err *err);
 /** Fails with MSG_MISUSE if a second copy of SQLite has one of the connection's files open, or
  *  if its -shm file was deleted while in use. */
 int msg_check_locks(msg_connection *c, msg_err *err);
-/* check_layout.c */
-int msg_run_check_layout(msg_invocation *in, msg_err *err);
-/** Writes what the node knows of live nodes with another layout, or "". It uses no network. */
-void msg_known_layout_warning(const msg_opened *o, char out[MSG_WARNING_MAX]);
 /* pause_topic.c: verb is true to pause, and false to resume. */
 int msg_run_pause_topic(msg_invocation *in, msg_err *err);
 /* topics.c */

@@ -125,8 +125,9 @@ static int send_call(msg_invocation *in, struct sending *s, msg_list *answers, m
   bool stayed_locked = rc == MSG_BUSY && msg_clock_mono_ms() >= deadline_ms;
   if (rc != MSG_TIMEOUT && !stayed_locked)
     return rc;
-  char warning[MSG_WARNING_MAX];
-  msg_known_layout_warning(s->o, warning);
+  char warning[MSG_WARNING_MAX] = "";
+  if (s->o->channel)
+    s->o->session->ops->membership.layout_warning(s->o->session, warning, sizeof warning);
   if (warning[0])
     return msg_err_set(err, MSG_NO_ANSWER,
                        "the call to '%s' got no answer within %lld ms, but its handler may have "

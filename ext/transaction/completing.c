@@ -53,10 +53,8 @@ int msg_completing_call(msg_connection *c, msg_opened *o, const msg_claim_key *k
        !msg_renewal_find(o->node, &(msg_settle_item){.id = key->id}, 1, &(msg_claim_key){0})))
     return msg_connection_call(c, o, MSG_CALL_WRITE, call, err);
   int rc = msg_connection_call(c, o, MSG_CALL_COMPLETE, call, err);
-  if (rc != MSG_OK || !o->channel)
-    return rc;
-  rc = o->session->ops->membership.check_layout(o->session, msg_node_id(o->node), err);
-  o->announced = rc == MSG_OK && is_named;
+  if (rc == MSG_OK && o->channel)
+    o->announced = is_named;
   return rc;
 }
 

@@ -37,14 +37,19 @@ static void drop(msg_connection *c, msg_opened *o) {
 
 /* --- opening ------------------------------------------------------------------------------- */
 
+/* Returns NULL if neither the caller nor the environment names a target. */
+static const char *named_target(const char *target) {
+  if (!target || !target[0])
+    target = msg_process_env("MSG_TARGET");
+  return target && target[0] ? target : NULL;
+}
+
 /* The target in force, "env:NAME" and the default looked up. Its text is never shown: it may hold
  * a password. */
 static int resolve(const char *target, const char **out, msg_err *err) {
-  if (!target || !target[0]) {
-    target = msg_process_env("MSG_TARGET");
-    if (!target || !target[0])
-      target = "local";
-  }
+  target = named_target(target);
+  if (!target)
+    target = "local";
   if (strncmp(target, "env:", 4) == 0) {
     const char *value = msg_process_env(target + 4);
     if (!value || !value[0] || strncmp(value, "env:", 4) == 0)
@@ -148,12 +153,15 @@ int msg_connection_open(msg_connection *c, const char *target, const msg_setting
   msg_settings effective = *settings; /* borrows the texts */
   if (effective.read_only)
     effective.journal_mode = NULL; /* Switching it would change the file. */
+  const bool is_default = !named_target(target);
   msg_connection_abandon_inherited(c);
   int rc = msg_connection_check_fork(c, err);
   if (rc == MSG_OK)
     rc = resolve(target, &target, err);
   if (rc == MSG_OK)
     rc = find_adapter(target, &adapter, err);
+  if (rc == MSG_OK && is_default && adapter->check_default)
+    rc = adapter->check_default(c, err);
   if (rc != MSG_OK)
     return rc;
   msg_opened *o = msg_zalloc(sizeof *o);

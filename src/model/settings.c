@@ -41,12 +41,14 @@ static const msg_setting_info INFO[] = {
      "need.",
      "full", false},
     {"layout", "",
-     "How the queue is divided into MongoDB collections: standard, multi or dual. All its nodes "
-     "need the same layout. With read_only, auto detects it.",
-     "standard", false},
+     "How the queue is divided into MongoDB collections: standard, multi or dual. If it is null, "
+     "the "
+     "node takes the layout that the queue already has, or standard for a new queue.",
+     "null", false},
     {"implementation_check", "",
-     "What to do if another node on MongoDB uses a different layout: warn, throw or ignore.",
-     "warn", false},
+     "What to do if the queue on MongoDB has a different layout than this node names: throw, warn "
+     "or ignore.",
+     "throw", false},
     {"use_change_stream", "",
      "Whether a MongoDB change stream reports new messages. If it is false, the node polls.",
      "true", false},
@@ -149,9 +151,9 @@ static const msg_setting_info INFO[] = {
 
 static const char *const JOURNAL_MODES[] = {"wal", "delete", "truncate", "persist", NULL};
 static const char *const INDEXES[] = {"full", "lean", NULL};
-static const char *const LAYOUTS[] = {"standard", "multi", "dual", "auto", NULL};
+static const char *const LAYOUTS[] = {"standard", "multi", "dual", NULL};
 static const char *const DISPATCHES[] = {"stored", "concurrent", NULL};
-static const char *const CHECKS[] = {"warn", "throw", "ignore", NULL};
+static const char *const CHECKS[] = {"throw", "warn", "ignore", NULL};
 static const char *const REGISTRY_CHECKS[] = {"ignore", "warn", "throw", NULL};
 
 static const struct rule RULES[COUNT] = {
@@ -272,10 +274,6 @@ const char *msg_settings_layout(const msg_settings *s) {
   return s->layout ? s->layout : LAYOUTS[0];
 }
 
-bool msg_settings_detects_layout(const msg_settings *s) {
-  return strcmp(msg_settings_layout(s), "auto") == 0;
-}
-
 const char *msg_settings_implementation_check(const msg_settings *s) {
   return s->implementation_check ? s->implementation_check : CHECKS[0];
 }
@@ -298,11 +296,6 @@ static int needs_registry(const char *name, const char *word, msg_err *err) {
 }
 
 int msg_settings_check(const msg_settings *s, msg_err *err) {
-  if (msg_settings_detects_layout(s) && !s->read_only)
-    return msg_err_set(err, MSG_INVALID,
-                       "the layout 'auto' is only for reading, because a different result after a "
-                       "restart would strand a writer's outbox: name the layout, or open a "
-                       "node that only reads with the setting read_only");
   if (s->registry_enabled)
     return MSG_OK;
   int rc = needs_registry("registry_check_topics", msg_settings_registry_check_topics(s), err);

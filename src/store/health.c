@@ -135,9 +135,13 @@ int msg_health_check(const msg_session *session, msg_err *err) {
   return msg_health_forbids_wait(session) ? msg_health_require(session->store, err) : MSG_OK;
 }
 
-int msg_health_connect(msg_store *store, const msg_session *session, msg_err *err) {
+int msg_health_connect(msg_store *store, msg_session *session, msg_err *err) {
   int rc = store->health && !store->health->connected ? msg_health_check(session, err) : MSG_OK;
-  return rc == MSG_OK ? connect_store(store, err) : rc;
+  if (rc == MSG_OK)
+    rc = connect_store(store, err);
+  if (rc == MSG_OK && session && msg_store_has(store, MSG_CAP_SERVER))
+    rc = session->ops->membership.join(session, err);
+  return rc;
 }
 
 bool msg_health_is_connected(const msg_store *store) {

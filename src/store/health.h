@@ -35,8 +35,9 @@ int msg_health_require(const msg_store *store, msg_err *err);
 bool msg_health_forbids_wait(const msg_session *session);
 /** Call msg_health_require if that is so. */
 int msg_health_check(const msg_session *session, msg_err *err);
-/** Connect a store that was opened without the network. `session` is the caller's, or NULL. */
-int msg_health_connect(msg_store *store, const msg_session *session, msg_err *err);
+/** Connect a store that was opened without the network, and let the caller's `session` join the
+ *  queue. It may be NULL. */
+int msg_health_connect(msg_store *store, msg_session *session, msg_err *err);
 /** Tell whether that has succeeded. */
 bool msg_health_is_connected(const msg_store *store);
 /** Ask whether the server answers. While it is being probed, this fails without waiting. */

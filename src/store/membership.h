@@ -39,13 +39,14 @@ struct msg_membership_ops {
   /** A request was not answered in time: can answers of somebody who lives not come? MSG_MISUSE:
    *  text names one. Only with MSG_CAP_SERVER. */
   int (*unanswered)(msg_session *, const msg_actor *, const msg_message *request, msg_err *);
-  /** Fails with MSG_MISUSE if presence_put would refuse the node because of another node's layout.
-   *  A session asks only until it has succeeded. Only with MSG_CAP_SERVER. */
-  int (*check_layout)(msg_session *, const char *node, msg_err *);
-  /** Writes the warning about live nodes of another layout with its advice, or "". Without
-   *  `refresh` it uses no network, and gives what the last announcement or heartbeat has found.
-   *  Only with MSG_CAP_SERVER. */
-  int (*layout_warning)(msg_session *, bool refresh, char *out, size_t size, msg_err *);
+  /** Agrees with the queue on its layout, and sets the store's queue_id. This must precede the
+   *  session's first use of messages. It does nothing while the store is not connected, and once it
+   *  has succeeded. Only with MSG_CAP_SERVER.
+   *  Errors: MSG_MISUSE if the queue has another layout; MSG_UNSUPPORTED if the server cannot claim. */
+  int (*join)(msg_session *, msg_err *);
+  /** Writes the warning about live nodes of another layout that the last announcement or heartbeat
+   *  has found, or "". Only with MSG_CAP_SERVER. */
+  void (*layout_warning)(msg_session *, char *out, size_t size);
 };
 
 #endif

@@ -10,6 +10,7 @@
 
 #include "base/err.h"
 #include "base/oid.h"
+#include "store/destination.h"
 
 /* One send or one settled claim. The rows with the same writer and batch are delivered together. */
 typedef struct msg_outbox_row {
@@ -47,6 +48,13 @@ enum msg_outbox_access {
   MSG_OUTBOX_LOCK
 };
 
+/* This is what a file's recorded destinations mean for a node (destination.h). */
+typedef struct msg_outbox_scope {
+  uint64_t aliases;  /* This is a hash of the other destinations whose rows it delivers, or 0. */
+  bool is_undecided; /* Some rows are MSG_ROWS_UNDECIDED. */
+  bool is_recorded;  /* The record of its own destination is up to date. */
+} msg_outbox_scope;
+
 typedef struct msg_outbox_table msg_outbox_table;
 
 /* Receives a borrowed row. MSG_NOTFOUND ends the scan successfully; any other failure is its
@@ -71,12 +79,19 @@ typedef struct msg_outbox_ops {
   /** Notes which file the path names now, and how the host locks it.
    *  `open` refuses another file under that path. */
   void (*identify)(msg_outbox_file *file);
-  /** Opens the rows of one destination. `host` may be NULL. The arguments must outlive the table.
+  /** Opens the rows that belong to a node. `host` may be NULL. The arguments must outlive the table.
    *  Errors: MSG_NOTFOUND without a table; MSG_BUSY after `busy_ms`; MSG_AUTH; MSG_READONLY;
    *  MSG_UNSUPPORTED if only the host may open the file, and none is given. */
-  int (*open)(void *host, const msg_outbox_file *file, const char *destination,
+  int (*open)(void *host, const msg_outbox_file *file, const msg_address *address,
               enum msg_outbox_access access, int64_t busy_ms, msg_outbox_table **out, msg_err *err);
   void (*close)(msg_outbox_table *table);
+  /** The result holds as long as the table is open. */
+  int (*scope)(msg_outbox_table *table, msg_outbox_scope *out, msg_err *err);
+  /** Records the destination in a table that is open for writing, unless that is done or forbidden. */
+  int (*record)(msg_outbox_table *table, msg_err *err);
+  /** Does the same in a commit of its own, and creates no outbox. This gives up if the file is
+   *  locked or the host is using it. It returns whether the destination is recorded now. */
+  bool (*try_record)(void *host, const msg_outbox_file *file, const msg_address *address);
   /** Lists the rows without their bodies. `fn` may read the body of its row, or remove the row. */
   int (*scan)(msg_outbox_table *table, bool newest_first, msg_outbox_row_fn fn, void *arg,
               msg_err *err);

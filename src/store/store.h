@@ -39,7 +39,7 @@ enum {
    * may stay */
   MSG_CAP_WHOLE = 1u << 5,
   /* The store is a server. It has connect, validate, validate_reason, check_subscription,
-   * copy_events, admin.warning, watch_split, and unanswered, check_layout and layout_warning in
+   * copy_events, admin.warning, watch_split, and unanswered, join and layout_warning in
    * membership. */
   MSG_CAP_SERVER = 1u << 6,
   MSG_CAP_SEEN_SOON = 1u << 7,     /* Its sessions have seen_soon and still_unseen. */
@@ -73,10 +73,14 @@ struct msg_store_ops {
   int (*create_tables)(msg_session *lent, const char *const **names, msg_err *);
 };
 
+enum { MSG_NO_QUEUE_ID = -1 }; /* No writer has given the queue an id yet. Real ids are positive. */
+
 /* The first member of an adapter's store object. */
 struct msg_store {
   const struct msg_store_ops *ops;
   msg_health *_Atomic health; /* This is NULL until msg_health_open. The registry frees it. */
+  /* A server's store serves one queue. This is 0 until membership.join has read the queue's id. */
+  _Atomic int64_t queue_id;
   /* The engine sets these two when it reads policies, and never clears them. */
   atomic_bool has_read_policies, has_seen_fair_groups;
 };

@@ -31,10 +31,10 @@ static void identify(msg_outbox_file *file) {
   (void)file;
 }
 
-static int open_table(void *host, const msg_outbox_file *file, const char *destination,
+static int open_table(void *host, const msg_outbox_file *file, const msg_address *address,
                       enum msg_outbox_access access, int64_t busy_ms, msg_outbox_table **out,
                       msg_err *err) {
-  (void)destination, (void)access, (void)busy_ms, (void)err;
+  (void)address, (void)access, (void)busy_ms, (void)err;
   *out = &tables[file->path[0] - '0'];
   return host ? open_result : MSG_UNSUPPORTED;
 }
@@ -63,11 +63,24 @@ static int sync_file(const msg_outbox_file *file, msg_err *err) {
   return MSG_OK;
 }
 
+static int read_scope(msg_outbox_table *table, msg_outbox_scope *out, msg_err *err) {
+  (void)table, (void)err;
+  *out = (msg_outbox_scope){.is_recorded = true};
+  return MSG_OK;
+}
+
+static bool try_record(void *host, const msg_outbox_file *file, const msg_address *address) {
+  (void)host, (void)file, (void)address;
+  return true;
+}
+
 static const msg_outbox_ops OUTBOX_OPS = {.file = describe_file,
                                           .is_attached = is_attached,
                                           .identify = identify,
                                           .open = open_table,
                                           .close = close_table,
+                                          .scope = read_scope,
+                                          .try_record = try_record,
                                           .scan = scan_table,
                                           .read_body = read_body,
                                           .sync = sync_file};

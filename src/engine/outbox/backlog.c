@@ -155,16 +155,16 @@ static void return_writer(const msg_backlog *b) {
 }
 
 int msg_backlog_init(msg_backlog *b, const msg_outbox_ops *ops, const msg_outbox_file *file,
-                     const char *destination, msg_err *err) {
+                     const msg_address *address, msg_err *err) {
   b->ops = ops;
   b->file = *file;
   b->file.host_only = &b->host_only;
   b->file.path = msg_strdup(file->path);
   b->file.vfs = msg_strdup(file->vfs);
-  b->destination = msg_strdup(destination);
+  b->address = (msg_address){msg_strdup(address->name), address->queue_id};
   b->mtx = msg_mutex_new();
   b->changed = msg_cond_new();
-  if (!b->file.path || !b->file.vfs || !b->destination || !b->mtx || !b->changed)
+  if (!b->file.path || !b->file.vfs || !b->address.name || !b->mtx || !b->changed)
     return msg_err_nomem(err);
   msg_writer writer = take_writer();
   b->writer = writer.id;
@@ -189,7 +189,7 @@ void msg_backlog_clear(msg_backlog *b) {
   msg_entries_clear(&b->refused);
   msg_cond_free(b->changed);
   msg_mutex_free(b->mtx);
-  msg_free(b->destination);
+  msg_free((char *)b->address.name);
   msg_free((char *)b->file.vfs);
   msg_free((char *)b->file.path);
 }
@@ -207,6 +207,16 @@ int64_t msg_backlog_next_batch(msg_backlog *b) {
   return batch;
 }
 
+static void count_entry_locked(msg_backlog *b, const msg_entry *entry) {
+  char set[MSG_KEY_MAX + 1];
+  if (entry->serial > b->member_serial && msg_record_part_of(entry->body, entry->row.size, set))
+    b->member_serial = entry->serial;
+  if (entry->serial > b->complex_serial && !msg_record_is_plain(entry->body, entry->row.size))
+    b->complex_serial = entry->serial;
+  b->count++;
+  b->bytes += entry->row.size;
+}
+
 /* Another thread may have loaded the same rows from the file meanwhile. */
 static void append_locked(msg_backlog *b, msg_entries *list) {
   const msg_entry *first_new = NULL;
@@ -221,13 +231,7 @@ static void append_locked(msg_backlog *b, msg_entries *list) {
     b->last_created_ms = entry->row.created_ms;
     entry->set_back_ms = b->set_back_ms;
     entry->serial = ++b->last_serial;
-    char set[MSG_KEY_MAX + 1];
-    if (msg_record_part_of(entry->body, entry->row.size, set))
-      b->member_serial = entry->serial;
-    if (!msg_record_is_plain(entry->body, entry->row.size))
-      b->complex_serial = entry->serial;
-    b->count++;
-    b->bytes += entry->row.size;
+    count_entry_locked(b, entry);
     msg_entries_push(&b->waiting, entry);
     first_new = first_new ? first_new : entry;
   }
@@ -235,6 +239,33 @@ static void append_locked(msg_backlog *b, msg_entries *list) {
     find_writer_locked(b, &entry->row.writer)->loaded = entry->row.batch;
   if (first_new)
     msg_cond_broadcast(b->changed);
+}
+
+/* The rows of a destination that has only now become an alias can be older than waiting entries.
+ * Each goes before the first later entry and shares its serial, so that serials never decrease. */
+static void merge_locked(msg_backlog *b, msg_entries *list) {
+  msg_entry **link = &b->waiting.first;
+  while (list->first) {
+    msg_entry *entry = pop(list);
+    if (state_locked(b, &entry->row) != UNKNOWN) {
+      msg_free(entry);
+      continue;
+    }
+    while (*link && (*link)->row.seq < entry->row.seq)
+      link = &(*link)->next;
+    const msg_entry *later = *link, *next = list->first;
+    entry->serial = later ? later->serial : ++b->last_serial;
+    entry->set_back_ms = later ? later->set_back_ms : b->set_back_ms;
+    if (!next || next->row.batch != entry->row.batch ||
+        msg_oid_cmp(&next->row.writer, &entry->row.writer) != 0)
+      find_writer_locked(b, &entry->row.writer)->loaded = entry->row.batch;
+    count_entry_locked(b, entry);
+    if (!later)
+      b->waiting.last = entry;
+    entry->next = *link;
+    *link = entry;
+    msg_cond_broadcast(b->changed);
+  }
 }
 
 static void free_entry_locked(msg_backlog *b, msg_entry *entry) {
@@ -341,7 +372,9 @@ typedef struct scan {
   msg_backlog *backlog;
   msg_outbox_table *table;
   msg_err *err;
-  msg_entries loaded;
+  msg_entries loaded, missed; /* The missed rows are older than one that is known. */
+  bool is_full;               /* The scan goes on past the first known row. */
+  bool has_met_known;
   msg_row_keys keys;
   size_t left;        /* how many rows may still be deleted */
   int64_t min_age_ms; /* of a row that counts as a change */
@@ -351,8 +384,10 @@ typedef struct scan {
 static int load_row(void *arg, const msg_outbox_row *found) {
   scan *s = arg;
   msg_outbox_row row = *found;
-  if (state_of(s->backlog, &row) != UNKNOWN)
-    return MSG_NOTFOUND;
+  if (state_of(s->backlog, &row) != UNKNOWN) {
+    s->has_met_known = true;
+    return s->is_full ? MSG_OK : MSG_NOTFOUND;
+  }
   int rc = s->backlog->ops->read_body(s->table, &row, s->err);
   if (rc != MSG_OK)
     return rc;
@@ -361,20 +396,51 @@ static int load_row(void *arg, const msg_outbox_row *found) {
     return msg_err_nomem(s->err);
   if (row.size > 0)
     memcpy(entry->body, row.body, row.size);
-  entry->next = s->loaded.first;
-  s->loaded.first = entry;
+  msg_entries *list = s->has_met_known ? &s->missed : &s->loaded;
+  entry->next = list->first;
+  list->first = entry;
   return MSG_OK;
+}
+
+/* Sets *is_new if the table has other aliases than at the last load. */
+static int read_scope(scan *s, msg_outbox_scope *scope, bool *is_new) {
+  msg_backlog *b = s->backlog;
+  int rc = b->ops->scope(s->table, scope, s->err);
+  if (rc != MSG_OK)
+    return rc;
+  b->is_recorded = scope->is_recorded;
+  msg_mutex_lock(b->mtx);
+  *is_new = scope->aliases != b->aliases;
+  if (scope->is_undecided && !b->is_undecided) {
+    b->is_undecided = true;
+    msg_cond_broadcast(b->changed);
+  }
+  msg_mutex_unlock(b->mtx);
+  return MSG_OK;
+}
+
+static int add_writers_locked(msg_backlog *b, const msg_entries *list, msg_err *err) {
+  int rc = MSG_OK;
+  for (const msg_entry *entry = list->first; rc == MSG_OK && entry; entry = entry->next)
+    rc = add_writer_locked(b, &entry->row.writer, err);
+  return rc;
 }
 
 int msg_backlog_load(msg_backlog *b, msg_outbox_table *table, msg_err *err) {
   scan s = {.backlog = b, .table = table, .err = err};
-  int rc = b->ops->scan(table, true, load_row, &s, err);
-  msg_mutex_lock(b->mtx);
-  for (const msg_entry *entry = s.loaded.first; rc == MSG_OK && entry; entry = entry->next)
-    rc = add_writer_locked(b, &entry->row.writer, err);
+  msg_outbox_scope scope;
+  int rc = read_scope(&s, &scope, &s.is_full);
   if (rc == MSG_OK)
+    rc = b->ops->scan(table, true, load_row, &s, err);
+  msg_mutex_lock(b->mtx);
+  if (rc == MSG_OK && (rc = add_writers_locked(b, &s.missed, err)) == MSG_OK &&
+      (rc = add_writers_locked(b, &s.loaded, err)) == MSG_OK) {
+    merge_locked(b, &s.missed);
     append_locked(b, &s.loaded);
+    b->aliases = scope.aliases;
+  }
   msg_mutex_unlock(b->mtx);
+  msg_entries_clear(&s.missed);
   msg_entries_clear(&s.loaded);
   return rc;
 }
@@ -420,10 +486,12 @@ static int peek(msg_backlog *b, void *host, enum msg_refresh what, uint64_t seri
                 msg_err *err) {
   scan s = {
       .backlog = b, .err = err, .min_age_ms = what == MSG_REFRESH_ABANDONED ? MSG_ABANDONED_MS : 0};
-  int rc = b->ops->open(host, &b->file, b->destination, MSG_OUTBOX_PEEK, 0, &s.table, err);
+  int rc = b->ops->open(host, &b->file, &b->address, MSG_OUTBOX_PEEK, 0, &s.table, err);
   if (rc != MSG_OK)
     return rc;
-  rc = b->ops->scan(s.table, true, note_foreign_row, &s, err);
+  rc = read_scope(&s, &(msg_outbox_scope){0}, &s.changed);
+  if (rc == MSG_OK && !s.changed)
+    rc = b->ops->scan(s.table, true, note_foreign_row, &s, err);
   if (rc == MSG_OK && !s.changed && what == MSG_REFRESH_ALL) {
     rc = b->ops->scan(s.table, false, note_key, &s, err);
     msg_mutex_lock(b->mtx);
@@ -450,7 +518,7 @@ int msg_backlog_refresh(msg_backlog *b, void *host, enum msg_refresh what, int64
   if (rc == MSG_OK ? !changed : rc == MSG_NOTFOUND || !host)
     return rc;
 
-  rc = b->ops->open(host, &b->file, b->destination, MSG_OUTBOX_READ, busy_ms, &s.table, err);
+  rc = b->ops->open(host, &b->file, &b->address, MSG_OUTBOX_READ, busy_ms, &s.table, err);
   if (rc != MSG_OK)
     return rc;
   if (what == MSG_REFRESH_ALL && (rc = b->ops->scan(s.table, false, note_key, &s, err)) == MSG_OK) {

@@ -44,10 +44,11 @@ typedef struct msg_backlog {
   /* immutable after msg_backlog_init */
   const msg_outbox_ops *ops;
   msg_outbox_file file;
-  atomic_bool host_only; /* `file` points to it, and the adapter changes it */
-  char *destination;
-  msg_oid writer; /* of the rows that this backlog's connections write */
-  msg_mutex *mtx; /* guards the members below; never held during I/O */
+  atomic_bool host_only;   /* `file` points to it, and the adapter changes it */
+  msg_address address;     /* The backlog owns the name. */
+  atomic_bool is_recorded; /* The file had a record of the address when it was last read. */
+  msg_oid writer;          /* of the rows that this backlog's connections write */
+  msg_mutex *mtx;          /* guards the members below; never held during I/O */
   msg_cond *changed;
   /* guarded by mtx */
   msg_entries waiting, refused;
@@ -56,6 +57,8 @@ typedef struct msg_backlog {
   uint64_t member_serial;  /* This is the serial of the last entry that adds to a set. */
   uint64_t complex_serial; /* This is the serial of the last entry that is not plain (record.h). */
   uint64_t synced_serial;  /* The rows of the entries up to this serial are on the disk. */
+  uint64_t aliases;        /* The table's scope had this member at the last load. */
+  bool is_undecided;       /* The relay has to ask the server for the queue's id. */
   int64_t last_batch;
   int64_t last_created_ms;
   int64_t set_back_ms; /* the sum of the steps by which the clock went back from row to row */
@@ -73,7 +76,7 @@ bool msg_row_keys_have(const msg_row_keys *sorted, const msg_outbox_row *row);
 
 /** Fills a zeroed backlog, which must be cleared after a failure too. Errors: MSG_NOMEM. */
 int msg_backlog_init(msg_backlog *b, const msg_outbox_ops *ops, const msg_outbox_file *file,
-                     const char *destination, msg_err *err);
+                     const msg_address *address, msg_err *err);
 void msg_backlog_clear(msg_backlog *b);
 
 /** Numbers a new batch. The caller holds the file's write lock, so numbers follow commit order. */

@@ -2,21 +2,33 @@
 #include "engine/outbox/channel.h"
 
 #include "base/mem.h"
-#include "base/str.h"
 #include "engine/outbox/barrier.h"
 
 bool msg_channel_offline(const msg_channel *channel) {
   return channel->settings.offline || msg_health_get(channel->store) == MSG_HEALTH_DOWN;
 }
 
+/* The record keeps a connection that names no target from starting a second queue in the file. */
+static int record_destination(msg_channel *channel, const msg_outbox_file *file, msg_err *err) {
+  msg_channel_file *f;
+  if (!channel->settings.outbox || channel->read_only || !file->path[0])
+    return MSG_OK;
+  int rc = msg_channel_attach(channel, file, &f, err);
+  if (rc != MSG_OK)
+    return rc;
+  msg_backlog *b = msg_relay_backlog(f->relay);
+  if (!b->is_recorded)
+    b->is_recorded = b->ops->try_record(channel->txn->host, &b->file, &b->address);
+  return MSG_OK;
+}
+
 static int start(msg_channel *channel, const char *cluster, msg_err *err) {
   const msg_settings *settings = &channel->settings;
   msg_outbox_file main_file;
-  msg_str name = MSG_STR_INIT;
-  msg_str_appendf(&name, "%s#%s#%s", cluster, msg_settings_layout(settings),
-                  msg_settings_queue(settings));
-  channel->destination = msg_str_take(&name);
-  if (!channel->destination)
+  channel->address = (msg_address){
+      msg_destination_name(cluster, msg_settings_layout(settings), msg_settings_queue(settings)),
+      &channel->store->queue_id};
+  if (!channel->address.name)
     return msg_err_nomem(err);
   channel->txn->ops->file(channel->txn->host, 0, &main_file);
   if (settings->offline && !channel->read_only && (!settings->outbox || !main_file.path[0]))
@@ -28,7 +40,7 @@ static int start(msg_channel *channel, const char *cluster, msg_err *err) {
   const bool no_wait = settings->offline || msg_channel_holds_write_lock(channel);
   int rc =
       msg_barrier_wait(channel, NULL, (msg_barrier){MSG_BARRIER_OPEN, .no_wait = no_wait}, err);
-  return rc == MSG_UNAVAILABLE ? MSG_OK : rc;
+  return rc == MSG_OK || rc == MSG_UNAVAILABLE ? record_destination(channel, &main_file, err) : rc;
 }
 
 int msg_channel_open(msg_txn *txn, msg_node *node, msg_session *session, const char *cluster,
@@ -89,6 +101,6 @@ void msg_channel_close(msg_channel *channel) {
   }
   msg_settings_clear(&channel->settings);
   msg_texts_clear(&channel->filled);
-  msg_free(channel->destination);
+  msg_free((char *)channel->address.name);
   msg_free(channel);
 }

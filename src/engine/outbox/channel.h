@@ -54,8 +54,8 @@ typedef struct msg_channel {
   msg_call own_call;           /* A wait uses this if it has no call of the host. */
   msg_outbox_table *main_lock; /* msg_channel_lock_main has taken this lock, if it is not NULL. */
   msg_settings settings;       /* as at opening; only those that cannot change are used */
-  char *destination;
-  bool read_only; /* the channel shows the outbox, but delivers nothing */
+  msg_address address;         /* The channel owns the name. */
+  bool read_only;              /* the channel shows the outbox, but delivers nothing */
   msg_channel_file *files;
   int64_t edits_due_ms; /* msg_channel_load_edits reads the files again from this monotonic time. */
   msg_texts filled;     /* the topics whose limits are enforced after the commit */

@@ -42,7 +42,7 @@ int msg_channel_attach(msg_channel *channel, const msg_outbox_file *file, msg_ch
       return MSG_NOMEM;
     }
     int rc = msg_relay_acquire(channel->store, &channel->settings, channel->txn->ops, &wanted,
-                               channel->destination, &f->relay, err);
+                               &channel->address, &f->relay, err);
     if (rc != MSG_OK) {
       msg_free(f);
       return rc;
@@ -108,7 +108,7 @@ int msg_channel_lock_main(msg_channel *channel, msg_err *err) {
   if (rc != MSG_OK)
     return rc;
   const msg_backlog *b = msg_relay_backlog(attached->relay);
-  rc = b->ops->open(txn->host, &b->file, b->destination, MSG_OUTBOX_LOCK,
+  rc = b->ops->open(txn->host, &b->file, &b->address, MSG_OUTBOX_LOCK,
                     channel->settings.busy_timeout_ms, &channel->main_lock, err);
   /* A file that this node can never lock must not stop the call. */
   return rc == MSG_BUSY || rc == MSG_NOMEM || rc == MSG_INTERRUPTED ? rc : MSG_OK;

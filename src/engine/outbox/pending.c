@@ -58,9 +58,8 @@ int msg_channel_pending(msg_channel *channel, msg_pending_fn fn, void *arg, msg_
   return rc;
 }
 
-int msg_channel_flush(msg_channel *channel, const msg_call *call, int64_t timeout_ms,
-                      int64_t *remaining, msg_err *err) {
-  int64_t deadline_ms = msg_clock_add(msg_clock_mono_ms(), timeout_ms);
+static int flush_until(msg_channel *channel, const msg_call *call, int64_t deadline_ms,
+                       int64_t *remaining, msg_err *err) {
   int rc = refresh(channel, err);
   *remaining = 0;
   for (const msg_channel_file *f = channel->files; rc == MSG_OK && f; f = f->next) {
@@ -68,8 +67,20 @@ int msg_channel_flush(msg_channel *channel, const msg_call *call, int64_t timeou
     if (msg_relay_wait(f->relay, MSG_RELAY_FLUSH, left_ms > 0 ? left_ms : 0, call, err) ==
         MSG_INTERRUPTED)
       return MSG_INTERRUPTED;
-    *remaining += (int64_t)msg_relay_get_status(f->relay).count;
+    const msg_relay_status status = msg_relay_get_status(f->relay);
+    *remaining += (int64_t)status.count + status.is_undecided;
   }
+  return rc;
+}
+
+/* An offline node finds the rows of its former addresses only once it knows the queue's id. */
+int msg_channel_flush(msg_channel *channel, const msg_call *call, int64_t timeout_ms,
+                      int64_t *remaining, msg_err *err) {
+  const int64_t deadline_ms = msg_clock_add(msg_clock_mono_ms(), timeout_ms);
+  const int64_t queue_id = channel->store->queue_id;
+  int rc = flush_until(channel, call, deadline_ms, remaining, err);
+  if (rc == MSG_OK && queue_id != channel->store->queue_id)
+    rc = flush_until(channel, call, deadline_ms, remaining, err);
   return rc;
 }
 

@@ -37,6 +37,7 @@ struct msg_relay {
   uint64_t rounds, deliveries;
   msg_retry retry; /* only the thread changes its counters */
   /* the thread's own */
+  int64_t queue_id;        /* The store had this id when the file was last read. */
   bool in_doubt;           /* the next batch may have a receipt already */
   uint64_t single_until;   /* entries up to this serial are delivered one batch at a time */
   uint64_t held_serial;    /* The members up to this serial are stored or have their holds. */
@@ -348,14 +349,22 @@ static int run_round(msg_relay *r, int64_t failures, msg_err *err) {
     rc = probe(r, err);
   if (rc == MSG_OK)
     rc = msg_retry_open(&r->retry, store, &r->settings, &session, err);
+  if (rc == MSG_OK)
+    rc = msg_health_connect(store, session, err);
 
   msg_mutex_lock(r->backlog.mtx);
+  r->backlog.is_undecided = r->backlog.is_undecided && rc != MSG_OK;
   bool stop = r->stop;
   msg_mutex_unlock(r->backlog.mtx);
 
-  /* Another process may have discarded entries while the store was away. */
-  if (rc == MSG_OK && !stop && (probes || msg_clock_mono_ms() - start_ms > REFRESH_MS))
+  /* Another process may have discarded entries while the store was away. With the queue's id, the
+   * rows of a former address may turn out to come first. */
+  const int64_t queue_id = store->queue_id;
+  if (rc == MSG_OK && !stop &&
+      (probes || queue_id != r->queue_id || msg_clock_mono_ms() - start_ms > REFRESH_MS)) {
+    r->queue_id = queue_id;
     msg_backlog_refresh(&r->backlog, NULL, MSG_REFRESH_ALL, REFRESH_MS, NULL);
+  }
   if (rc == MSG_OK)
     rc = deliver_next(r, session, err);
   if (session)
@@ -374,7 +383,7 @@ static void run(void *arg) {
       r->retry_refused = false;
       msg_cond_broadcast(b->changed);
     }
-    if (!b->waiting.first) {
+    if (!b->waiting.first && !b->is_undecided) {
       if (msg_cond_wait_until(b->changed, b->mtx, poll_ms) || r->stop)
         continue;
       msg_mutex_unlock(b->mtx);
@@ -419,7 +428,8 @@ msg_backlog *msg_relay_backlog(msg_relay *relay) {
 msg_relay_status msg_relay_get_status(msg_relay *relay) {
   const msg_backlog *b = &relay->backlog;
   msg_mutex_lock(b->mtx);
-  msg_relay_status status = {b->count, b->bytes, relay->retry.failures, relay->retry.error};
+  msg_relay_status status = {b->count, b->bytes, b->is_undecided, relay->retry.failures,
+                             relay->retry.error};
   msg_mutex_unlock(b->mtx);
   return status;
 }
@@ -440,8 +450,8 @@ int msg_relay_wait(msg_relay *relay, enum msg_relay_wait how, int64_t timeout_ms
     relay->hurry = true;
     msg_cond_broadcast(b->changed);
   }
-  while (rc == MSG_OK &&
-         (relay->retry_refused || (b->waiting.first && b->waiting.first->serial <= serial))) {
+  while (rc == MSG_OK && (relay->retry_refused || (how == MSG_RELAY_FLUSH && b->is_undecided) ||
+                          (b->waiting.first && b->waiting.first->serial <= serial))) {
     int64_t now_ms = msg_clock_mono_ms();
     if (how == MSG_RELAY_PROGRESS && relay->deliveries != deliveries)
       deadline_ms = msg_clock_add(now_ms, timeout_ms);
@@ -575,7 +585,7 @@ static msg_relay *share(const msg_store *store, const msg_outbox_file *file, msg
 }
 
 int msg_relay_acquire(msg_store *store, const msg_settings *settings, const msg_outbox_ops *ops,
-                      const msg_outbox_file *file, const char *destination, msg_relay **out,
+                      const msg_outbox_file *file, const msg_address *address, msg_relay **out,
                       msg_err *err) {
   static bool exit_once;
   msg_outbox_file identified = *file;
@@ -590,10 +600,11 @@ int msg_relay_acquire(msg_store *store, const msg_settings *settings, const msg_
     return msg_err_nomem(err);
   msg_registry_ref(store);
   r->store = store;
+  r->queue_id = store->queue_id;
   r->generation = msg_fork_generation();
   r->retry.window_parts = FIRST_BATCHES;
   int rc = msg_settings_copy(&r->settings, settings) == MSG_OK
-               ? msg_backlog_init(&r->backlog, ops, &identified, destination, err)
+               ? msg_backlog_init(&r->backlog, ops, &identified, address, err)
                : msg_err_nomem(err);
   if (rc == MSG_OK)
     rc = msg_thread_start(&r->thread, "msg-relay", run, r, err);
@@ -620,8 +631,9 @@ void msg_relay_finish(msg_relay *relay) {
   bool delivered = relay->deliveries > 0;
   msg_mutex_unlock(b->mtx);
   if (delivered && !b->file.read_only &&
-      b->ops->open(NULL, &b->file, b->destination, MSG_OUTBOX_WRITE, 0, &table, NULL) == MSG_OK) {
+      b->ops->open(NULL, &b->file, &b->address, MSG_OUTBOX_WRITE, 0, &table, NULL) == MSG_OK) {
     msg_backlog_clean(b, table, SIZE_MAX, NULL);
+    b->ops->record(table, NULL); /* An offline node may have committed before it knew the id. */
     b->ops->close(table);
   }
 }

@@ -13,13 +13,14 @@ typedef struct msg_relay msg_relay;
 
 typedef struct msg_relay_status {
   size_t count, bytes; /* of the backlog */
+  bool is_undecided;   /* Rows of a former address may join the backlog once the server answers. */
   int64_t attempts;    /* failures since the last progress */
   msg_err error;       /* the last of them */
 } msg_relay_status;
 
 /** Finds or starts the relay and takes a reference. The first caller's settings stay in force. */
 int msg_relay_acquire(msg_store *store, const msg_settings *settings, const msg_outbox_ops *ops,
-                      const msg_outbox_file *file, const char *destination, msg_relay **out,
+                      const msg_outbox_file *file, const msg_address *address, msg_relay **out,
                       msg_err *err);
 /** The last reference stops the thread. One that waits for the network is joined later. */
 void msg_relay_release(msg_relay *relay);

@@ -11,7 +11,7 @@
 static int open_table(const msg_channel *channel, const msg_channel_file *f, msg_outbox_table **out,
                       msg_err *err) {
   const msg_backlog *b = msg_relay_backlog(f->relay);
-  return b->ops->open(channel->txn->host, &b->file, b->destination, MSG_OUTBOX_WRITE,
+  return b->ops->open(channel->txn->host, &b->file, &b->address, MSG_OUTBOX_WRITE,
                       channel->settings.busy_timeout_ms, out, err);
 }
 
@@ -95,7 +95,7 @@ static void ask_before_creating_table(const msg_commit_plan *p) {
   msg_outbox_table *table;
   if (p->file->has_table)
     return;
-  if (b->ops->open(txn->host, &b->file, b->destination, MSG_OUTBOX_READ, 0, &table, NULL) == MSG_OK)
+  if (b->ops->open(txn->host, &b->file, &b->address, MSG_OUTBOX_READ, 0, &table, NULL) == MSG_OK)
     b->ops->close(table);
   else
     (void)msg_txn_has_changes(txn);
@@ -186,6 +186,8 @@ static int record(const msg_commit_plan *p, msg_err *err) {
   p->file->awaited =
       !p->is_in_outage && (!p->offline || !p->channel->settings.offline || p->edits > 0);
   int rc = b->ops->commit_syncs(p->table, &p->file->commit_syncs, err);
+  if (rc == MSG_OK)
+    rc = b->ops->record(p->table, err);
   /* Deleting delivered rows here saves them a transaction of their own. */
   if (rc == MSG_OK)
     rc = msg_backlog_clean(b, p->table, p->count + MSG_BATCH_RECORDS, err);

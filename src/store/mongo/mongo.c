@@ -25,6 +25,7 @@
 #include "store/mongo/lifecycle/seen_marks.h"
 #include "store/mongo/lifecycle/steps.h"
 #include "store/mongo/lifecycle/sweep.h"
+#include "store/mongo/membership/identity.h"
 #include "store/mongo/membership/membership.h"
 #include "store/mongo/membership/tend.h"
 #include "store/mongo/open.h"
@@ -107,6 +108,8 @@ static int session_open(msg_store *base, msg_host *host, const char *queue,
   s->registry = settings->registry_enabled;
   s->sweeps = settings->dm_cleanup_orphans_on_startup;
   s->lean = strcmp(msg_settings_indexes(settings), "lean") == 0;
+  s->offline = settings->offline;
+  s->takes_layout = settings->takes_layout;
   s->check = msg_settings_implementation_check(settings)[0];
   *out = &s->base;
   return MSG_OK;
@@ -154,7 +157,7 @@ static const struct msg_session_ops SESSION_OPS = {
     .membership.presence_withdraw = msg_mongo_presence_withdraw,
     .membership.lanes = msg_mongo_lanes,
     .membership.lane_drop = msg_mongo_lane_drop,
-    .membership.check_layout = msg_mongo_check_layout,
+    .membership.join = msg_mongo_join_queue,
     .membership.layout_warning = msg_mongo_layout_warning,
     .membership.unanswered = msg_mongo_unanswered,
     .admin.find = msg_mongo_find,

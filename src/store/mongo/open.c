@@ -6,7 +6,6 @@
 #include "base/hash.h"
 #include "base/mem.h"
 #include "base/str.h"
-#include "model/topic.h"
 #include "store/mongo/client/cluster.h"
 #include "store/mongo/client/fail.h"
 #include "store/mongo/client/server.h"
@@ -15,7 +14,7 @@
 #include "store/mongo/format/uri.h"
 #include "store/mongo/lifecycle/compensation.h"
 #include "store/mongo/lifecycle/seen_marks.h"
-#include "store/mongo/membership/layout_detect.h"
+#include "store/mongo/membership/identity.h"
 #include "store/mongo/membership/tend.h"
 #include "store/mongo/ops.h"
 
@@ -252,21 +251,28 @@ int msg_mongo_open(const char *text, msg_store **out, msg_err *err) {
   return rc;
 }
 
-/* A store serves one layout, so this one is not registered. The next takes over its connections. */
-int msg_mongo_detect_layout(const char *uri, const msg_settings *settings, const char **layout,
-                            msg_err *err) {
-  const char *queue = msg_settings_queue(settings);
-  msg_settings any = *settings; /* This borrows the texts. */
-  msg_store *store;
+const char *msg_mongo_layout_name(const char *name) {
+  const msg_mongo_layout *layout = msg_mongo_layout_of(name);
+  return (layout ? layout : msg_mongo_layout_of(NULL))->name;
+}
+
+const char *msg_mongo_known_layout(const msg_store *store, const char *queue) {
+  const msg_mongo_identity known = msg_mongo_cluster_recall((const msg_mongo_store *)store, queue);
+  const bool holds = known.layout && (known.id > 0 || msg_mongo_identity_is_recent(&known));
+  return holds ? known.layout->name : NULL;
+}
+
+/* A store serves one layout, so this one must not be registered afterwards. */
+int msg_mongo_ask_layout(msg_store *store, const msg_settings *settings, const char **layout,
+                         msg_err *err) {
   msg_session *session;
-  any.layout = NULL;
-  int rc = msg_queue_check(queue, err);
-  if (rc != MSG_OK || (rc = msg_mongo_open(uri, &store, err)) != MSG_OK)
+  int rc = msg_mongo_connect(store, err);
+  if (rc == MSG_OK)
+    rc = store->ops->session_open(store, NULL, msg_settings_queue(settings), settings, &session,
+                                  err);
+  if (rc != MSG_OK)
     return rc;
-  if ((rc = store->ops->session_open(store, NULL, queue, &any, &session, err)) == MSG_OK) {
-    rc = msg_mongo_live_layout(session, layout, err);
-    session->ops->session_close(session);
-  }
-  store->ops->store_close(store);
+  rc = msg_mongo_stored_layout(session, layout, err);
+  session->ops->session_close(session);
   return rc;
 }

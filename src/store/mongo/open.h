@@ -24,9 +24,13 @@ int msg_mongo_open_unconnected(const char *uri, msg_store **out, msg_err *err);
  *  at once. */
 int msg_mongo_connect(msg_store *store, msg_err *err);
 
-/** Finds the layout of the queue's live Java nodes, or else that of ours. *layout is static.
- *  Errors: as for msg_mongo_open; MSG_MISUSE if no node is alive or they disagree. */
-int msg_mongo_detect_layout(const char *uri, const msg_settings *settings, const char **layout,
-                            msg_err *err);
+/** Returns the static name of a layout, or that of the default for an unknown one. */
+const char *msg_mongo_layout_name(const char *name);
+/** Returns the queue's layout if this process knows it, and else NULL. This uses no network. */
+const char *msg_mongo_known_layout(const msg_store *store, const char *queue);
+/** Connects the store, and finds the queue's layout for a node that names none. *layout is static.
+ *  Errors: those of msg_mongo_open and of membership.join. */
+int msg_mongo_ask_layout(msg_store *store, const msg_settings *settings, const char **layout,
+                         msg_err *err);
 
 #endif

@@ -58,3 +58,8 @@ int msg_local_schema_syncs(sqlite3 *host, const char *schema, bool *out) {
   *out = strcmp(level.text, "2") == 0 || strcmp(level.text, "3") == 0;
   return code;
 }
+
+bool msg_local_is_query_only(sqlite3 *host) {
+  answer on;
+  return ask(host, "main", "query_only", &on) != SQLITE_OK || strcmp(on.text, "1") == 0;
+}

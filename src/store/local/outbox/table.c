@@ -13,7 +13,7 @@
 #include "store/local/outbox/sync.h"
 
 #define TABLE "@.msg_store_outbox"
-#define ROWS  "SELECT seq, writer, batch, created_at FROM " TABLE " WHERE destination = ?1"
+#define ROWS  "SELECT seq, writer, batch, created_at FROM " TABLE " WHERE destination = ?"
 
 /* This byte of a database header is 2 in WAL mode. */
 #define WRITE_VERSION_OFFSET 18
@@ -27,24 +27,40 @@ const char msg_local_outbox_sql[] =
 const char msg_local_outbox_index_sql[] =
     "CREATE INDEX IF NOT EXISTS " TABLE "_destination ON msg_store_outbox(destination)";
 
-/* Parameter 1 is always the destination. */
+/* Parameter 1 is always the destination, and its aliases are bound from this one on. */
+enum { FIRST_ALIAS = 6 };
+
 static const char *const SQL[STATEMENTS] = {
     [CREATE] = msg_local_outbox_sql,
     [INDEX] = msg_local_outbox_index_sql,
     [LOCK] = "DELETE FROM " TABLE " WHERE 0",
     [PROBE] = "SELECT 1 FROM " TABLE " WHERE 0",
-    [OLDEST] = ROWS " ORDER BY seq",
-    [NEWEST] = ROWS " ORDER BY seq DESC",
+    [OLDEST] = ROWS "1",
+    [NEWEST] = ROWS "1",
     [BODY] = "SELECT body FROM " TABLE " WHERE seq = ?2",
     [INSERT] = "INSERT INTO " TABLE "(destination, writer, batch, created_at, body)"
                " VALUES (?1, ?2, ?3, ?4, ?5)",
-    [REMOVE] = "DELETE FROM " TABLE " WHERE destination = ?1 AND seq = ?2 AND batch = ?3",
+    [REMOVE] = "DELETE FROM " TABLE " WHERE seq = ?2 AND batch = ?3 AND destination IN (?1",
+};
+
+/* These statements go on with one text for each alias, and then end. SQLite merges the parts of a
+ * union in the order of the index, whereas it would sort all rows of an IN. */
+static const struct {
+  const char *alias, *end;
+} REST[STATEMENTS] = {
+    [OLDEST] = {" UNION ALL " ROWS, " ORDER BY seq"},
+    [NEWEST] = {" UNION ALL " ROWS, " ORDER BY seq DESC"},
+    [REMOVE] = {", ?", ")"},
 };
 
 struct msg_outbox_table {
   sqlite3 *db;
   bool own; /* db is not the host's connection */
-  const char *schema, *destination;
+  const char *schema;
+  const msg_address *address;
+  bool has_scope; /* The next two members have been read. */
+  msg_outbox_scope scope;
+  msg_texts aliases;
   const msg_outbox_file *file;
   sqlite3_stmt *statements[STATEMENTS];
 };
@@ -148,18 +164,43 @@ static int fail(const msg_outbox_table *t, int code, msg_err *err) {
   return msg_local_error(t->db, t->schema, msg_show(t->file->path).s, code, "outbox", err);
 }
 
-static int prepare(msg_outbox_table *t, enum statement which, sqlite3_stmt **out, msg_err *err) {
-  sqlite3_stmt **kept = &t->statements[which];
-  int code = SQLITE_OK;
-  if (!*kept) {
-    char *quoted = msg_schema_quote(t->schema);
-    code = quoted ? msg_schema_prepare(t->db, quoted, SQL[which], 0, kept) : SQLITE_NOMEM;
-    msg_free(quoted);
-    if (code == SQLITE_OK && sqlite3_bind_parameter_count(*kept) > 0)
-      code = sqlite3_bind_text(*kept, 1, t->destination, -1, SQLITE_STATIC);
+static int read_scope(msg_outbox_table *t, msg_outbox_scope *out, msg_err *err) {
+  if (!t->has_scope) {
+    msg_texts_clear(&t->aliases);
+    int code = msg_local_destinations_read(t->db, t->schema, t->address, &t->scope, &t->aliases);
+    if (code != SQLITE_OK)
+      return fail(t, code, err);
+    t->has_scope = true;
   }
-  *out = *kept;
-  return code == SQLITE_OK ? MSG_OK : fail(t, code, err);
+  *out = t->scope;
+  return MSG_OK;
+}
+
+static int compile(const msg_outbox_table *t, enum statement which, sqlite3_stmt **out) {
+  const int aliases = REST[which].alias ? (int)t->aliases.n : 0;
+  char *quoted = msg_schema_quote(t->schema);
+  msg_str sql = MSG_STR_INIT;
+  msg_str_append(&sql, SQL[which]);
+  for (int i = 0; i < aliases; i++)
+    msg_str_appendf(&sql, "%s%d", REST[which].alias, FIRST_ALIAS + i);
+  if (REST[which].end)
+    msg_str_append(&sql, REST[which].end);
+  int code = quoted && !sql.nomem ? msg_schema_prepare(t->db, quoted, sql.s, 0, out) : SQLITE_NOMEM;
+  if (code == SQLITE_OK && sqlite3_bind_parameter_count(*out) > 0)
+    code = sqlite3_bind_text(*out, 1, t->address->name, -1, SQLITE_STATIC);
+  for (int i = 0; code == SQLITE_OK && i < aliases; i++)
+    code = sqlite3_bind_text(*out, FIRST_ALIAS + i, t->aliases.at[i], -1, SQLITE_STATIC);
+  msg_str_clear(&sql);
+  msg_free(quoted);
+  return code;
+}
+
+static int prepare(msg_outbox_table *t, enum statement which, sqlite3_stmt **out, msg_err *err) {
+  int rc = REST[which].alias ? read_scope(t, &(msg_outbox_scope){0}, err) : MSG_OK;
+  int code =
+      rc != MSG_OK || t->statements[which] ? SQLITE_OK : compile(t, which, &t->statements[which]);
+  *out = t->statements[which];
+  return code == SQLITE_OK ? rc : fail(t, code, err);
 }
 
 static int run(msg_outbox_table *t, enum statement which, msg_err *err) {
@@ -192,8 +233,9 @@ static void disconnect(msg_outbox_table *t) {
     sqlite3_exec(t->db, "COMMIT", NULL, NULL, NULL);
     sqlite3_close_v2(t->db);
   }
+  msg_texts_clear(&t->aliases);
   t->db = NULL;
-  t->own = false;
+  t->own = t->has_scope = false;
 }
 
 static void close_table(msg_outbox_table *t) {
@@ -244,6 +286,11 @@ static bool uses_wal(const msg_outbox_table *t) {
          msg_file_identify(sqlite3_filename_wal(sqlite3_db_filename(t->db, t->schema)), &wal);
 }
 
+static int use_own_to_peek(msg_outbox_table *t, msg_err *err) {
+  int rc = use_own(t, true, err);
+  return rc == MSG_OK && uses_wal(t) ? use_own(t, false, err) : rc;
+}
+
 /* A statement on a missing table would write to the host's error log, at every poll. */
 static int find_table(const msg_outbox_table *t, msg_err *err) {
   int code = sqlite3_table_column_metadata(t->db, t->schema, "msg_store_outbox", NULL, NULL, NULL,
@@ -277,11 +324,9 @@ static int try_open(msg_outbox_table *t, sqlite3 *host, enum msg_outbox_access a
     return msg_err_set(err, MSG_UNSUPPORTED, "outbox: %s allows no second connection",
                        msg_show(t->file->path).s);
 
-  int rc = use_own(t, access == MSG_OUTBOX_PEEK, err);
+  int rc = access == MSG_OUTBOX_PEEK ? use_own_to_peek(t, err) : use_own(t, false, err);
   if (rc == MSG_OK && access == MSG_OUTBOX_LOCK)
     return lock_file(t, err);
-  if (rc == MSG_OK && access == MSG_OUTBOX_PEEK && uses_wal(t))
-    rc = use_own(t, false, err);
   if (rc == MSG_OK)
     rc = find_table(t, err);
   if (rc == MSG_OK)
@@ -294,14 +339,14 @@ static int try_open(msg_outbox_table *t, sqlite3 *host, enum msg_outbox_access a
   return rc;
 }
 
-static int open_table(void *host, const msg_outbox_file *file, const char *destination,
+static int open_table(void *host, const msg_outbox_file *file, const msg_address *address,
                       enum msg_outbox_access access, int64_t busy_ms, msg_outbox_table **out,
                       msg_err *err) {
   msg_outbox_table *t = msg_zalloc(sizeof *t);
   if (!t)
     return msg_err_nomem(err);
   t->file = file;
-  t->destination = destination;
+  t->address = address;
   msg_patience backoff = msg_patience_of(busy_ms);
   int rc = try_open(t, host, access, err);
   while (rc == MSG_BUSY && sqlite3_txn_state(t->db, t->schema) == SQLITE_TXN_NONE &&
@@ -312,6 +357,69 @@ static int open_table(void *host, const msg_outbox_file *file, const char *desti
   else
     close_table(t);
   return rc;
+}
+
+/* --- recorded destinations ----------------------------------------------------------------- */
+
+static int record(msg_outbox_table *t, msg_err *err) {
+  msg_outbox_scope scope = {0};
+  int rc = read_scope(t, &scope, err);
+  if (rc != MSG_OK || scope.is_recorded)
+    return rc;
+  int code = msg_local_destinations_record(t->db, t->schema, t->address);
+  return code == SQLITE_OK || code == SQLITE_AUTH ? MSG_OK : fail(t, code, err);
+}
+
+static bool has_record(const msg_outbox_table *t) {
+  msg_outbox_scope scope;
+  return msg_local_destinations_read(t->db, t->schema, t->address, &scope, NULL) == SQLITE_OK &&
+         scope.is_recorded;
+}
+
+/* The host's busy timeout could hold up an open for long, so a second connection writes. It does so
+ * only where the host itself may. */
+static bool record_beside(msg_outbox_table *t, sqlite3 *host, const char *schema) {
+  enum { BUSY_MS = 20 };
+  if (use_own_to_peek(t, NULL) == MSG_OK && has_record(t))
+    return true;
+  return sqlite3_txn_state(host, schema) == SQLITE_TXN_NONE && !msg_local_is_query_only(host) &&
+         use_own(t, false, NULL) == MSG_OK && sqlite3_busy_timeout(t->db, BUSY_MS) == SQLITE_OK &&
+         lock_file(t, NULL) == MSG_OK && msg_local_destinations_allowed(host, schema) &&
+         msg_local_destinations_record(t->db, t->schema, t->address) == SQLITE_OK &&
+         sqlite3_exec(t->db, "COMMIT", NULL, NULL, NULL) == SQLITE_OK;
+}
+
+static bool try_record(void *host, const msg_outbox_file *file, const msg_address *address) {
+  const char *schema = schema_of(host, file);
+  msg_outbox_table t = {.db = host, .schema = schema, .file = file, .address = address};
+  if (!schema || file->read_only)
+    return false;
+  if (msg_local_refusal(host, schema, false))
+    return sqlite3_get_autocommit(host) && sqlite3_txn_state(host, schema) == SQLITE_TXN_NONE &&
+           (has_record(&t) || msg_local_destinations_record(host, schema, address) == SQLITE_OK);
+  const bool is_recorded = record_beside(&t, host, schema);
+  if (t.own && t.db && !sqlite3_get_autocommit(t.db))
+    sqlite3_exec(t.db, "ROLLBACK", NULL, NULL, NULL);
+  disconnect(&t);
+  return is_recorded;
+}
+
+/* A peek can fail while another connection commits, and only the host can read an encrypted file. */
+int msg_local_outbox_recall(sqlite3 *host, const char *name, msg_local_memory *out, msg_err *err) {
+  msg_outbox_file file;
+  msg_outbox_table t = {.file = &file};
+  *out = (msg_local_memory){0};
+  if (!describe_file(host, 0, &file) || !file.path[0])
+    return MSG_OK;
+  identify(&file);
+  int code = SQLITE_ERROR;
+  if (sqlite3_txn_state(host, "main") == SQLITE_TXN_NONE &&
+      !msg_local_refusal(host, "main", false) && use_own_to_peek(&t, NULL) == MSG_OK)
+    code = msg_local_destinations_recall(t.db, t.schema, name, out);
+  use_host(&t, host, "main");
+  if (code != SQLITE_OK)
+    code = msg_local_destinations_recall(host, t.schema, name, out);
+  return code == SQLITE_OK ? MSG_OK : fail(&t, code, err);
 }
 
 /* --- rows ---------------------------------------------------------------------------------- */
@@ -409,6 +517,9 @@ const msg_outbox_ops msg_local_outbox_ops = {
     .identify = identify,
     .open = open_table,
     .close = close_table,
+    .scope = read_scope,
+    .record = record,
+    .try_record = try_record,
     .scan = scan,
     .read_body = read_body,
     .insert = insert,

@@ -19,6 +19,12 @@
 /* How long a change stream's reply may be overdue. */
 #define ANSWER_MS 4000
 
+typedef struct known_queue {
+  struct known_queue *next;
+  msg_mongo_identity identity;
+  char *database, *name;
+} known_queue;
+
 typedef struct entry {
   msg_mongo_cluster cluster;
   /* These fields are immutable once the entry is listed. */
@@ -29,6 +35,7 @@ typedef struct entry {
   msg_gate *changed; /* Wakes the closer. */
   /* The global lock guards these fields. */
   struct entry *next;
+  known_queue *queues;
   uint32_t users;
   int64_t close_at_ms; /* Monotonic; applies while there are no users. */
   bool retired, closed;
@@ -66,8 +73,18 @@ static void close_when_idle(void *arg) {
   msg_global_unlock();
 }
 
+static void free_queues(known_queue *q) {
+  for (known_queue *next; q; q = next) {
+    next = q->next;
+    msg_free(q->database);
+    msg_free(q->name);
+    msg_free(q);
+  }
+}
+
 static void free_entry(entry *e) {
   msg_thread_join(e->closer);
+  free_queues(e->queues);
   msg_gate_free(e->changed);
   msg_free(e->key);
   msg_free(e);
@@ -120,6 +137,56 @@ void msg_mongo_cluster_release(msg_mongo_cluster *cluster, int64_t linger_ms) {
     msg_gate_move(e->changed);
   }
   msg_global_unlock();
+}
+
+/* ---- the identities of queues ---- */
+
+static known_queue *find_queue_locked(const entry *e, const char *database, const char *name) {
+  known_queue *q = e ? e->queues : NULL;
+  while (q && (strcmp(q->name, name) != 0 || strcmp(q->database, database) != 0))
+    q = q->next;
+  return q;
+}
+
+static bool is_usable_locked(const entry *e, const msg_mongo_store *store, const char *key) {
+  return e->generation == store->generation && !e->retired && strcmp(e->key, key) == 0;
+}
+
+msg_mongo_identity msg_mongo_cluster_recall(const msg_mongo_store *store, const char *queue) {
+  const entry *e = (entry *)store->cluster;
+  msg_global_lock();
+  for (const entry *other = entries; !e && other; other = other->next)
+    if (is_usable_locked(other, store, store->pool_key))
+      e = other;
+  const known_queue *q = find_queue_locked(e, store->db, queue);
+  const msg_mongo_identity identity = q ? q->identity : (msg_mongo_identity){0};
+  msg_global_unlock();
+  return identity;
+}
+
+int msg_mongo_cluster_remember(const msg_mongo_store *store, const char *queue,
+                               const msg_mongo_identity *identity, msg_err *err) {
+  entry *e = (entry *)store->cluster;
+  known_queue *spare = msg_alloc(sizeof *spare);
+  if (spare)
+    *spare = (known_queue){.database = msg_strdup(store->db), .name = msg_strdup(queue)};
+  msg_global_lock();
+  known_queue *q = find_queue_locked(e, store->db, queue);
+  if (!q && spare && spare->database && spare->name) {
+    spare->next = e->queues;
+    q = e->queues = spare;
+    spare = NULL;
+  }
+  if (q)
+    q->identity = *identity;
+  msg_global_unlock();
+  free_queues(spare);
+  return q ? MSG_OK : msg_err_nomem(err);
+}
+
+bool msg_mongo_identity_is_recent(const msg_mongo_identity *identity) {
+  enum { RECENT_MS = 5000 };
+  return msg_clock_mono_ms() - identity->read_ms < RECENT_MS;
 }
 
 /* ---- the process ---- */
@@ -221,8 +288,7 @@ static int fill_entry(entry *e, const msg_mongo_store *store, const char *key,
  * limits, so that the change streams of many queues cannot exhaust them. */
 static void share_locked(msg_mongo_store *store, const char *key) {
   for (entry *e = entries; e; e = e->next) {
-    if (e->generation != store->generation || e->retired || strcmp(e->key, key) != 0 ||
-        (store->plain && !e->cluster.poppydb))
+    if (!is_usable_locked(e, store, key) || (store->plain && !e->cluster.poppydb))
       continue;
     e->users++;
     mongoc_client_pool_max_size(e->cluster.operations, e->users * MSG_MONGO_OPERATIONS);

@@ -34,6 +34,21 @@ typedef struct msg_mongo_cluster {
   msg_mongo_clock clock;
 } msg_mongo_cluster;
 
+/* This is the content of a queue's document (membership/identity.h). */
+typedef struct msg_mongo_identity {
+  int64_t id;                     /* This is MSG_NO_QUEUE_ID if there is no document. */
+  const msg_mongo_layout *layout; /* This is NULL if the layout is not known. */
+  int64_t read_ms;                /* The document was read at this monotonic time. */
+} msg_mongo_identity;
+
+/** Returns what the store's pools know of a queue, or zeroes. The store need not be connected. */
+msg_mongo_identity msg_mongo_cluster_recall(const msg_mongo_store *store, const char *queue);
+/** The store must be connected. Errors: MSG_NOMEM. */
+int msg_mongo_cluster_remember(const msg_mongo_store *store, const char *queue,
+                               const msg_mongo_identity *identity, msg_err *err);
+/** Tells whether the document was read within the last few seconds. */
+bool msg_mongo_identity_is_recent(const msg_mongo_identity *identity);
+
 /** Initialise libmongoc and register the exit handler. Later calls do nothing. */
 void msg_mongo_driver_start(void);
 

@@ -58,6 +58,11 @@ static inline bool msg_mongo_is_refusal(int rc) {
   return rc == MSG_AUTH || rc == MSG_BACKEND || rc == MSG_EXISTS || rc == MSG_INVALID ||
          rc == MSG_TOOBIG || rc == MSG_UNSUPPORTED;
 }
+/** Tells whether the user has logged in, but may not run the command. `err` may be NULL. */
+static inline bool msg_mongo_lacks_right(int rc, const msg_err *err) {
+  return rc == MSG_AUTH && err &&
+         (err->native == MSG_MONGO_UNAUTHORIZED || err->native == MSG_MONGO_ATLAS_ERROR);
+}
 /** Returns whether the error is a duplicate `_id`, rather than a key of another unique index. */
 bool msg_mongo_is_duplicate_id(const bson_error_t *error);
 /** Is it a duplicate key (11000)? */

@@ -159,9 +159,11 @@ typedef struct msg_mongo_session {
   bool registry, sweeps; /* registry_enabled; and dm_cleanup_orphans_on_startup */
   bool lean;             /* only the indexes that we need */
   bool read_only;        /* The session must not migrate stored data. */
+  bool offline;          /* The node may send without being a participant. */
+  bool takes_layout;     /* The user has named no layout. */
   char check;            /* implementation_check: 'w', 't', 'i' */
   /* the owner's */
-  bool has_checked_layout; /* msg_mongo_check_layout has succeeded. */
+  bool has_joined; /* msg_mongo_join_queue has succeeded. */
 } msg_mongo_session;
 
 #endif

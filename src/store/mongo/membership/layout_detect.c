@@ -102,96 +102,105 @@ int msg_mongo_other_layouts_describe(msg_mongo_session *s, msg_mongo_use *u, msg
   evidence found = {0};
   int rc = s->check == 'i' ? MSG_OK : find_messages(s, u, s->queue->layout, &found, err);
   for (int i = 0; rc == MSG_OK && i < LAYOUT_COUNT; i++) {
-    char value[sizeof(msg_shown) + 32], advice[160];
+    char value[sizeof(msg_shown) + 32], advice[192];
     if (!found.of[i].s[0])
       continue;
     snprintf(value, sizeof value, "in the collection '%s'", found.of[i].s);
-    snprintf(advice, sizeof advice,
-             "nodes with the layout '%s' do not see them: use the setting layout '%s' to inspect, "
-             "work off or move them",
-             s->queue->layout->name, LAYOUTS[i]);
+    snprintf(
+        advice, sizeof advice,
+        "nodes with the layout '%s' do not see them: to inspect, work off or move them, use the "
+        "setting layout '%s' with implementation_check 'warn'",
+        s->queue->layout->name, LAYOUTS[i]);
     rc = fn(arg, "messages of another layout", value, advice);
   }
   return rc == MSG_AUTH ? MSG_OK : rc;
 }
 
-/* ---- the layout 'auto' ---- */
+/* ---- nodes and messages ---- */
 
-enum nodes { LIVE_JAVA_NODES, LIVE_NODES, ALL_NODES };
-
-static bool is_among(const msg_participant *p, enum nodes nodes) {
-  const bool is_java = !p->process[0]; /* Only our nodes name their process. */
-  return nodes == ALL_NODES || (p->alive && (is_java || nodes == LIVE_NODES));
-}
-
-/* Returns how many layouts have such nodes. */
-static int find_nodes(const msg_mongo_people *people, enum nodes nodes, evidence *found) {
+/* Returns how many layouts have evidence, and sets *last to one of them. */
+static int count_layouts(const evidence *found, int *last) {
   int count = 0;
   for (int i = 0; i < LAYOUT_COUNT; i++) {
-    for (size_t k = 0; k < people->n && !found->of[i].s[0]; k++) {
-      const msg_participant *p = &people->at[k];
-      if (is_among(p, nodes) && strcmp(p->layout, LAYOUTS[i]) == 0)
-        found->of[i] = msg_show(p->node);
+    if (found->of[i].s[0]) {
+      *last = i;
+      count++;
     }
-    count += found->of[i].s[0] != '\0';
   }
   return count;
 }
 
-static int refuse(const msg_mongo_session *s, const char *reason, const char *source,
-                  const evidence *found, msg_err *err) {
+/* Only our nodes name their process. */
+static int find_live_nodes(msg_mongo_session *s, msg_mongo_use *u, evidence *java, evidence *all,
+                           msg_err *err) {
+  msg_mongo_people people;
+  int rc = msg_mongo_people_load(s, u, &people, err);
+  for (const msg_participant *p = people.at; rc == MSG_OK && p && p < people.at + people.n; p++) {
+    for (int i = 0; p->alive && i < LAYOUT_COUNT; i++) {
+      if (strcmp(p->layout, LAYOUTS[i]) != 0)
+        continue;
+      all->of[i] = msg_show(p->node);
+      if (!p->process[0])
+        java->of[i] = all->of[i];
+    }
+  }
+  msg_mongo_people_clear(&people);
+  return rc;
+}
+
+static int refuse_mixture(const msg_mongo_session *s, const char *source, const evidence *found,
+                          msg_err *err) {
   msg_str list = MSG_STR_INIT;
   for (int i = 0; i < LAYOUT_COUNT; i++)
     if (found->of[i].s[0])
-      msg_str_appendf(&list, "%s'%s' (%s '%s')", list.n ? " or " : "", LAYOUTS[i], source,
+      msg_str_appendf(&list, "%s'%s' (%s '%s')", list.n ? " and " : "", LAYOUTS[i], source,
                       found->of[i].s);
-  if (list.n == 0)
-    msg_str_append(&list, "'standard', 'dual' or 'multi', or name another queue");
   int rc = list.nomem ? msg_err_nomem(err)
                       : msg_err_set(err, MSG_MISUSE,
-                                    "the layout of queue '%s' cannot be detected, because %s: use "
-                                    "the layout %s",
-                                    s->queue->name, reason, list.s);
+                                    "queue '%s' is in use with the layouts %s, and messages get "
+                                    "lost between layouts: name one in the setting layout, with "
+                                    "implementation_check 'warn' until the other is unused",
+                                    s->queue->name, list.s);
   msg_str_clear(&list);
   return rc;
 }
 
-static int detect(msg_mongo_session *s, msg_mongo_use *u, const char **layout, msg_err *err) {
-  msg_mongo_people people;
-  evidence found = {0}, former = {0};
-  int rc = msg_mongo_people_load(s, u, &people, err);
-  if (rc != MSG_OK) {
-    msg_mongo_people_clear(&people);
-    return rc;
+int msg_mongo_layout_in_use(msg_mongo_session *s, msg_mongo_use *u, const msg_mongo_layout **out,
+                            msg_err *err) {
+  evidence java = {0}, all = {0}, messages = {0};
+  int layout = LAYOUT_COUNT;
+  int rc = find_live_nodes(s, u, &java, &all, err);
+  const evidence *found = count_layouts(&java, &layout) > 0 ? &java : &all;
+  if (rc == MSG_OK && count_layouts(found, &layout) == 0) {
+    rc = find_messages(s, u, NULL, &messages, err);
+    if (messages.of[DUAL].s[0]) /* This layout also uses the main collection. */
+      messages.of[STANDARD].s[0] = '\0';
+    found = &messages;
   }
-  int count = find_nodes(&people, LIVE_JAVA_NODES, &found);
-  if (count == 0)
-    count = find_nodes(&people, LIVE_NODES, &found);
-  const bool had_nodes = find_nodes(&people, ALL_NODES, &former) > 0;
-  msg_mongo_people_clear(&people);
-  if (count > 1)
-    return refuse(s, "its live nodes disagree", "as the node", &found, err);
-  for (int i = 0; i < LAYOUT_COUNT; i++) {
-    if (found.of[i].s[0]) {
-      *layout = LAYOUTS[i];
-      return MSG_OK;
-    }
-  }
-  if (had_nodes)
-    return refuse(s, "it has no live node", "as the former node", &former, err);
-  rc = find_messages(s, u, NULL, &found, err);
-  if (!found.of[DUAL].s[0]) /* These two layouts share their main collection. */
-    found.of[DUAL] = found.of[STANDARD];
-  return rc == MSG_OK ? refuse(s, "it has no live node", "with messages in", &found, err) : rc;
+  if (rc == MSG_OK && count_layouts(found, &layout) > 1)
+    return refuse_mixture(s, found == &messages ? "the collection" : "the node", found, err);
+  if (rc == MSG_OK && layout != LAYOUT_COUNT)
+    *out = msg_mongo_layout_of(LAYOUTS[layout]);
+  return rc;
 }
 
-int msg_mongo_live_layout(msg_session *base, const char **layout, msg_err *err) {
-  msg_mongo_session *s = (msg_mongo_session *)base;
-  msg_mongo_use u;
-  int rc = msg_mongo_take_for_call(s, "participants", &u, err);
-  if (rc != MSG_OK)
+int msg_mongo_check_other_layouts(msg_mongo_session *s, msg_mongo_use *u, msg_err *err) {
+  evidence java = {0}, found = {0};
+  int other;
+  int rc = find_live_nodes(s, u, &java, &found, err);
+  for (int i = 0; i < LAYOUT_COUNT; i++)
+    if (strcmp(LAYOUTS[i], s->queue->layout->name) == 0)
+      found.of[i].s[0] = '\0';
+  const bool has_nodes = count_layouts(&found, &other) > 0;
+  if (rc == MSG_OK && !has_nodes)
+    rc = find_messages(s, u, s->queue->layout, &found, err);
+  if (rc != MSG_OK || count_layouts(&found, &other) == 0)
     return rc;
-  rc = detect(s, &u, layout, err);
-  msg_mongo_give(&u);
-  return rc;
+  return msg_err_set(err, MSG_MISUSE,
+                     "the setting layout is '%s', but queue '%s' has %s '%s' with the layout '%s', "
+                     "and messages get lost between layouts: leave the setting out or use the "
+                     "layout '%s'. To move the queue, open with implementation_check 'warn'",
+                     s->queue->layout->name, s->queue->name,
+                     has_nodes ? "the live node" : "unfinished messages in the collection",
+                     found.of[other].s, LAYOUTS[other], LAYOUTS[other]);
 }

@@ -4,12 +4,12 @@
 #include <string.h>
 
 #include "base/str.h"
-#include "store/mongo/client/clock.h"
 #include "store/mongo/client/pool.h"
 #include "store/mongo/client/read.h"
 #include "store/mongo/client/warnings.h"
 #include "store/mongo/format/document.h"
 #include "store/mongo/format/template.h"
+#include "store/mongo/membership/identity.h"
 #include "store/mongo/membership/membership.h"
 #include "store/mongo/membership/presence_people.h"
 #include "store/mongo/membership/tend.h"
@@ -18,8 +18,9 @@
 
 /* What was announced by somebody who lives and lays the queue out otherwise. */
 struct foreign {
+  const msg_mongo_session *s;
   const msg_mongo_layout *own;
-  int64_t since_ms;
+  msg_mongo_identity stored;
   char node[80], implementation[80]; /* These belong to a Java node if there is one. */
   int count;
   bool is_java;
@@ -32,7 +33,7 @@ static int note_foreign(void *arg, const bson_t *doc, msg_err *err) {
   const char *named = msg_mongo_get_text(doc, "implementation");
   const bool is_java = !bson_has_field(doc, "sq");
   (void)err;
-  if (!node || !named || msg_mongo_get_int(doc, "last_seen", 0) < f->since_ms)
+  if (!node || !named || !msg_mongo_is_alive(f->s, doc))
     return MSG_OK;
   if (strcmp(named, f->own->implementation) == 0) {
     f->java_has_own = true;
@@ -73,11 +74,10 @@ static struct warning warning_of(const msg_mongo_session *s, const struct foreig
 
 /* The store keeps the result as its warning. */
 static int find_foreign(msg_mongo_session *s, msg_mongo_use *u, struct foreign *f, msg_err *err) {
-  *f = (struct foreign){.own = s->queue->layout,
-                        .since_ms = msg_mongo_now_ms(s->store) - s->participant_timeout_ms};
+  *f = (struct foreign){.s = s, .own = s->queue->layout};
   msg_auto_bson *filter = MSG_BSON({"$or": [
     {"implementation": {"$ne": Name(f->own->implementation)}}, {"sq": {"$exists": false}}]});
-  int rc = msg_mongo_each(u, s->names.participants, "announce", filter, NULL, note_foreign, f, err);
+  int rc = msg_mongo_identity_read(s, u, "announce", filter, note_foreign, f, &f->stored, err);
   if (rc != MSG_OK)
     return rc;
   char text[MSG_WARNING_MAX] = "";
@@ -94,8 +94,12 @@ int msg_mongo_foreign_check(msg_mongo_session *s, msg_mongo_use *u, const char *
   if (s->check == 'i')
     return MSG_OK;
   int rc = find_foreign(s, u, &f, err);
-  if (rc != MSG_OK || f.count == 0 || s->check != 't' || !node)
+  if (rc != MSG_OK || s->check != 't' || !node)
     return rc;
+  if (f.stored.layout && f.stored.layout != f.own)
+    return msg_mongo_refuse_layout(s, f.stored.layout, err);
+  if (f.count == 0)
+    return MSG_OK;
   return msg_err_set(err, MSG_MISUSE,
                      "announce '%s': node '%s' lays queue '%s' out as %s, and messages get lost "
                      "between layouts: %s, or open with implementation_check 'warn'",
@@ -103,35 +107,11 @@ int msg_mongo_foreign_check(msg_mongo_session *s, msg_mongo_use *u, const char *
                      warning_of(s, &f).advice);
 }
 
-int msg_mongo_check_layout(msg_session *base, const char *node, msg_err *err) {
-  msg_mongo_session *s = (msg_mongo_session *)base;
-  msg_mongo_use u;
-  if (s->check != 't' || s->has_checked_layout)
-    return MSG_OK;
-  int rc = msg_mongo_take_bounded(s, "announce", &u, err);
-  if (rc != MSG_OK)
-    return rc;
-  rc = msg_mongo_foreign_check(s, &u, node, err);
-  msg_mongo_give(&u);
-  s->has_checked_layout = rc == MSG_OK;
-  return rc;
-}
-
-int msg_mongo_layout_warning(msg_session *base, bool refresh, char *out, size_t size,
-                             msg_err *err) {
-  msg_mongo_session *s = (msg_mongo_session *)base;
-  msg_mongo_use u;
-  int rc = MSG_OK;
+void msg_mongo_layout_warning(msg_session *base, char *out, size_t size) {
+  const msg_mongo_session *s = (msg_mongo_session *)base;
   out[0] = '\0';
-  if (s->check == 'i')
-    return MSG_OK;
-  if (refresh && (rc = msg_mongo_take_for_call(s, "participants", &u, err)) == MSG_OK) {
-    rc = msg_mongo_foreign_check(s, &u, NULL, err);
-    msg_mongo_give(&u);
-  }
-  if (rc == MSG_OK)
+  if (s->check != 'i')
     msg_mongo_warning_text(s->store, MSG_MONGO_WARN_LAYOUT, out, size);
-  return rc;
 }
 
 int msg_mongo_foreign_describe(msg_mongo_session *s, msg_mongo_use *u, msg_describe_fn fn,

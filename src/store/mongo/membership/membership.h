@@ -9,8 +9,7 @@ int msg_mongo_listen_to(msg_session *, const msg_actor *, const char *, bool, ms
 int msg_mongo_unlisten(msg_session *, const msg_actor *, const char *, msg_err *);
 int msg_mongo_listeners(msg_session *, msg_listener_fn, void *, msg_err *);
 int msg_mongo_unanswered(msg_session *, const msg_actor *, const msg_message *, msg_err *);
-int msg_mongo_check_layout(msg_session *, const char *, msg_err *);
-int msg_mongo_layout_warning(msg_session *, bool, char *, size_t, msg_err *);
+void msg_mongo_layout_warning(msg_session *, char *, size_t);
 int msg_mongo_presence_put(msg_session *, const msg_participant *, msg_err *);
 int msg_mongo_presence_list(msg_session *, msg_participant_fn, void *, msg_err *);
 int msg_mongo_presence_withdraw(msg_session *, const char *, bool, msg_err *);

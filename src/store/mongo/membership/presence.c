@@ -177,8 +177,7 @@ int msg_mongo_presence_put(msg_session *base, const msg_participant *p, msg_err 
   if ((rc = put(s, &u, p, err)) == MSG_OK)
     withdraw_newly_closed(s, &u);
   msg_mongo_give(&u);
-  if (rc == MSG_AUTH && err &&
-      (err->native == MSG_MONGO_UNAUTHORIZED || err->native == MSG_MONGO_ATLAS_ERROR))
+  if (msg_mongo_lacks_right(rc, err))
     msg_err_native(err, rc, MSG_DOMAIN_SERVER, err->native,
                    "announce: the user is not authorized to add a node to the queue (MongoDB at "
                    "%s): log in as a user with the role readWrite. To inspect the queue "

@@ -1,0 +1,182 @@
+#include "store/mongo/membership/identity.h"
+
+#include "base/clock.h"
+#include "base/hash.h"
+#include "store/health.h"
+#include "store/mongo/client/fail.h"
+#include "store/mongo/client/write.h"
+#include "store/mongo/format/document.h"
+#include "store/mongo/format/template.h"
+#include "store/mongo/membership/layout_detect.h"
+
+#define DOCUMENT_ID "queue"
+
+/* ---- the document ---- */
+
+struct reading {
+  const msg_mongo_session *s;
+  msg_mongo_row_fn row;
+  void *arg;
+  msg_mongo_identity *out;
+};
+
+/* Only the queue's document has a field `layout` at its top level. */
+static int note_row(void *arg, const bson_t *doc, msg_err *err) {
+  const struct reading *r = arg;
+  const char *layout = msg_mongo_get_text(doc, "layout");
+  if (!layout)
+    return r->row ? r->row(r->arg, doc, err) : MSG_OK;
+  r->out->id = msg_mongo_get_int(doc, "id", 0);
+  r->out->layout = msg_mongo_layout_of(layout);
+  if (r->out->id > 0 && r->out->layout)
+    return MSG_OK;
+  return msg_err_set(err, MSG_UNSUPPORTED,
+                     "the document '" DOCUMENT_ID "' in the collection '%s' has an unknown layout "
+                     "or no id: upgrade sqlite-msg, or delete the document if it is damaged",
+                     r->s->names.keys);
+}
+
+/* DocumentDB, Cosmos DB, FerretDB and MongoDB itself refuse an unknown stage with these codes. */
+static bool lacks_stage(int rc, const msg_err *err) {
+  return rc != MSG_OK && err && err->domain == MSG_DOMAIN_SERVER &&
+         (err->native == 303 || err->native == 304 || err->native == 115 || err->native == 238 ||
+          err->native == 40324);
+}
+
+int msg_mongo_identity_read(msg_mongo_session *s, msg_mongo_use *u, const char *what,
+                            const bson_t *participants, msg_mongo_row_fn row, void *arg,
+                            msg_mongo_identity *out, msg_err *err) {
+  msg_auto_bson *pipeline =
+      MSG_BSON([
+    {"$match": {"_id": Name(DOCUMENT_ID)}},
+    {"$unionWith": {"coll": Name(s->names.participants),
+                    "pipeline": [{"$match": Doc(participants)}]}}]);
+  *out = (msg_mongo_identity){.id = MSG_NO_QUEUE_ID, .read_ms = msg_clock_mono_ms()};
+  int rc = msg_mongo_each(u, s->names.keys, what, pipeline, NULL, note_row,
+                          &(struct reading){s, row, arg, out}, err);
+  if (lacks_stage(rc, err))
+    return msg_err_set(err, MSG_UNSUPPORTED,
+                       "the server has refused the stage $unionWith, without which no job can be "
+                       "claimed: use MongoDB 5.0 or newer, or a service that has this stage (%s)",
+                       err->text);
+  return rc == MSG_OK ? msg_mongo_cluster_remember(s->store, s->queue->name, out, err) : rc;
+}
+
+/* Returns MSG_EXISTS if another node was faster. */
+static int create(msg_mongo_session *s, msg_mongo_use *u, msg_mongo_identity *identity,
+                  msg_err *err) {
+  const msg_oid unique = msg_oid_new();
+  const int64_t id = (int64_t)(msg_hash_bytes(MSG_HASH_INIT, &unique, sizeof unique) >> 1 | 1);
+  msg_auto_bson *doc =
+      MSG_BSON({"_id": Name(DOCUMENT_ID), "id": Long(id), "layout": Name(identity->layout->name)});
+  int rc = msg_mongo_insert(u, s->names.keys, "open", &(const bson_t *){doc}, 1, NULL, err);
+  if (rc == MSG_OK)
+    identity->id = id;
+  return rc;
+}
+
+/* Returns MSG_EXISTS if another node was faster. */
+static int replace_layout(msg_mongo_session *s, msg_mongo_use *u, msg_mongo_identity *identity,
+                          msg_err *err) {
+  msg_auto_bson *filter =
+      MSG_BSON({"_id": Name(DOCUMENT_ID), "layout": Name(identity->layout->name)});
+  msg_auto_bson *change = MSG_BSON({"$set": {"layout": Name(s->queue->layout->name)}});
+  int64_t matched;
+  int rc = msg_mongo_update(u, s->names.keys, "open", filter, change, &matched, err);
+  if (rc == MSG_OK && matched == 0)
+    return msg_err_set(err, MSG_EXISTS,
+                       "the layout of queue '%s' keeps changing: give all its nodes the same one",
+                       s->queue->name);
+  if (rc == MSG_OK)
+    identity->layout = s->queue->layout;
+  return rc;
+}
+
+/* ---- agreeing on the layout ---- */
+
+static bool is_strict(const msg_mongo_session *s) {
+  return s->check == 't' || s->takes_layout;
+}
+
+/* Reads the document, creates it if it is missing, and gives it the layout that the node names
+ * unless something would be lost by that. */
+static int try_to_agree(msg_mongo_session *s, msg_mongo_use *u, msg_mongo_identity *identity,
+                        msg_err *err) {
+  msg_auto_bson *nobody = MSG_BSON({"_id": ""});
+  int rc = msg_mongo_identity_read(s, u, "open", nobody, NULL, NULL, identity, err);
+  if (rc == MSG_OK && !identity->layout) {
+    identity->layout = s->queue->layout;
+    rc = msg_mongo_layout_in_use(s, u, &identity->layout, err);
+    if (rc == MSG_MISUSE && !is_strict(s))
+      rc = MSG_OK;
+    if (rc == MSG_OK && !s->read_only)
+      rc = create(s, u, identity, err);
+  }
+  if (rc != MSG_OK || s->takes_layout || identity->layout == s->queue->layout)
+    return rc;
+  rc = msg_mongo_check_other_layouts(s, u, err);
+  if (rc == MSG_OK && !s->read_only)
+    return replace_layout(s, u, identity, err);
+  return rc == MSG_MISUSE && !is_strict(s) ? MSG_OK : rc;
+}
+
+static int agree(msg_mongo_session *s, msg_mongo_identity *identity, msg_err *err) {
+  enum { ATTEMPTS = 3 };
+  msg_mongo_use u;
+  int rc = msg_mongo_take_bounded(s, "open", &u, err);
+  if (rc != MSG_OK)
+    return rc;
+  rc = MSG_EXISTS;
+  for (int i = 0; rc == MSG_EXISTS && i < ATTEMPTS; i++)
+    rc = try_to_agree(s, &u, identity, err);
+  msg_mongo_give(&u);
+  /* A reader may have rights for single collections. A writer is refused when it announces itself,
+   * with better advice. */
+  if (msg_mongo_lacks_right(rc, err)) {
+    identity->layout = identity->layout ? identity->layout : s->queue->layout;
+    rc = MSG_OK;
+  }
+  return rc == MSG_OK ? msg_mongo_cluster_remember(s->store, s->queue->name, identity, err) : rc;
+}
+
+/* A participant reads the document with each announcement, and keeps others from changing the
+ * layout. Other nodes have to read it again now and then, unless the server is away. */
+static bool is_current(const msg_mongo_session *s, const msg_mongo_identity *known) {
+  if (!known->layout || (known->id == MSG_NO_QUEUE_ID && !s->read_only))
+    return false;
+  if (known->layout != s->queue->layout && is_strict(s))
+    return false;
+  return (!s->read_only && !s->offline) || msg_mongo_identity_is_recent(known) ||
+         msg_health_get(s->base.store) != MSG_HEALTH_UP;
+}
+
+int msg_mongo_refuse_layout(const msg_mongo_session *s, const msg_mongo_layout *stored,
+                            msg_err *err) {
+  return msg_err_set(
+      err, MSG_MISUSE,
+      "queue '%s' has the layout '%s', but this node has started with '%s', and "
+      "messages get lost between layouts: open it again with the setting layout '%s'",
+      s->queue->name, stored->name, s->queue->layout->name, stored->name);
+}
+
+int msg_mongo_join_queue(msg_session *base, msg_err *err) {
+  msg_mongo_session *s = (msg_mongo_session *)base;
+  if (s->has_joined || !s->store->cluster)
+    return MSG_OK;
+  msg_mongo_identity identity = msg_mongo_cluster_recall(s->store, s->queue->name);
+  int rc = is_current(s, &identity) ? MSG_OK : agree(s, &identity, err);
+  if (rc == MSG_OK && s->takes_layout && identity.layout != s->queue->layout)
+    rc = msg_mongo_refuse_layout(s, identity.layout, err);
+  if (rc == MSG_OK)
+    s->store->base.queue_id = identity.id;
+  s->has_joined = rc == MSG_OK;
+  return rc;
+}
+
+int msg_mongo_stored_layout(msg_session *base, const char **layout, msg_err *err) {
+  msg_mongo_identity identity;
+  int rc = agree((msg_mongo_session *)base, &identity, err);
+  if (rc == MSG_OK)
+    *layout = identity.layout->name;
+  return rc;
+}

@@ -1,0 +1,23 @@
+/* identity.h - the document in which a queue keeps its random id and its layout. */
+#ifndef MSG_MONGO_IDENTITY_H
+#define MSG_MONGO_IDENTITY_H
+
+#include "store/mongo/client/cluster.h"
+#include "store/mongo/client/read.h"
+
+/** Finds the queue's layout for a node that names none, and creates the document if it is missing.
+ *  *layout is static. Errors: those of msg_mongo_join_queue. */
+int msg_mongo_stored_layout(msg_session *s, const char **layout, msg_err *err);
+/** This is membership.join. */
+int msg_mongo_join_queue(msg_session *s, msg_err *err);
+
+/** Calls `row` for each participant that matches. The same command reads the queue's document, and
+ *  updates what the pools know. out->layout is NULL if there is no document. */
+int msg_mongo_identity_read(msg_mongo_session *s, msg_mongo_use *u, const char *what,
+                            const bson_t *participants, msg_mongo_row_fn row, void *arg,
+                            msg_mongo_identity *out, msg_err *err);
+/** Returns MSG_MISUSE, with the advice for a node whose layout is not the stored one. */
+int msg_mongo_refuse_layout(const msg_mongo_session *s, const msg_mongo_layout *stored,
+                            msg_err *err);
+
+#endif
