@@ -208,6 +208,19 @@ class Local(Case):
             self.assertEqual(column(db, "SELECT msg_answers(?, ?)", asked, PATIENCE_S * 1000), ["kept"])
             self.assertEqual(column(db, "SELECT value FROM msg_messages WHERE topic = 'news'"), [])
 
+    def test_status_and_cancel_take_a_session_and_the_other_calls_refuse_it(self):
+        with orm.Session(self.engine()) as session:
+            id = self.note.enqueue(session, 1).id
+            session.commit()
+            self.assertTrue(msg.cancel(session, id))
+            session.rollback()
+            self.assertEqual(msg.status(session, id)["state"], "ready")
+            self.assertTrue(msg.cancel(session, id))
+            session.commit()
+            self.assertFalse(msg.cancel(session, id))
+            for call, *arguments in (msg.lock, "a", 1000), (msg.unlock, "a"), (msg.result, id), (msg.unschedule, "a"):
+                self.assertRaisesRegex(TypeError, "or Django, not sqlalchemy.Session", call, session, *arguments)
+
     def test_a_session_with_several_binds_names_its_connection(self):
         with orm.Session(binds={Row: self.engine()}) as session:
             self.assertRaisesRegex(TypeError, "bind_arguments", self.note.enqueue, session, 1)

@@ -42,6 +42,11 @@ locate_django_queue: Callable[[str, str | None, bool], tuple[str, str | None]] |
 def lent(host: PlainHost) -> AbstractContextManager[sqlite3.Connection]:
     """Lend the sqlite3 connection behind Django's, under the rules and with the errors of its ORM, or else `host`."""
     if not is_django(host):
+        if not hasattr(host, "cursor") or is_aiosqlite(host):
+            raise TypeError(
+                f"This call needs a connection of sqlite3 or Django, not {_name_of(host)}. "
+                "Open a sqlite3.Connection for it, and call sqlite_msg.load() with that."
+            )
         db = cast(sqlite3.Connection, host)
         _restore_transaction(db)
         return nullcontext(db)

@@ -12,7 +12,7 @@ from typing import Any
 
 from .background import POLL_S, WAIT_MS
 from .connection import begin_implicitly, is_temporary, query, query_messages
-from .hosts import PlainHost, call_in_own_thread, lent
+from .hosts import Host, PlainHost, call_in_own_thread, lent, write_on
 from .options import Duration, duration_ms
 from .second_connection import SecondConnection
 from .shared_reader import SharedReader
@@ -52,10 +52,9 @@ class ResultTruncated(Exception):
         return f"Job {self.id} is done, but its result was too long to keep. Store it elsewhere and return a reference."
 
 
-def status(db: PlainHost, id: str) -> dict[str, Any] | None:
+def status(db: Host, id: str) -> dict[str, Any] | None:
     """Return the job's state, attempts, progress, result, error and times, or None if its id is unknown."""
-    with lent(db) as db:
-        return _status(db, id, 0)
+    return write_on(db, lambda inner: _status(inner, id, 0))
 
 
 def result(db: PlainHost, id: str, timeout_ms: Duration | None = None) -> Any:
@@ -107,13 +106,14 @@ async def poll_until_done(reader: SharedReader, id: str, timeout_ms: Duration | 
             await asyncio.sleep(min(pause_ms, wait.left_ms()) / 1000)
 
 
-def cancel(db: PlainHost, id: str) -> bool:
+def cancel(db: Host, id: str) -> bool:
     """Cancel an unfinished job and return whether this call did so. Like a DELETE, it needs a commit."""
-    if not is_id(id):
-        return False
-    with lent(db) as db:
-        begin_implicitly(db)
-        return query(db, "SELECT msg_cancel(?)", id) == [(1,)]
+
+    def cancel_on(inner: sqlite3.Connection) -> bool:
+        begin_implicitly(inner)
+        return query(inner, "SELECT msg_cancel(?)", id) == [(1,)]
+
+    return is_id(id) and write_on(db, cancel_on)
 
 
 def is_id(id: object) -> bool:
