@@ -55,10 +55,13 @@ function errorOf({ message, fields }) {
   return Object.assign(new Error(message), fields);
 }
 
-/** @param {Connection} db */
+/**
+ * Returns every setting, even if it is null, so that MSG_OPTIONS adds none to a second connection.
+ * @param {Connection} db
+ */
 function settingsOf(db) {
-  const rows = query(db, "SELECT name, value FROM msg_settings WHERE name <> 'journal_mode'");
-  return Object.fromEntries(rows.map((row) => [row.name, row.value]));
+  const rows = query(db, "SELECT name, value FROM msg_settings");
+  return { ...Object.fromEntries(rows.map((row) => [row.name, row.value])), journal_mode: null };
 }
 
 /**
@@ -69,15 +72,16 @@ function settingsOf(db) {
 function describe(db) {
   const settings = settingsOf(db);
   const files = filesOf(db);
+  const store = storeOf(db, files);
   const shared = files.filter(({ filename }) => filename);
   const pragmas = ["fullfsync", "checkpoint_fullfsync"];
   for (const { name } of shared) pragmas.push(`"${name.replaceAll('"', '""')}".synchronous`);
   return {
     files: Object.fromEntries(shared.map(({ name, filename }) => [name, filename])),
     pragmas: pragmas.map((name) => `${name} = ${Object.values(query(db, `PRAGMA ${name}`)[0])[0]}`),
-    target: targets.get(db),
+    target: store.isLocal ? `local:${store.schema}` : targets.get(db) || process.env.MSG_TARGET,
     settings,
-    store: storeOf(db, files),
+    store,
   };
 }
 

@@ -186,13 +186,14 @@ function filesOf(db) {
 /**
  * Identifies the connection's store, and says why no second connection can reach it, if none can.
  * @param {Connection} db
- * @returns {{id: number, isLocal: boolean, filename?: string, refusal?: string}}
+ * @returns {{id: number, isLocal: boolean, schema?: string, filename?: string, refusal?: string}}
  */
 function storeOf(db, files = filesOf(db)) {
   const [row] = query(db, "SELECT store_id, store FROM msg_cursors WHERE is_current");
   if (row.store === ":memory:") return { id: row.store_id, isLocal: true, refusal: "the database is in memory" };
   const local = files.find(({ file }) => file === row.store);
-  return { id: row.store_id, isLocal: local !== undefined, filename: local?.filename, refusal: local?.refusal };
+  if (!local) return { id: row.store_id, isLocal: false };
+  return { id: row.store_id, isLocal: true, schema: local.name, filename: local.filename, refusal: local.refusal };
 }
 
 module.exports = {

@@ -2,7 +2,7 @@
 "use strict";
 const { setImmediate: nextTurn, setTimeout: sleep } = require("node:timers/promises");
 const { Background, settingsOf } = require("./background.js");
-const { evaluate, isOutage, isTemporary, query, storeOf, targets, withoutWaiting } = require("./connection.js");
+const { isOutage, isTemporary, query, storeOf, targets, withoutWaiting } = require("./connection.js");
 const { adapterOf } = require("./drivers/index.js");
 const { COLUMNS } = require("./received.js");
 /** @typedef {import("./index.js").Connection} Connection */
@@ -83,12 +83,8 @@ function keyOf(db) {
  * @returns {import("./background.js").Description}
  */
 function describe(db) {
-  // Without a target, the extension would take from MSG_OPTIONS the settings that are null here.
   const server = { files: {}, pragmas: [], target: targets.get(db) || defaultTarget() };
-  if (wouldConnect(db)) {
-    const defaults = JSON.parse(evaluate(db, "json(?)", process.env.MSG_OPTIONS || "{}"));
-    return { ...server, settings: { ...defaults, ...SETTINGS }, store: { isLocal: false } };
-  }
+  if (wouldConnect(db)) return { ...server, settings: SETTINGS, store: { isLocal: false } };
   const [store, settings] = [storeOf(db), { ...settingsOf(db), ...SETTINGS }];
   if (!store.isLocal) return { ...server, settings, store };
   return {

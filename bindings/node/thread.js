@@ -12,6 +12,14 @@ const shared = workerData.shared;
 /** @type {(import("./index.js").Connection & {close(): void}) | undefined} */
 let connection;
 
+function unreachable() {
+  const error = new Error(
+    "This connection's store was opened in SQL, so a second connection cannot find it. " +
+      "Open it with load(db, target) instead of msg_open.",
+  );
+  return Object.assign(error, { isUnreachable: true });
+}
+
 /** @returns {NonNullable<typeof connection>} */
 function connect() {
   if (workerData.store.refusal) {
@@ -20,6 +28,7 @@ function connect() {
         "Use a database file with ordinary locking.",
     );
   }
+  if (!workerData.target) throw unreachable();
   const { main, ...attached } = workerData.files;
   const db = open(workerData.driver, main ?? ":memory:");
   try {
@@ -30,13 +39,7 @@ function connect() {
     }
     // The setting offline needs the outbox in the main file.
     load(db, workerData.target, main ? workerData.settings : { ...workerData.settings, offline: false });
-    if (workerData.store.id !== undefined && storeOf(db).id !== workerData.store.id) {
-      const error = new Error(
-        "This connection's store was opened in SQL, so a second connection cannot find it. " +
-          "Open it with load(db, target) instead of msg_open.",
-      );
-      throw Object.assign(error, { isUnreachable: true });
-    }
+    if (workerData.store.id !== undefined && storeOf(db).id !== workerData.store.id) throw unreachable();
     Atomics.store(shared, SERIAL, stateOf(db).serial);
   } catch (error) {
     db.close();

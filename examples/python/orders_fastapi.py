@@ -9,7 +9,7 @@ from fastapi import FastAPI, HTTPException
 from sqlalchemy.ext.asyncio import async_sessionmaker, create_async_engine
 from sqlalchemy.orm import DeclarativeBase, Mapped, mapped_column
 
-tasks = sqlite_msg.Tasks("shop.db", journal_mode="wal")
+tasks = sqlite_msg.Tasks("shop.db")
 engine = create_async_engine("sqlite+aiosqlite:///shop.db", connect_args={"timeout": 30})
 new_session = async_sessionmaker(engine, expire_on_commit=False)
 

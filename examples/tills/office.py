@@ -12,7 +12,7 @@ CREATE TABLE IF NOT EXISTS prices(item TEXT PRIMARY KEY, cents INTEGER NOT NULL,
 CREATE TABLE IF NOT EXISTS ledger(line INTEGER PRIMARY KEY, event_id TEXT UNIQUE, till, number, item, cents);
 """
 
-tasks = sqlite_msg.Tasks("office.db", os.environ["MSG_TARGET"], journal_mode="wal")
+tasks = sqlite_msg.Tasks("office.db", os.environ["MSG_TARGET"])
 
 
 @tasks.subscriber("sale.made", name="bookkeeping")

@@ -13,7 +13,7 @@ CREATE TABLE IF NOT EXISTS sales(number INTEGER PRIMARY KEY, item TEXT NOT NULL,
 """
 
 name = sys.argv[1]
-tasks = sqlite_msg.Tasks(f"{name}.db", os.environ["MSG_TARGET"], offline=True, journal_mode="wal")
+tasks = sqlite_msg.Tasks(f"{name}.db", os.environ["MSG_TARGET"], offline=True)
 
 
 @tasks.subscriber("prices.changed", name=f"prices-for-{name}")

@@ -55,7 +55,7 @@ def set_synchronous(db: sqlite3.Connection) -> None:
     db.execute(f"PRAGMA synchronous = {os.environ['BENCH_SYNCHRONOUS']}")
 
 
-tasks = sqlite_msg.Tasks("tasks.db", os.environ.get("BENCH_TARGET"), on_connect=set_synchronous, journal_mode="wal")
+tasks = sqlite_msg.Tasks("tasks.db", os.environ.get("BENCH_TARGET"), on_connect=set_synchronous)
 our_task = tasks.task(now)
 huey = SqliteHuey(filename=os.path.abspath("huey.db"))
 huey_task = huey.task()(now)

@@ -198,7 +198,7 @@ def waiting(task: str, on_mongodb: bool) -> Waiting:
         else:
             command = f"sqlite_msg worker task_app:tasks --{'concurrency' if task == 'awaiting' else 'threads'} {SLOTS}"
             with closing(app.tasks.connect()) as db, db:
-                db.executescript("PRAGMA journal_mode = wal; CREATE TABLE sent(number)")
+                db.execute("CREATE TABLE sent(number)")
                 for number in numbers:
                     app.our_waiting[task].enqueue(db, number)
         with workers(command) as pid:

@@ -374,14 +374,17 @@ test("misuse is refused before a claim", async () => {
 });
 
 if (target !== "local") {
-  test("a store that msg_open changed is refused before a claim", async (t) => {
-    for (const [loaded, opened] of [[target, "local"], ["local", target]]) {
+  test("a thread finds a local store that msg_open has opened, and refuses a server before a claim", async (t) => {
+    const run = (loaded, opened) => {
       const changed = open(`${randomUUID()}.db`);
       t.after(() => changed.close());
       msg.load(changed, loaded, { queue: "other" });
       changed.prepare("SELECT msg_open(?)").all(opened);
-      await assert.rejects(new msg.Worker(changed, topic, record, { idleMs: 0 }).run(), /instead of msg_open/);
-    }
+      msg.enqueue(changed, topic, 1);
+      return new msg.Worker(changed, topic, () => {}, { idleMs: 0 }).run();
+    };
+    assert.equal(await run(target, "local"), 1);
+    await assert.rejects(run("local", target), /instead of msg_open/);
   });
 }
 

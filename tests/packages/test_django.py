@@ -23,6 +23,7 @@ from installed import MONGODB, PATIENCE_S, SOURCE, Case, column, needs, until
 PROJECT = SOURCE / "tests/packages/django_project"
 SHOP = SOURCE / "examples/django_shop"
 MANAGE = (sys.executable, "-m", "django")
+REAL_OPTIONS = '{"queue": "real", "sender_id": "web", "intake": "outgoing", "dispatch": "concurrent"}'
 
 
 class Project(Case):
@@ -107,7 +108,8 @@ class Local(Project):
         in_files = "for alias in DATABASES: DATABASES[alias]['TEST'] = {'NAME': f'test_{alias}.db'}"
         for flags, change in (([], ""), (["--parallel=2"], ""), (["--parallel=2"], in_files)):
             with self.subTest(flags=flags, change=change):
-                self.assertIn("Ran 14 tests", self.manage("test", "in_tests", *flags, CHANGE_SETTINGS=change))
+                output = self.manage("test", "in_tests", *flags, CHANGE_SETTINGS=change, MSG_OPTIONS=REAL_OPTIONS)
+                self.assertIn("Ran 14 tests", output)
         self.assertEqual(column(db, "SELECT value || attempts FROM msg_jobs"), ["real0"])
         self.assertFalse((self.folder / "other.db").exists())
 

@@ -194,7 +194,8 @@ class Servers(test_django.Project):
                 ("", 2, "InMemory"),
             ):
                 names = [f"with_subscribers.{name}" for name in classes]
-                self.assertIn(f"Ran {count} tests", self.manage("test", "--parallel=2", *names, CHANGE_SETTINGS=change))
+                environment = {"CHANGE_SETTINGS": change, "MSG_OPTIONS": '{"queue": "real"}'}
+                self.assertIn(f"Ran {count} tests", self.manage("test", "--parallel=2", *names, **environment))
             self.assertEqual(column(db, "SELECT value || attempts FROM msg_jobs"), ["real0"])
         self.assertTrue((self.folder / "own.db").exists())
 

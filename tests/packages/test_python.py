@@ -363,14 +363,22 @@ class Local(Case):
         self.assert_state([], ["ready"])
 
     @needs("mongodb")
-    def test_a_store_that_msg_open_changed_is_refused_before_a_claim(self):
-        with self.db:
-            msg.enqueue(self.db, self.topic, 1)
-        column(self.db, "SELECT msg_open(?)", MONGODB if self.target == "local" else "local")
+    def test_a_server_that_msg_open_has_opened_is_refused_before_a_claim(self):
+        db = sqlite3.connect(self.folder / "other.db")
+        self.addCleanup(db.close)
+        msg.load(db, "local" if self.target == "local" else None)  # The package knows another target, or none.
+        column(db, "SELECT msg_open(?, json_object('queue', ?))", MONGODB, type(self).__name__.lower())
+        with db:
+            msg.enqueue(db, self.topic, 1)
         with self.assertRaisesRegex(sqlite3.ProgrammingError, "instead of msg_open"):
-            self.worker(self.record, batch=2).run()
-        self.assertEqual(msg.Worker(self.db, "empty", self.record, idle_ms=0).run(), 0)  # This uses one connection.
-        self.assert_state([], ["ready"])
+            msg.Worker(db, self.topic, self.record, idle_ms=0, batch=2).run()
+        self.assertEqual(msg.Worker(db, "empty", self.record, idle_ms=0).run(), 0)  # This uses one connection.
+        self.assertEqual(column(db, "SELECT state FROM msg_jobs WHERE topic = ?", self.topic), ["ready"])
+
+    def test_a_second_connection_names_the_local_store_that_msg_open_has_opened(self):
+        column(self.db, "SELECT msg_open('local')")
+        self.enqueue(1, 2)
+        self.assertEqual(self.worker(lambda jobs: None, batch=2).run(), 2)
 
 
 class MongoDB(Local):

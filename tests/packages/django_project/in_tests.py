@@ -17,6 +17,8 @@ class Cases:
     def setUp(self):
         with connection.cursor() as cursor:
             self.assertEqual(cursor.execute("SELECT count(*) FROM msg_jobs").fetchall(), [(0,)])
+            settings = "msg_config('queue'), msg_config('sender_id'), msg_config('intake'), msg_config('dispatch')"
+            self.assertEqual(cursor.execute(f"SELECT {settings}").fetchall(), [("msg", None, None, "stored")])
             # If the previous test's policy were still cached, this test's results would not always be kept.
             self.assertEqual(cursor.execute("SELECT msg_policy('django.default', 'keep_ms')").fetchall(), [(None,)])
             cursor.execute("INSERT INTO msg_jobs(topic, value) VALUES ('left.behind', 1)")

@@ -27,6 +27,10 @@ _TABLES = {
     for name in """jobs runs steps signals sets schedules subscriptions policies history rates named_locks pending
         backlogs""".split()
 }
+# These settings in MSG_OPTIONS are meant for the application's own nodes, and for the files that it attaches.
+_NOT_INHERITED = dict.fromkeys(
+    ("sender_id", "catch_up", "intake", "outbox_file", "dispatch", "dispatch_jobs", "dispatch_broadcasts")
+)
 # msg_doctor cannot give this advice, because newer versions of SQLite run no SELECT under such a lock.
 _LOCKED = (
     "another connection keeps the file locked, even for readers. If a job or request does slow work in a write"
@@ -58,7 +62,7 @@ class Database:
     """A connection to one queue, for one thread. Opening is cheap, so a server opens one per request.
 
     file: an existing database file. A MongoDB URL or `env:NAME` may take its place, without an outbox.
-    target and settings: as for load(). Without a target, MSG_TARGET and MSG_OPTIONS apply.
+    target and settings: as for load(), so MSG_TARGET and MSG_OPTIONS supply what is not given.
     write: without it, no data in the file or on the server is changed, and the node is no participant.
     """
 
@@ -70,11 +74,12 @@ class Database:
         *,
         write: bool = False,
     ) -> None:
-        file = os.fspath(file)
+        file, settings = os.fspath(file), {**_NOT_INHERITED, **(settings or {})}
         if "://" in file or file.startswith("env:"):
             if target is not None:
                 raise AdminError("The target is given twice. Give a file with the target, or only the target.")
             self.name, uri, target = "MongoDB", ":memory:", file
+            settings.setdefault("offline", None)  # Without a file, a writer has no outbox to work offline with.
         else:
             # A mistyped URL may hold a password, so a name with "user:password@" is not repeated.
             self.name = file if os.path.exists(file) else re.sub(r"(?s):.*@", ":…@", file)
@@ -94,7 +99,7 @@ class Database:
             self.connection = sqlite3.connect(uri, uri=True, isolation_level=None)
         try:
             self._recover(uri)
-            self._load(target, dict(settings or {}))
+            self._load(target, settings)
         except BaseException:
             self.close()
             raise

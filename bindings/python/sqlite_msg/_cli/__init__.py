@@ -14,7 +14,7 @@ class UsageError(Exception):
 
 def add_queue_arguments(parser: argparse.ArgumentParser) -> None:
     parser.add_argument("file", metavar="FILE", help="the database file, a MongoDB URL, or env:NAME for one")
-    group = parser.add_argument_group("choosing the queue (without a target, MSG_TARGET and MSG_OPTIONS apply)")
+    group = parser.add_argument_group("choosing the queue (MSG_TARGET and MSG_OPTIONS supply what is not given)")
     group.add_argument("--target", help="the MongoDB URL, or env:NAME, of a FILE whose messages are there; or local")
     group.add_argument("--queue", metavar="NAME", help="the setting queue")
     layouts = ("standard", "dual", "multi", "auto")

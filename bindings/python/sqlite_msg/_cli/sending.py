@@ -6,7 +6,6 @@ import os
 import signal
 import sys
 import time
-import uuid
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 from itertools import islice
@@ -110,8 +109,7 @@ def add_tail_arguments(parser: argparse.ArgumentParser) -> None:
 
 
 def tail(arguments: argparse.Namespace) -> int:
-    # Under a sender_id from MSG_OPTIONS, this command would take the messages of the application.
-    node = {"sender_id": f"tail-{uuid.uuid4().hex[:12]}", "catch_up": False}
+    node: dict[str, object] = {}
     for number in set(STOP_SIGNALS) - {signal.SIGINT}:
         signal.signal(number, signal.default_int_handler)
     if arguments.layout == "auto":  # A listener is a participant, so it has to name its layout.

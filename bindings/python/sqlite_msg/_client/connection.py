@@ -7,7 +7,7 @@ import os
 import sqlite3
 import sys
 import threading
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping
 from contextlib import closing, contextmanager, nullcontext, suppress
 from contextvars import ContextVar
 from dataclasses import dataclass
@@ -66,7 +66,7 @@ def loadable_path() -> str:
 def load(db: "sqlite3.Connection | AnyEngine", target: str | None = None, **settings: object) -> None:
     """Load the extension into `db`, or into each connection of a SQLAlchemy engine.
 
-    A target and settings are passed to msg_open.
+    A target and settings are passed to msg_open. A setting that is None has its default, whatever MSG_OPTIONS says.
     """
     if is_django(db):
         raise TypeError("Django's connection needs no load(). Add 'sqlite_msg.django' to INSTALLED_APPS instead.")
@@ -98,7 +98,7 @@ def _load_into_pooled(db: Any, target: str | None, settings: dict[str, object]) 
 
 
 @contextmanager
-def _short_busy_timeout(db: sqlite3.Connection) -> Iterator[None]:
+def short_busy_timeout(db: sqlite3.Connection) -> Iterator[None]:
     """Keep loading from waiting long for a locked file, whose schema the extension can also read later.
 
     Python holds the GIL while it loads an extension, so no other thread could release its lock meanwhile.
@@ -144,7 +144,7 @@ def _load(db: sqlite3.Connection, target: str | None, settings: dict[str, object
             "--enable-loadable-sqlite-extensions (with pyenv, set PYTHON_CONFIGURE_OPTS to that option and "
             "install it again)."
         )
-    with _short_busy_timeout(db):
+    with short_busy_timeout(db):
         _load_extension(db)
     if target is not None or settings:
         query(db, "SELECT msg_open(?, ?, ?)", target, encode_options(settings), announce)
@@ -157,6 +157,14 @@ def _load(db: sqlite3.Connection, target: str | None, settings: dict[str, object
             loaded[:] = *loaded[-_MOST_LOADED:], opened.connection_serial
     # The connection owns this function, which keeps the entry alive until the connection closes.
     db.create_function("sqlite_msg_loaded", 0, lambda: opened is not None)
+
+
+@cache
+def null_settings() -> Mapping[str, None]:
+    """Return the settings with which a node takes nothing but read_only from MSG_OPTIONS. This opens no store."""
+    with closing(sqlite3.connect(":memory:")) as db:
+        load(db)
+        return {name: None for (name,) in query(db, "SELECT name FROM msg_help WHERE kind = 'setting'")}
 
 
 def serial_of(db: sqlite3.Connection | None) -> int:
@@ -273,8 +281,9 @@ def _open_private() -> sqlite3.Connection:
     except BaseException:
         db.close()
         raise
-    with suppress(sqlite3.OperationalError):  # MSG_OPTIONS may make every store read-only.
-        query(db, "SELECT msg_open('local')")  # Otherwise a query could open the store of MSG_TARGET.
+    with suppress(sqlite3.OperationalError):  # MSG_OPTIONS may be malformed, or make every store read-only.
+        # Otherwise a query could open the store of MSG_TARGET.
+        query(db, "SELECT msg_open('local', ?)", encode_options(null_settings()))
     return db
 
 

@@ -2,7 +2,7 @@
 
 import sqlite3
 import sys
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from contextlib import AbstractContextManager, nullcontext, suppress
 from contextvars import copy_context
 from typing import TYPE_CHECKING, Any, Protocol, TypeAlias, TypeVar, cast
@@ -30,13 +30,14 @@ Host: TypeAlias = "PlainHost | Session | scoped_session[Any] | Connection"
 AsyncHost: TypeAlias = "aiosqlite.Connection | AsyncSession | async_scoped_session[Any] | AsyncConnection"
 AwaitableHost: TypeAlias = "AsyncHost | DjangoConnection"
 AnyEngine: TypeAlias = "Engine | AsyncEngine"
+Location: TypeAlias = tuple[str, str | None, Mapping[str, object]]  # These are a path, a target and settings.
 
 _ASYNCIO = "sqlalchemy.ext.asyncio"
 _NOT_LOADED = ("no such function: msg_", "no such table: msg_jobs")
 
 # The application sqlite_msg.django sets these, because it is a higher layer and knows the rules of Django's databases.
 lend_django: Callable[[Any], AbstractContextManager[sqlite3.Connection]] | None = None
-locate_django_queue: Callable[[str, str | None, bool], tuple[str, str | None]] | None = None
+locate_django_queue: Callable[[str, str | None, bool], Location] | None = None
 
 
 def lent(host: PlainHost) -> AbstractContextManager[sqlite3.Connection]:

@@ -4,10 +4,14 @@ import json
 import os
 import sqlite3
 
-from .connection import ask_engine, load, query, quoted, target_of
+from .connection import load, query, quoted, target_of
 
 _STORE = "SELECT store_id, store FROM msg_cursors WHERE is_current"
-_SETTINGS = "SELECT json_group_object(name, value) FROM msg_settings WHERE name <> 'journal_mode'"
+_SETTINGS = "SELECT json_group_object(name, value) FROM msg_settings"
+_OPENED_IN_SQL = (
+    "This connection's store was opened in SQL, so a second connection cannot "
+    "find it. Open it with sqlite_msg.load(db, target) instead of msg_open."
+)
 # A shared node is unnamed, and what it sends must never wait in the outbox.
 _SHARED = {"sender_id": None, "catch_up": False, "offline": False, "outbox": False, "outbox_file": None, "intake": None}
 
@@ -51,12 +55,15 @@ class SecondConnection:
             return  # Both connections will open the default store. The queries below would do so now.
 
         [(self._store_id, place)] = query(db, _STORE)
+        self._target = self._target or os.environ.get("MSG_TARGET")
         if place == ":memory:":
             self.is_local, self.refusal = True, "the database is in memory"
-        for _, path, file in databases:
+        for name, path, file in databases:
             if path == place:
+                self._target = f"local:{name}"
                 self.is_local, self.refusal = True, file.get("refusal", self.refusal)
-        self._settings = json.loads(query(db, _SETTINGS)[0][0])
+        # Every setting is given, even if it is null, so that MSG_OPTIONS adds none.
+        self._settings = json.loads(query(db, _SETTINGS)[0][0]) | {"journal_mode": None}
         if "main" not in self._files:
             self._settings["offline"] = False  # That setting needs the outbox in the main file.
 
@@ -81,6 +88,8 @@ class SecondConnection:
                 f"This call needs a second connection, but {self.refusal}. "
                 "Use a database file with ordinary locking."
             )
+        if self._store_id is not None and not self._target:
+            raise sqlite3.ProgrammingError(_OPENED_IN_SQL)
         db = sqlite3.connect(self._files.get("main", ":memory:"), isolation_level=None, uri=True)
         try:
             for name in self._files.keys() - {"main"}:
@@ -88,10 +97,7 @@ class SecondConnection:
             self._prepare(db)
             load(db, self._target, **self._settings)
             if self._store_id not in (None, query(db, _STORE)[0][0]):
-                raise sqlite3.ProgrammingError(
-                    "This connection's store was opened in SQL, so a second connection cannot "
-                    "find it. Open it with sqlite_msg.load(db, target) instead of msg_open."
-                )
+                raise sqlite3.ProgrammingError(_OPENED_IN_SQL)
         except BaseException:
             db.close()
             raise
@@ -103,11 +109,8 @@ class SharedConnection(SecondConnection):
 
     def __init__(self, db: sqlite3.Connection) -> None:
         super().__init__(db)
-        if self._store_id is None:
-            self._settings = json.loads(ask_engine("SELECT json(?)", os.environ.get("MSG_OPTIONS") or "{}"))
         self._settings |= _SHARED
-        # Without a target, MSG_OPTIONS would supply the settings that are None.
-        self._target = self._target or os.environ.get("MSG_TARGET") or "local"
+        self._target = self._target or os.environ.get("MSG_TARGET")
         if not self.is_local:
             self._files = {}
 

@@ -3,10 +3,12 @@
 import os
 import sqlite3
 from collections.abc import Callable
+from contextlib import suppress
 from typing import Any
 
 from .._client import hosts
-from .._client.connection import _load, _opened, store_and_queue
+from .._client.connection import _load, _opened, query, store_and_queue
+from .._client.defaults import default_to_wal, from_environment
 from .._work.transaction import is_same_file
 
 
@@ -37,10 +39,11 @@ class Database:
         """Open a new connection to the file, with the extension loaded and a busy timeout of 30 s."""
         return self._prepared(sqlite3.connect(self._location()[0], timeout=30))
 
-    def _location(self, runs_jobs: bool = False) -> tuple[str, str | None]:
-        """Return the path and the target to use, which a Django test replaces with those of its test database."""
+    def _location(self, runs_jobs: bool = False) -> hosts.Location:
+        """Return the path, the target and the settings to use, which a Django test adapts to its test database."""
         locate = hosts.locate_django_queue
-        return locate(self.path, self.target, runs_jobs) if locate else (self.path, self.target)
+        path, target, defaults = locate(self.path, self.target, runs_jobs) if locate else (self.path, self.target, {})
+        return path, target, {**defaults, **self._settings}
 
     def _stored_signal(self, name: str, value: object) -> object:
         return value
@@ -66,20 +69,21 @@ class Database:
 
 def open_queue(tasks: Database, db: sqlite3.Connection, announce: bool = True) -> None:
     """Open the tasks' queue on `db`. Refuse a connection whose jobs no worker would see."""
-    path, target = tasks._location()
+    path, target, settings = tasks._location()
     if id(db) not in _opened:
-        settings = dict(tasks._settings)
         if getattr(db, "in_transaction", False):
-            settings.pop("journal_mode", None)  # It cannot change now. The workers will set it.
-        _load(db, target, settings, announce)
+            settings = {**settings, "journal_mode": None}  # It cannot change now. The workers will set it.
+        elif _has_main_file(db, path):
+            default_to_wal(db, settings)
+        _load(db, target, dict(settings), announce)
     store, queue = store_and_queue(db)
     target = target or os.environ.get("MSG_TARGET") or "local"
-    own_queue = tasks._settings.get("queue", "msg")
+    own_queue = (settings["queue"] or "msg") if "queue" in settings else from_environment("queue")
     if target == "local" and store != path and not is_same_file(store, path):
         found, wanted = store if is_file(store) else "MongoDB", path
     elif target.startswith("mongodb") and is_file(store):
         found, wanted = store, "MongoDB"
-    elif queue != own_queue and ("queue" in tasks._settings or "MSG_OPTIONS" not in os.environ):
+    elif queue != own_queue:
         found, wanted = f"the queue {queue!r}", f"the queue {own_queue!r}"
     else:
         return
@@ -87,6 +91,12 @@ def open_queue(tasks: Database, db: sqlite3.Connection, announce: bool = True) -
         f"This connection sends jobs to {found}, but the workers of these tasks use {wanted}. "
         "Give Tasks() the same file, target and queue as the connection."
     )
+
+
+def _has_main_file(db: sqlite3.Connection, path: str) -> bool:
+    with suppress(sqlite3.DatabaseError, IndexError):  # An authorizer may forbid or ignore this.
+        return is_same_file(query(db, "PRAGMA database_list")[0][2], path)
+    return False
 
 
 def is_file(store: str) -> bool:

@@ -81,13 +81,13 @@ class TaskJob:
     def _connect_to_read(self) -> sqlite3.Connection:
         """Unlike Tasks.connect(), this neither announces a node nor sets the journal mode, which are writes."""
         tasks = self._tasks
-        path, target = tasks._location()
+        path, target, settings = tasks._location()
         db = sqlite3.connect(path)
         try:
             if tasks._on_connect:
                 tasks._on_connect(db)
             query(db, "PRAGMA query_only = 1")
-            load(db, target, **{name: value for name, value in tasks._settings.items() if name != "journal_mode"})
+            load(db, target, **{**settings, "journal_mode": None})
         except BaseException:
             db.close()
             raise

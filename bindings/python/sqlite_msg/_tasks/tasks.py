@@ -24,7 +24,7 @@ F = TypeVar("F", bound=Callable[[Message], object])
 class Tasks(Registry):
     """The tasks of an application, and the database file and queue that hold their jobs.
 
-    target and settings: as for load().
+    target and settings: as for load(). Without journal_mode, the file is switched to WAL when that is possible.
     on_connect: prepares each connection that this object opens, for example with pragmas.
     pydantic: converts the tasks' arguments, results and step results by their annotations.
     """

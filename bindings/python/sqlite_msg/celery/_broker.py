@@ -13,6 +13,7 @@ from typing import TypeVar
 from urllib.parse import quote
 
 from .._client.connection import Rows, load, query, query_messages
+from .._client.defaults import default_to_wal
 from .._client.options import encode_options
 from . import _gevent
 from ._bindings import RENEWALS_PER_LIFETIME, Binding, Bindings
@@ -261,6 +262,7 @@ class Broker:
         except sqlite3.OperationalError as error:
             raise sqlite3.OperationalError(f"The broker file {self._path} cannot be opened: {error}") from None
         try:
+            default_to_wal(db, self._settings)
             load(db, self._target, **self._settings)
             # Python's own timeout would override a shorter setting.
             [(timeout_ms,)] = query(db, "SELECT msg_config('busy_timeout_ms')")

@@ -12,7 +12,8 @@ from weakref import WeakSet
 from django.core.exceptions import ImproperlyConfigured
 from django.db import connections
 
-from .._client.connection import load, query, target_of
+from .._client.connection import load, null_settings, query, target_of
+from .._client.hosts import Location
 from ._private_names import atomic_depth, is_in_test_case, is_testing
 
 Connection = Any  # This is Django's DatabaseWrapper, whose `connection` is the sqlite3.Connection.
@@ -27,19 +28,23 @@ def note_real_files() -> None:
         _real_files.setdefault(alias, os.path.realpath(str(settings["NAME"])))
 
 
-def locate_queue(path: str, target: str | None, runs_jobs: bool) -> tuple[str, str | None]:
-    """Return the path and the target for a Tasks object. In a test, one on a database's file gets its test queue."""
+def locate_queue(path: str, target: str | None, runs_jobs: bool) -> Location:
+    """Return the path, the target and default settings for a Tasks object.
+
+    In a test, one on a database's file gets its test queue, to which MSG_TARGET and MSG_OPTIONS do not apply.
+    """
     if not is_testing():
-        return path, target
+        return path, target, {}
     file = os.path.realpath(path)
     for alias, real_file in _real_files.items():
         settings = connections.settings[alias]
         if file == real_file and connections[alias].vendor == "sqlite":
             test_file = _test_file(connections[alias], runs_jobs)
-            return (test_file, "local") if test_file else (path, target)
+            return (test_file, "local", null_settings()) if test_file else (path, target, {})
         if file in (os.path.realpath(str(name)) for name in (settings["NAME"], settings["TEST"]["NAME"]) if name):
-            return path, target or "local"  # The object has its path from the settings of the tests.
-    return path, target
+            # The object has its path from the settings of the tests.
+            return (path, "local", null_settings()) if target in (None, "", "local") else (path, target, {})
+    return path, target, {}
 
 
 def _test_file(connection: Connection, runs_jobs: bool) -> str | None:
@@ -66,7 +71,7 @@ def prepare(connection: Connection, **_: object) -> None:
     if not is_testing() and not str(connection.settings_dict["NAME"]).startswith("file:memorydb_"):
         load(connection.connection)
     elif _is_test_database(connection):
-        load(connection.connection, "local")  # A target overrides MSG_TARGET and MSG_OPTIONS.
+        load(connection.connection, "local", **null_settings())  # These override MSG_TARGET and MSG_OPTIONS.
     connection.sqlite_msg_pid = os.getpid()
 
 
