@@ -309,7 +309,7 @@ static int guess_layout(msg_connection *c, const msg_store *store, msg_settings 
   return rc;
 }
 
-/* Gives the settings, which name no layout, a static one. */
+/* Replaces the layout 'auto' by a static text. */
 static int choose_layout(msg_connection *c, const char *target, msg_settings *settings,
                          msg_err *err) {
   msg_store *store;
@@ -317,11 +317,10 @@ static int choose_layout(msg_connection *c, const char *target, msg_settings *se
   if (rc != MSG_OK)
     return rc;
   const char *layout = msg_mongo_known_layout(store, msg_settings_queue(settings));
-  msg_settings unnamed = *settings;
-  settings->takes_layout = unnamed.takes_layout = true;
+  settings->takes_layout = true;
   if (!layout && (rc = guess_layout(c, store, settings, err)) == MSG_OK && !settings->offline &&
       !is_known_outage(target, settings))
-    rc = msg_mongo_ask_layout(store, &unnamed, &layout, err);
+    rc = msg_mongo_ask_layout(store, settings, &layout, err);
   if (layout)
     settings->layout = (char *)layout;
   store->ops->store_close(store);
@@ -333,7 +332,7 @@ static int find_mongo(msg_connection *c, const char *target, msg_settings *setti
                       msg_store **out, msg_err *err) {
   store_key key;
   msg_store *made = NULL;
-  int rc = settings->layout ? MSG_OK : choose_layout(c, target, settings, err);
+  int rc = msg_settings_detects_layout(settings) ? choose_layout(c, target, settings, err) : MSG_OK;
   if (rc == MSG_OK)
     rc = identify_mongo(target, settings, &key, err);
   if (rc == MSG_OK && (*out = msg_registry_find(key.s)) != NULL)

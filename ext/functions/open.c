@@ -10,13 +10,14 @@
 /* --- msg_open, msg_close, msg_node_serial -------------------------------------------------- */
 
 /* A node that was open already takes over what the options change; the journal mode is the file's,
- * and was switched by opening. */
+ * and was switched by opening. Opening has also replaced the layout 'auto'. */
 static int take_over(msg_opened *o, const msg_settings *before, const msg_settings *after,
                      bool runtime, msg_err *err) {
   for (size_t i = 0; i < msg_settings_count(); i++) {
     const char *name = msg_settings_info(i)->name;
     msg_value was, is;
     if (msg_settings_info(i)->runtime != runtime || strcmp(name, "journal_mode") == 0 ||
+        (strcmp(name, "layout") == 0 && msg_settings_detects_layout(after)) ||
         !msg_settings_get(before, name, &was) || !msg_settings_get(after, name, &is))
       continue;
     if (was.type == is.type && was.i == is.i && (is.type != MSG_TEXT || strcmp(was.p, is.p) == 0))

@@ -41,10 +41,9 @@ static const msg_setting_info INFO[] = {
      "need.",
      "full", false},
     {"layout", "",
-     "How the queue is divided into MongoDB collections: standard, multi or dual. If it is null, "
-     "the "
+     "How the queue is divided into MongoDB collections: standard, multi or dual. With auto, the "
      "node takes the layout that the queue already has, or standard for a new queue.",
-     "null", false},
+     "auto", false},
     {"implementation_check", "",
      "What to do if the queue on MongoDB has a different layout than this node names: throw, warn "
      "or ignore.",
@@ -151,7 +150,7 @@ static const msg_setting_info INFO[] = {
 
 static const char *const JOURNAL_MODES[] = {"wal", "delete", "truncate", "persist", NULL};
 static const char *const INDEXES[] = {"full", "lean", NULL};
-static const char *const LAYOUTS[] = {"standard", "multi", "dual", NULL};
+static const char *const LAYOUTS[] = {"standard", "multi", "dual", "auto", NULL};
 static const char *const DISPATCHES[] = {"stored", "concurrent", NULL};
 static const char *const CHECKS[] = {"throw", "warn", "ignore", NULL};
 static const char *const REGISTRY_CHECKS[] = {"ignore", "warn", "throw", NULL};
@@ -272,6 +271,10 @@ const char *msg_settings_indexes(const msg_settings *s) {
 
 const char *msg_settings_layout(const msg_settings *s) {
   return s->layout ? s->layout : LAYOUTS[0];
+}
+
+bool msg_settings_detects_layout(const msg_settings *s) {
+  return !s->layout || strcmp(s->layout, "auto") == 0;
 }
 
 const char *msg_settings_implementation_check(const msg_settings *s) {
