@@ -2,25 +2,16 @@
 
 import json
 import os
-import re
 import sys
 
 import mongod
-from test_readme import SERVERS, Page, pages, read
-
-# This is a call that names the server, with its settings if it has any.
-OPEN = re.compile(rf"(?P<start>msg_open\('{SERVERS.pattern}')(?:,[\s.>]*'(?P<settings>{{.*?}})')?\)")
+from test_readme import Page, pages, read
 
 
 def on_layout(text, layout):
-    """Gives the layout to the examples that name a server but no layout, because those do not follow MSG_OPTIONS."""
-
-    def with_layout(call):
-        settings = {"layout": layout, **json.loads(call["settings"] or "{}")}
-        return f"{call['start']}, '{json.dumps(settings)}')"
-
+    """Gives the layout to the commands that set MSG_TARGET, because Page runs those without MSG_OPTIONS."""
     options = json.dumps({"layout": layout})
-    return OPEN.sub(with_layout, text).replace("MSG_TARGET='mongodb:", f"MSG_OPTIONS='{options}' MSG_TARGET='mongodb:")
+    return text.replace("MSG_TARGET='mongodb:", f"MSG_OPTIONS='{options}' MSG_TARGET='mongodb:")
 
 
 def main(layout):

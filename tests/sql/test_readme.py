@@ -20,6 +20,7 @@ Comments right before a block change that:
 The blocks of a page share one directory, where msg.so, build/msg.so and the repository's sql/ and examples/ are found.
 """
 import glob
+import json
 import os
 import queue
 import re
@@ -35,6 +36,8 @@ SOURCE = os.environ.get("MSG_SOURCE") or os.path.dirname(
 MSG_SO = os.environ.get("MSG_SO") or os.path.join(SOURCE, "build", "msg.so")
 SQLITE3 = os.environ.get("SQLITE3") or "sqlite3"
 SERVERS = re.compile(r"mongodb://(db1,db2,db3/app|127\.0\.0\.1:27717/shop)\?replicaSet=rs0")
+# This is a call that names its target, with its settings if it has any.
+OPEN = re.compile(r"(?P<start>msg_open\('[^']*')(?:, '(?P<settings>{.*?})')?\)")
 PATIENCE_S = 60
 
 ANY_FENCE = re.compile(r"^\s*(?:```|~~~)", re.MULTILINE)
@@ -51,6 +54,16 @@ def pages():
 def read(page):
     with open(os.path.join(SOURCE, page), encoding="utf-8") as file:
         return file.read()
+
+
+def on_server(body, target):
+    """Adapts a block to the test's server. A call that names its target keeps the default queue despite MSG_OPTIONS."""
+
+    def with_queue(call):
+        settings = {"queue": None, **json.loads(call["settings"] or "{}")}
+        return f"{call['start']}, '{json.dumps(settings)}')"
+
+    return SERVERS.sub(target, OPEN.sub(with_queue, body))
 
 
 def blocks(text):
@@ -154,7 +167,7 @@ class Page:
         try:
             for line, lang, note, body in blocks(text):
                 if not note.startswith("not run") and (mongodb or not note.startswith("mongodb")):
-                    self.run(line, lang, note.removeprefix("mongodb, "), SERVERS.sub(mongodb, body) if mongodb else body)
+                    self.run(line, lang, note.removeprefix("mongodb, "), on_server(body, mongodb) if mongodb else body)
         finally:
             for name in list(self.running):
                 self.stop(name)
