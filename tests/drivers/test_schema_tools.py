@@ -100,7 +100,11 @@ class SchemaTools(Case):
     def test_prisma_loads_the_list_of_all_tables(self):
         (self.folder / "prisma.config.ts").write_text("export default {" + setting("Prisma") + "};")
         output = self.run_program("node", "--input-type=module", "-e", PRISMA)
-        self.assertCountEqual(json.loads(output.splitlines()[-1]), self.fill())
+        names = self.fill()
+        db = self.connect()
+        sqlite_msg.load(db, MONGODB, offline=True)
+        names += json.loads(column(db, "SELECT msg_create_tables()")[0])
+        self.assertCountEqual(json.loads(output.splitlines()[-1]), set(names))
 
     def test_rails_leaves_the_tables_out(self):
         self.load_rails_schema(setting("Rails"))
