@@ -8,6 +8,7 @@
 #include "engine/dispatch/producer.h"
 #include "engine/monitor/monitor.h"
 #include "engine/worker/renewal.h"
+#include "ext/connection/files.h"
 #include "ext/connection/intake.h"
 #include "ext/connection/state.h"
 
@@ -36,7 +37,7 @@ int msg_connection_new(sqlite3 *db, msg_connection **out, msg_err *err) {
   c->db = db;
   c->refs = 1;
   c->generation = c->first_generation = msg_fork_generation();
-  int rc = msg_connection_list_files(c, err);
+  int rc = msg_files_list(c, err);
   if (rc != MSG_OK) {
     msg_free(c);
     return rc;
@@ -152,7 +153,7 @@ void msg_opened_free(msg_opened *o) {
 
 static void connection_free(msg_connection *c) {
   unlist(c);
-  msg_connection_unlist_files(c);
+  msg_files_unlist(c);
   if (msg_connection_forked(c))
     return; /* threads, locks and files behind it are the parent's */
   msg_undo_clear(c);
@@ -193,16 +194,6 @@ int msg_connection_add_help(msg_connection *c, msg_help help) {
     return SQLITE_NOMEM;
   c->help[c->help_count++] = help;
   return SQLITE_OK;
-}
-
-/* SQLite before 3.39 cannot list its schemas without SQL. */
-const char *msg_connection_schema(const msg_connection *c, int index) {
-#if SQLITE_VERSION_NUMBER >= 3039000
-  if (sqlite3_libversion_number() >= 3039000)
-    return sqlite3_db_name(c->db, index);
-#endif
-  (void)c;
-  return index == 0 ? "main" : NULL;
 }
 
 sqlite3 *msg_connection_db(msg_connection *c) {

@@ -21,7 +21,7 @@ struct msg_connection {
   msg_waker waker;             /* guarded by the global lock */
   /* the rest: the thread inside the connection */
   int generation;      /* msg_fork_generation() of the process that it belongs to */
-  struct {             /* These belong to fork.c. */
+  struct {             /* These belong to files.c. */
     msg_open_file *at; /* There is one entry for each schema. */
     int n;
     uint64_t attached; /* This is a hash of the paths of the attached files. */
@@ -68,9 +68,6 @@ msg_connection *msg_connection_try_enter(int64_t serial, bool *is_busy);
 bool msg_connection_wake(int64_t serial);
 /** Tells whether the connection still belongs to the parent of this process. */
 bool msg_connection_forked(const msg_connection *c);
-/** Brings the connection's entries in base/open_files.h up to date. Errors: MSG_NOMEM. */
-int msg_connection_list_files(msg_connection *c, msg_err *err);
-void msg_connection_unlist_files(msg_connection *c);
 /** Lets a child take the connection over if its databases and messages are all in memory. Refuses
  *  the child's own connection if it lacks its locks on a file. Errors: MSG_FORKED, MSG_NOMEM. */
 int msg_connection_check_fork(msg_connection *c, msg_err *err);

@@ -1,7 +1,5 @@
 #include "ext/connection/wal.h"
 
-#include "base/wal_locks.h"
-
 enum { REGION_BYTES = 32768, FORMAT = 3007000, FRAME_HEADER_BYTES = 24 };
 enum { VERSIONS_OFFSET = 18, WAL_VERSION = 2 }; /* See https://sqlite.org/fileformat.html. */
 
@@ -45,16 +43,6 @@ bool msg_wal_is_shared(sqlite3 *db, const char *schema) {
   if (journal && journal->pMethods)
     sqlite3_file_control(db, schema, SQLITE_FCNTL_LOCKSTATE, &lock);
   return lock == SQLITE_LOCK_SHARED;
-}
-
-int msg_wal_check_locks(msg_connection *c, int state, msg_err *err) {
-  sqlite3 *db = msg_connection_db(c);
-  const char *schema;
-  int rc = MSG_OK;
-  for (int i = 0; rc == MSG_OK && (schema = msg_connection_schema(c, i)) != NULL; i++)
-    if (sqlite3_txn_state(db, schema) >= state && msg_wal_is_shared(db, schema))
-      rc = msg_wal_locks_check_if_changed(sqlite3_db_filename(db, schema), err);
-  return rc;
 }
 
 int64_t msg_wal_file_bytes(sqlite3 *db, const char *schema) {

@@ -17,9 +17,6 @@ bool msg_wal_read_index(sqlite3 *db, const char *schema, msg_wal_index *out);
 bool msg_wal_is_enabled(sqlite3 *db, const char *schema);
 /** Tells without a system call whether the connection has a WAL open in normal locking mode. */
 bool msg_wal_is_shared(sqlite3 *db, const char *schema);
-/** Applies base/wal_locks.h to the files whose sqlite3_txn_state is at least `state`.
- *  Errors: MSG_MISUSE. */
-int msg_wal_check_locks(msg_connection *c, int state, msg_err *err);
 /** Return the size of the WAL or rollback journal that the connection has open, or 0. */
 int64_t msg_wal_file_bytes(sqlite3 *db, const char *schema);
 

@@ -5,10 +5,10 @@
 #include "base/patience.h"
 #include "base/str.h"
 #include "base/wal_locks.h"
+#include "ext/connection/files.h"
 #include "ext/connection/intake.h"
 #include "ext/connection/read_only.h"
 #include "ext/connection/state.h"
-#include "ext/connection/wal.h"
 #include "ext/transaction/aside.h"
 #include "ext/transaction/beside.h"
 #include "ext/transaction/dispatch.h"
@@ -205,7 +205,7 @@ static int admit(msg_connection *c, msg_opened *o, enum msg_call_kind kind, msg_
   /* A claim on a server writes no file. A worker whose commits are refused would therefore go on
    * until all jobs have used up their attempts. */
   if (o->channel && (kind == MSG_CALL_LOOK || kind == MSG_CALL_WAIT) && msg_wal_locks_have_failed())
-    return msg_wal_check_locks(c, SQLITE_TXN_NONE, err);
+    return msg_files_check_locks(c, SQLITE_TXN_NONE, err);
   return MSG_OK;
 }
 

@@ -1,8 +1,8 @@
 /* The two virtual tables by which SQLite tells of its transactions and of its end: msg_outbox,
  * which has no rows, and msg_owner, which nobody reads. */
 #include "base/mem.h"
+#include "ext/connection/files.h"
 #include "ext/connection/state.h"
-#include "ext/connection/wal.h"
 #include "ext/vtab/empty_scan.h"
 #include "ext/vtab/tables.h"
 
@@ -93,7 +93,7 @@ static int marker_sync(sqlite3_vtab *vtab) {
   msg_err err = MSG_ERR_INIT;
   err.rc = c->txn.prepare_rc = msg_txn_prepare(&c->txn, &err);
   if (err.rc == MSG_OK && c->txn.channels) /* The local store checks its own writes. */
-    err.rc = msg_wal_check_locks(c, SQLITE_TXN_WRITE, &err);
+    err.rc = msg_files_check_locks(c, SQLITE_TXN_WRITE, &err);
   return err.rc == MSG_OK ? SQLITE_OK : msg_vtab_error(vtab, &err);
 }
 

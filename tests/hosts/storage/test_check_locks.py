@@ -31,8 +31,7 @@ class InWal(Case):
         self.assertEqual(library.sqlite3_exec(handle, b"SELECT * FROM orders", None, None, None), 0)
         return lambda: self.assertEqual(library.sqlite3_close(handle), 0)
 
-    def commit(self, db, *statements, begin="BEGIN"):
-        db.rows(begin)
+    def commit(self, db, *statements):
         try:
             for sql in (*statements, "COMMIT"):
                 db.rows(sql)
@@ -41,7 +40,7 @@ class InWal(Case):
 
     def order(self, db):
         """Commits a row and a job, which on MongoDB goes through the outbox."""
-        self.commit(db, ORDER, ENQUEUE)
+        self.commit(db, "BEGIN", ORDER, ENQUEUE)
 
 
 class CheckLocks(InWal):
@@ -91,12 +90,12 @@ class Writes(InWal):
     def test_no_transaction_commits_once_the_wal_is_gone(self):
         db = self.in_wal()
         self.order(db)
-        self.commit(db, ORDER, ENQUEUE, "ROLLBACK", "BEGIN")
+        self.commit(db, "BEGIN", ORDER, ENQUEUE, "ROLLBACK", "BEGIN")
         until(lambda: not db.rows("SELECT * FROM msg_pending"))
         self.lose_wal(self.path)
         for begin in ("BEGIN", "BEGIN IMMEDIATE"):
             for send in (ENQUEUE, INSERT):
-                self.assertIn("t.db", self.assertFails("was deleted", lambda: self.commit(db, ORDER, send, begin=begin)))
+                self.assertIn("t.db", self.assertFails("was deleted", self.commit, db, begin, ORDER, send))
         other = self.worker()  # The file has another -shm file from now on.
         self.assertEqual([other.one("SELECT count(*) FROM orders"), other.one(COUNT)], [1, 1])
         self.assertFails("msg: MISUSE", self.order, db)
@@ -120,7 +119,7 @@ class Writes(InWal):
         for sql in (ENQUEUE, INSERT, lock, claim, ack, f"SELECT msg_extend('{claimed}', '1h')", "DELETE FROM msg_jobs"):
             with self.subTest(sql):
                 self.assertFails("was deleted", db.rows, sql)
-                self.assertFails("was deleted", lambda: self.commit(db, sql, begin="BEGIN IMMEDIATE"))
+                self.assertFails("was deleted", self.commit, db, "BEGIN IMMEDIATE", sql)
         self.assertEqual(db.column("SELECT state FROM msg_jobs ORDER BY state"), ["claimed", "ready"])
 
     def test_a_running_worker_ends_and_leaves_the_other_jobs_alone(self):
@@ -149,7 +148,7 @@ class Writes(InWal):
         os.remove(path + "-shm")
         self.assertFails("t.db2", self.order, db)
         db.open()
-        self.commit(db, "CREATE TABLE main.notes(text)", ENQUEUE)
+        self.commit(db, "BEGIN", "CREATE TABLE main.notes(text)", ENQUEUE)
 
     def test_a_forgotten_connection_to_a_deleted_database_is_harmless(self):
         for suffixes in ([""], ["", "-wal", "-shm"]):

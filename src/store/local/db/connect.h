@@ -5,7 +5,6 @@
 
 #include <stdbool.h>
 
-#include "base/err.h"
 #include "base/str.h"
 #include "store/local/db/sqlite.h"
 
@@ -20,15 +19,11 @@ const char *msg_local_lasting_refusal(sqlite3 *host, const char *schema);
  *  No SQL is run on a host that is `closing`. */
 const char *msg_local_refusal(sqlite3 *host, const char *schema, bool closing);
 
-/** Applies base/wal_locks.h to a database that is about to be written. Errors: MSG_MISUSE. */
-int msg_local_check_locks(sqlite3 *db, const char *schema, msg_err *err);
-
 /** Appends the URI that opens `path` through `vfs`. */
 void msg_local_append_uri(msg_str *out, const char *path, const char *vfs);
 
 /** Opens a connection for one thread, and returns SQLite's result code. An `immutable` one takes
- *  no locks. Any other is listed in base/open_files.h, and commits only if msg_local_check_locks
- *  passes. The caller closes *out even after a failure. */
+ *  no locks, and any other gets msg_local_guard_locks. The caller closes *out even after a failure. */
 int msg_local_open_file(const char *path, const char *vfs, bool writable, bool immutable,
                         sqlite3 **out);
 

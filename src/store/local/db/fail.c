@@ -2,7 +2,7 @@
 #include <string.h>
 
 #include "base/str.h"
-#include "store/local/db/connect.h"
+#include "store/local/db/file_locks.h"
 #include "store/local/db/local.h"
 
 /* Primary SQLite codes that always mean the same. */
@@ -76,7 +76,7 @@ int msg_local_error(sqlite3 *db, const char *schema, const char *place, int sqli
   default: break;
   }
   if (code == SQLITE_CONSTRAINT_COMMITHOOK && msg_local_check_locks(db, schema, err) != MSG_OK)
-    return MSG_MISUSE; /* The hook was that of msg_local_open_file. */
+    return MSG_MISUSE; /* The hook was that of msg_local_guard_locks. */
   if (code == SQLITE_CONSTRAINT_COMMITHOOK)
     return msg_err_native(err, MSG_BACKEND, MSG_DOMAIN_SQLITE, code,
                           "%s: the host's commit hook refuses it (%s)", what, place);

@@ -1,8 +1,8 @@
 /* write.c - reads and writes as the host's transaction allows them, and waiting for locks. */
 #include "base/mem.h"
 #include "base/patience.h"
-#include "store/local/db/connect.h"
 #include "store/local/db/damage.h"
+#include "store/local/db/file_locks.h"
 #include "store/local/db/lifetimes.h"
 #include "store/local/db/session.h"
 #include "store/local/db/signal.h"
