@@ -23,7 +23,9 @@ enum { MOST = 4096, WRITERS = 16, THREADS = 4, EACH = 50, PATIENCE_MS = 30000, P
 static atomic_bool away, refuses_poison, loses_answer, hangs, pushes;
 static atomic_int applies, closes;
 static msg_node *last_opened;
-static msg_mutex *mtx; /* guards `remote` */
+static const char *cluster;
+static int64_t queue_id; /* A new store starts with this id. */
+static msg_mutex *mtx;   /* guards `remote` */
 static struct {
   int64_t values[MOST];
   size_t n;
@@ -153,13 +155,15 @@ static int open_list(msg_connection *c, const char *target, const msg_settings *
   if (!store) {
     store = msg_zalloc(sizeof *store);
     store->ops = &OPS;
+    store->queue_id = queue_id;
     assert_int_equal(msg_registry_add(target, store, &store, err), MSG_OK);
   }
   assert_int_equal(open_session(store, NULL, "msg", settings, &o->session, err), MSG_OK);
   assert_int_equal(msg_node_open(store, settings, &o->node, err), MSG_OK);
   last_opened = o->node;
   msg_registry_unref(store);
-  return msg_connection_open_channel(c, o, &msg_local_outbox_ops, "list", settings->read_only, err);
+  return msg_connection_open_channel(c, o, &msg_local_outbox_ops, cluster, settings->read_only,
+                                     err);
 }
 
 /* --- helpers ------------------------------------------------------------------------------- */
@@ -173,6 +177,8 @@ static int setup(void **state) {
   msg_mutex_unlock(mtx);
   away = refuses_poison = pushes = false;
   applies = closes = 0;
+  cluster = "host/list";
+  queue_id = 0;
   path = host_path();
   return 0;
 }
@@ -357,6 +363,29 @@ static void an_idle_node_delivers_what_another_left(void **state) {
   away = false;
   UNTIL(strcmp(delivered(), "1 2") == 0);
   host_close(idle);
+}
+
+/* The second node learns the queue's id only after it has committed rows of its own. */
+static void rows_of_a_former_address_keep_their_place(void **state) {
+  (void)state;
+  away = true;
+  queue_id = 7;
+  sqlite3 *former = open_node(0, OFFLINE);
+  queue_id = 0;
+  cluster = "other/list";
+  sqlite3 *db = open_node(1, OFFLINE);
+  for (int i = 1; i <= 5; i++)
+    send_with_row(i % 2 ? former : db, i);
+  host_close(former);
+  assert_int_equal(host_int(db, "SELECT count(*) FROM msg_pending"), 2);
+  msg_node_store(last_opened)->queue_id = 7;
+  assert_int_equal(host_int(db, "SELECT count(*) FROM msg_pending"), 5);
+  send_with_row(db, 6);
+  away = false;
+  UNTIL(host_int(db, "SELECT msg_flush()") == 0);
+  assert_string_equal(delivered(), "1 2 3 4 5 6");
+  host_close(db);
+  assert_int_equal(stored_rows(), 0);
 }
 
 static void an_exclusively_locked_file_has_its_outbox(void **state) {
@@ -590,6 +619,7 @@ int main(void) {
       cmocka_unit_test_setup(a_large_insert_goes_in_parts, setup),
       cmocka_unit_test_setup(threads_and_competing_relays_keep_commit_order, setup),
       cmocka_unit_test_setup(an_idle_node_delivers_what_another_left, setup),
+      cmocka_unit_test_setup(rows_of_a_former_address_keep_their_place, setup),
       cmocka_unit_test_setup(an_exclusively_locked_file_has_its_outbox, setup),
       cmocka_unit_test(the_relay_syncs_what_a_commit_has_not),
       cmocka_unit_test_setup(an_attached_file_is_synced_by_its_own_setting, setup_counting),

@@ -285,9 +285,9 @@ static void inspect_with_another_layout(const char *target, const char *layout) 
   if (strncmp(target, "mongodb", strlen("mongodb")) != 0)
     return;
   sqlite3 *db = host_open(":memory:");
-  const char *open = "SELECT msg_open('%s', '{\"read_only\": true, \"layout\": \"%s\"}')";
+  const char *open = "SELECT msg_open('%s', '{\"read_only\": true, \"layout\": \"%s\","
+                     " \"implementation_check\": \"warn\"}')";
   host_run(db, open, target, strcmp(layout, "multi") == 0 ? "standard" : "multi");
-  assert_non_null(strstr(host_text(db, "SELECT msg_check_layout()"), layout));
   expect(db,
          "SELECT count(DISTINCT item) FROM msg_doctor WHERE item GLOB '*layout' AND advice > ''",
          "2");

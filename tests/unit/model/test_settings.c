@@ -64,8 +64,8 @@ static void defaults(void **state) {
   assert_string_equal(msg_settings_indexes(&s), "full");
   assert_string_equal(get("layout").p, "standard");
   assert_string_equal(msg_settings_layout(&s), "standard");
-  assert_string_equal(get("implementation_check").p, "warn");
-  assert_string_equal(msg_settings_implementation_check(&s), "warn");
+  assert_string_equal(get("implementation_check").p, "throw");
+  assert_string_equal(msg_settings_implementation_check(&s), "throw");
   assert_true(get("use_change_stream").i == 1);
   assert_true(get("write_timeout_ms").i == 5000);
   assert_true(get("busy_timeout_ms").i == 5000);
@@ -243,10 +243,10 @@ static void words_and_truths(void **state) {
   assert_string_equal(msg_settings_layout(&s), "dual");
   bad("layout", TEXT("triple"),
       "setting 'layout' is 'triple': give it standard, multi, dual or auto");
-  good("implementation_check", TEXT("Throw"));
-  assert_string_equal(msg_settings_implementation_check(&s), "throw");
+  good("implementation_check", TEXT("Warn"));
+  assert_string_equal(msg_settings_implementation_check(&s), "warn");
   bad("implementation_check", TEXT("no"),
-      "setting 'implementation_check' is 'no': give it warn, throw or ignore");
+      "setting 'implementation_check' is 'no': give it throw, warn or ignore");
   good("use_change_stream", BOOL(0));
   assert_false(s.use_change_stream);
   good("use_change_stream", INT(1));
