@@ -108,7 +108,7 @@ static const msg_function FUNCTIONS[] = {
     {"msg_serve", 2, 3, DIRECT, 0, msg_run_serve, "msg_serve(topic, sql [, options])",
      "Answers each request with the result of the SQL."},
     {"msg_check_locks", 0, 0, DIRECT, 0, msg_run_check_locks, "msg_check_locks()",
-     "Fails if it finds that a second copy of SQLite in this process uses the file."},
+     "Fails if it finds that this process has lost its locks on a WAL file."},
     {"msg_connection_state", 0, 0, DIRECT | GIVES_JSON, 0, msg_run_connection_state,
      "msg_connection_state()",
      "Returns as JSON whether the connection has a transaction or statements open."},

@@ -140,6 +140,15 @@ class Layouts(Case):
         self.assertIn("layout 'multi'", until(lambda: sender.one("SELECT last_error FROM msg_pending")))
         self.assertEqual(self.find({"exclusive": True}), [])
 
+    def test_each_queue_has_its_own(self):
+        self.node("multi"), self.node("dual", queue="other")
+        self.assertEqual((self.layout(), self.layout(queue="other")), ("multi", "dual"))
+
+    def test_a_silent_node_does_not_count(self):
+        self.java("dual")
+        self.admin.update(self.database, "msg_participants", {}, {"$set": {"last_seen": long(now_ms() - 100000)}})
+        self.assertEqual(self.layout(), "standard")
+
     def test_an_unknown_layout_is_refused(self):
         self.insert({"_id": "queue", "id": 1, "layout": "future"}, collection="msg_keys")
         self.assertFails("UNSUPPORTED: the document 'queue' in the collection 'msg_keys'", self.node)

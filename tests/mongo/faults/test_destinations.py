@@ -130,7 +130,7 @@ class Addresses(Case):
         return f"mongodb://{self.enterContext(proxy)}/{database or self.database}?directConnection=true", proxy
 
     def process(self, target, **options):
-        worker = self.worker(None, {"outbox": False, "implementation_check": "ignore", "read_only": True})
+        worker = self.worker(None, {"read_only": True})
         worker.rows("SELECT msg_open(?, ?)", target, json.dumps(options))
         return worker
 
@@ -140,11 +140,12 @@ class Addresses(Case):
         con.execute("SELECT msg_open(?, ?)", [target, json.dumps(options)]).fetchall()
         return con
 
-    def strand(self, *values, **options):
+    def strand(self, *values):
         """Leaves committed jobs of one group in the outbox, under an address that is then given up."""
         target, proxy = self.address()
-        worker = self.process(target, write_timeout_ms=100, **options)
         proxy.refuse(lambda command: b"outbox:" in command.body, DENIED)
+        worker = self.process(target, offline=True)
+        worker.rows("SELECT count(*) FROM msg_jobs")  # The node learns the id, but no commit waits for the server.
         for value in values:
             worker.rows("""INSERT INTO app VALUES (msg_enqueue('t', ?, '{"group": "g"}'))""", value)
         worker.kill()
@@ -205,13 +206,14 @@ class Addresses(Case):
         self.assertEqual((self.stored(), self.stored("msg_t"), len(self.stranded(con))), ([], [], 1))
 
     def test_a_job_commits_once_through_two_spellings(self):
-        other = self.connection(self.address()[0], write_timeout_ms=500)
+        other = self.connection(self.address()[0])
         other.execute("SELECT msg_enqueue('t', 1)").fetchall()
         (claim,) = other.execute("SELECT id, token FROM msg_claim('t', 1, '1h')")
         target, proxy = self.address()
-        first = self.process(target, write_timeout_ms=500)
+        first = self.process(target)
         proxy.refuse(lambda command: b"outbox:" in command.body, DENIED)
-        first.rows("INSERT INTO app VALUES (msg_ack(?, ?))", *claim)
+        first.start("INSERT INTO app VALUES (msg_ack(?, ?))", *claim)
+        until(lambda: self.plain().execute("SELECT x FROM app").fetchall())
         first.kill()
         clock.advance(2000)
         with self.assertRaisesRegex(sqlite3.Error, "LOCKED"):

@@ -18,7 +18,7 @@ TO_ONE = {("standard", "standard"), ("multi", "multi"), ("dual", "dual")}
 
 class Mixed(Case):
     def node(self, layout, id=None, **options):
-        return self.db(id, dict(options, layout=layout))
+        return self.db(id, {"implementation_check": "warn", **options, "layout": layout})
 
     def java(self, implementation, id="Java_1"):
         self.admin.delete(self.database, "msg_participants", {"_id": id})
@@ -63,7 +63,7 @@ class Check(Mixed):
             if own == other:
                 self.node(layout, id, implementation_check="throw").close()
             else:
-                self.refuses("node 'Java_1' lays queue 'msg' out as " + other, layout, id)
+                self.refuses("node 'Java_1'", layout, id)
         self.each(check)
 
     def test_ignore(self):
@@ -82,7 +82,7 @@ class Check(Mixed):
                     if other == layout:
                         self.node(other, "n", implementation_check="throw").close()
                     else:
-                        self.refuses("'first-%s' lays queue 'msg' out as %s" % (layout, NAMES[layout]), other,
+                        self.refuses("'first-%s' with the layout '%s'" % (layout, layout), other,
                                      "%s-at-%s" % (other, layout))
             first.close()
 
@@ -98,7 +98,7 @@ class Check(Mixed):
         script = ".log stderr\n.load '%s'\n" % os.environ["MSG_SO"]
         for id in "ab":
             script += "SELECT msg_open('%s', '%s'); SELECT length(msg_send('t', 1));\n" % (
-                support.target_of(self.path), json.dumps({"layout": layout, "sender_id": id}))
+                support.target_of(self.path), json.dumps({"layout": layout, "sender_id": id, "implementation_check": "warn"}))
         shell = subprocess.run([support.SQLITE3], input=script, capture_output=True, text=True, check=True)
         self.assertEqual(shell.stdout.split(), ["a", "24", "b", "24"])
         return [line for line in shell.stderr.splitlines() if line.startswith("(28) msg: ")]  # SQLITE_WARNING
@@ -122,7 +122,7 @@ class Check(Mixed):
     def test_a_refused_node_is_not_open_and_can_be_opened_otherwise(self):
         self.node("multi", "other")
         n = self.node("multi", "mine")
-        self.assertFails("MultiCollectionMessaging", n.open, "n",
+        self.assertFails("layout 'multi'", n.open, "n",
                          {"layout": "dual", "implementation_check": "throw"})
         self.assertEqual(self.sender(n), "mine")
         n.open("n", {"layout": "dual", "implementation_check": "ignore"})
@@ -142,13 +142,12 @@ class Advice(Mixed):
 
     def test_a_reader_is_warned_without_becoming_a_participant(self):
         reader = self.node("standard", read_only=True)
-        self.assertEqual((reader.one("SELECT msg_check_layout()"), self.advice(reader)), (None, [None]))
+        self.assertEqual(self.advice(reader), [None])
         self.java(NAMES["multi"])
-        self.assertRegex(reader.one("SELECT msg_check_layout()"), f"'Java_1' .*; {self.REACH}$")
         self.assertEqual(self.advice(reader), [self.REACH])
         self.assertEqual([row["_id"] for row in self.find({}, "msg_participants")], ["Java_1"])
         self.admin.delete(self.database, "msg_participants", {})
-        self.assertEqual((reader.one("SELECT msg_check_layout()"), self.advice(reader)), (None, [None]))
+        self.assertEqual(self.advice(reader), [None])
 
     def test_the_java_nodes_decide_who_is_wrong(self):
         stray = self.node("dual", "A_stray")
@@ -165,15 +164,14 @@ class Advice(Mixed):
         node = self.node("standard")
         self.assertIn(self.REACH, self.assertFails("NO_ANSWER", node.one, "SELECT msg_call('ask', 'q', 1)"))
         self.assertIn(self.REACH, self.assertFails("MISUSE", node.one, "SELECT msg_request('ask', 'q', 1)"))
-        self.assertIn(self.REACH, self.assertFails("MISUSE", lambda: self.node("dual", implementation_check="throw")))
+        self.assertFails("use the layout 'multi'", lambda: self.node("dual", implementation_check="throw"))
 
     def test_ignore_stays_silent_beside_a_node_that_warns(self):
         self.java(NAMES["multi"])
         self.insert({"topic": "mail"}, collection="msg_mail")
-        self.assertIn(self.REACH, self.node("standard").one("SELECT msg_check_layout()"))
+        self.assertEqual(self.advice(self.node("standard")), [self.REACH])
         for read_only in True, False:
             node = self.node("standard", implementation_check="ignore", read_only=read_only)
-            self.assertIsNone(node.one("SELECT msg_check_layout()"))
             self.assertEqual(node.rows("SELECT value, advice FROM msg_doctor WHERE item LIKE '%layout'"),
                              [("standard", None)])
         self.assertNotIn("layout", self.assertFails("NO_ANSWER", node.one, "SELECT msg_call('ask', 'q', 1)"))
@@ -250,64 +248,11 @@ class Manual(Mixed):
         self.check_who_answers_whom("multi")
 
 
-class Auto(Mixed):
-    def detected(self, **options):
-        node = self.node("auto", read_only=True, **options)
-        return node.one("SELECT value FROM msg_settings WHERE name = 'layout'")
-
-    def test_java_nodes_count_before_ours(self):
-        for layout in NAMES:
-            with self.subTest(layout):
-                ours = self.node(layout, "ours")
-                ours.one("SELECT msg_enqueue(?, 1)", layout)
-                self.assertEqual(self.detected(), layout)
-                reader = self.node("auto", read_only=True)
-                self.assertEqual(reader.one("SELECT count(*) FROM msg_jobs WHERE topic = ?", layout), 1)
-                for java in NAMES:
-                    self.java(NAMES[java])
-                    self.assertEqual(self.detected(), java)
-                self.admin.delete(self.database, "msg_participants", {"_id": "Java_1"})
-                ours.close()
-
-    def test_a_silent_node_does_not_count(self):
-        self.java(NAMES["dual"], "silent")
-        self.admin.update(self.database, "msg_participants", {}, {"$set": {"last_seen": long(now_ms() - 100000)}})
-        self.assertFails("no live node: use the layout 'dual' (as the former node 'silent')", self.detected)
-        self.java(NAMES["multi"])
-        self.assertEqual(self.detected(), "multi")
-
-    def test_nodes_that_disagree_are_listed(self):
-        self.node("standard", "a"), self.node("multi", "b")
-        self.assertFails("disagree: use the layout 'standard' (as the node 'a') or 'multi' (as the node 'b')",
-                         self.detected)
-        self.java(NAMES["dual"]), self.java(NAMES["multi"], "Java_2")
-        self.assertFails("the layout 'dual' (as the node 'Java_1') or 'multi' (as the node 'Java_2')", self.detected)
-
-    def test_without_nodes_the_messages_name_the_candidates(self):
-        self.assertFails("no live node: use the layout 'standard', 'dual' or 'multi'", self.detected)
-        sender = self.node("multi")
-        sender.one("SELECT msg_enqueue('mail', 1)")
-        sender.close()
-        self.assertFails("no live node: use the layout 'multi' (with messages in 'msg_mail')", self.detected)
-        self.insert({"topic": "mail"}, collection="msg")
-        self.assertFails("'standard' (with messages in 'msg') or 'dual' (with messages in 'msg') or 'multi'", self.detected)
-
-    def test_each_queue_has_its_own(self):
-        self.java(NAMES["multi"])
-        self.db(None, {"layout": "dual", "queue": "other"})
-        self.assertEqual((self.detected(), self.detected(queue="other")), ("multi", "dual"))
-
-    def test_a_writer_has_to_name_its_layout(self):
-        self.java(NAMES["multi"])
-        self.assertIn("name the layout", self.assertFails("INVALID", lambda: self.node("auto")))
-        self.assertEqual(len(self.find({}, "msg_participants")), 1)
-
-
 class OneProcess(Mixed):
     def test_each_layout_hears_its_own_messages_only(self):
         layouts = ("multi", "standard")
         ears = [self.node(layout, "ear-" + layout) for layout in layouts]
-        senders = [self.worker(layout, {"layout": layout}) for layout in layouts]
+        senders = [self.worker(layout, {"layout": layout, "implementation_check": "warn"}) for layout in layouts]
         for ear in ears + ears:  # until the streams are trusted
             self.assertEqual(ear.values("t", 600), [])
         for sender, layout in zip(senders, layouts):

@@ -62,7 +62,7 @@ static void defaults(void **state) {
   assert_true(get("catch_up").i == 0);
   assert_string_equal(get("indexes").p, "full");
   assert_string_equal(msg_settings_indexes(&s), "full");
-  assert_string_equal(get("layout").p, "standard");
+  assert_string_equal(get("layout").p, "auto");
   assert_string_equal(msg_settings_layout(&s), "standard");
   assert_string_equal(get("implementation_check").p, "throw");
   assert_string_equal(msg_settings_implementation_check(&s), "throw");

@@ -184,9 +184,10 @@ int msg_mongo_cluster_remember(const msg_mongo_store *store, const char *queue,
   return q ? MSG_OK : msg_err_nomem(err);
 }
 
+/* The monotonic clock would not count the time for which a machine was suspended. */
 bool msg_mongo_identity_is_recent(const msg_mongo_identity *identity) {
   enum { RECENT_MS = 5000 };
-  return msg_clock_mono_ms() - identity->read_ms < RECENT_MS;
+  return llabs(msg_clock_now_ms() - identity->read_ms) < RECENT_MS;
 }
 
 /* ---- the process ---- */

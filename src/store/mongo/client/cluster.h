@@ -38,7 +38,7 @@ typedef struct msg_mongo_cluster {
 typedef struct msg_mongo_identity {
   int64_t id;                     /* This is MSG_NO_QUEUE_ID if there is no document. */
   const msg_mongo_layout *layout; /* This is NULL if the layout is not known. */
-  int64_t read_ms;                /* The document was read at this monotonic time. */
+  int64_t read_ms;                /* The document was read at this time. */
 } msg_mongo_identity;
 
 /** Returns what the store's pools know of a queue, or zeroes. The store need not be connected. */

@@ -51,7 +51,7 @@ int msg_mongo_identity_read(msg_mongo_session *s, msg_mongo_use *u, const char *
     {"$match": {"_id": Name(DOCUMENT_ID)}},
     {"$unionWith": {"coll": Name(s->names.participants),
                     "pipeline": [{"$match": Doc(participants)}]}}]);
-  *out = (msg_mongo_identity){.id = MSG_NO_QUEUE_ID, .read_ms = msg_clock_mono_ms()};
+  *out = (msg_mongo_identity){.id = MSG_NO_QUEUE_ID, .read_ms = msg_clock_now_ms()};
   int rc = msg_mongo_each(u, s->names.keys, what, pipeline, NULL, note_row,
                           &(struct reading){s, row, arg, out}, err);
   if (lacks_stage(rc, err))
