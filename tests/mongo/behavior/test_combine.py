@@ -71,7 +71,7 @@ class Combine(OwnServer):
 
     def test_topics_of_one_collection_do_not_go_together(self):
         """It is refused to the later one, whoever leads."""
-        nodes = self.nodes("multi-%d", {"layout": "multi"})
+        nodes = self.nodes("multi-%d", {"layout": "multi", "implementation_check": "ignore"})
         held = self.hold("insert", "msg_a_b")
         sends = [Background(nodes[0].send, "a.b", "x")]
         held.arrived()

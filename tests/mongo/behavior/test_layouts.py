@@ -293,7 +293,7 @@ class LaneStream(OwnServer, Layout):
                                        "cursors": [long(stream["command"]["getMore"])]})
 
     def waiting(self, layout):
-        n = self.node(layout, "n")
+        n = self.node(layout, "n", implementation_check="ignore")  # A test may try several layouts on one queue.
         n.wait("t", 200)
         until(lambda: len(self.streams()) == 2)
         return n
@@ -364,7 +364,7 @@ class Refused(OwnServer, Layout):
 
     def test_a_collection_that_goes_under_a_look_has_nothing(self):
         for layout in ("dual", "multi"):
-            n, sender = self.node(layout, "n-" + layout), self.node(layout)
+            n, sender = (self.node(layout, id, implementation_check="ignore") for id in ("n-" + layout, None))
             sender.send("t", "1", recipient="n-" + layout)
             for sql in self.LOOKS:
                 rows = n.rows(sql)

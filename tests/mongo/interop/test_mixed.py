@@ -186,15 +186,15 @@ class Advice(Mixed):
             script = page.read().split("```sh\n")[1].split("```")[0].replace("build/msg", f'"{support.MSG_SO}"')
 
         def check(target, options):
-            done = subprocess.run(["sh", "-c", script, "check", ":memory:"], cwd=support.SOURCE, capture_output=True,
+            done = subprocess.run(["sh", "-c", script, "check", self.path], cwd=support.SOURCE, capture_output=True,
                                   text=True, env=dict(os.environ, MSG_TARGET=target, MSG_OPTIONS=options))
             return f"{done.returncode} {done.stdout}{done.stderr}"
 
         target = support.target_of(self.path)
         self.node("multi").enqueue("mail", 1)
-        self.assertEqual(check(target, '{"layout": "multi"}'), "0 ")
-        self.assertRegex(check(target, "{}"), "^1 messages of another layout: .* layout 'multi'")
-        self.assertRegex(check("", "{}"), "^[1-9].*MSG_TARGET: Set it")
+        self.assertEqual(check(target, "{}"), "0 ")
+        self.assertRegex(check(target, '{"layout": "standard"}'), "(?s)^2 .*use the layout 'multi'")
+        self.assertRegex(check("", "{}"), "(?s)^2 .*set MSG_TARGET")
 
     def test_messages_in_the_collections_of_other_layouts(self):
         nodes = {layout: self.node(layout, layout) for layout in NAMES}  # The lane of dual has only its keeper.

@@ -144,7 +144,7 @@ static int agree(msg_mongo_session *s, msg_mongo_identity *identity, msg_err *er
 static bool is_current(const msg_mongo_session *s, const msg_mongo_identity *known) {
   if (!known->layout || (known->id == MSG_NO_QUEUE_ID && !s->read_only))
     return false;
-  if (known->layout != s->queue->layout && is_strict(s))
+  if (known->layout != s->queue->layout && (is_strict(s) || !s->queue->has_other_layout))
     return false;
   return (!s->read_only && !s->offline) || msg_mongo_identity_is_recent(known) ||
          msg_health_get(s->base.store) != MSG_HEALTH_UP;
@@ -167,10 +167,12 @@ int msg_mongo_join_queue(msg_session *base, msg_err *err) {
   int rc = is_current(s, &identity) ? MSG_OK : agree(s, &identity, err);
   if (rc == MSG_OK && s->takes_layout && identity.layout != s->queue->layout)
     rc = msg_mongo_refuse_layout(s, identity.layout, err);
-  if (rc == MSG_OK)
-    s->store->base.queue_id = identity.id;
-  s->has_joined = rc == MSG_OK;
-  return rc;
+  if (rc != MSG_OK)
+    return rc;
+  s->store->base.queue_id = identity.id;
+  s->queue->has_other_layout = identity.layout != s->queue->layout;
+  s->has_joined = true;
+  return MSG_OK;
 }
 
 int msg_mongo_stored_layout(msg_session *base, const char **layout, msg_err *err) {
