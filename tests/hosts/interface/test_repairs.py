@@ -176,6 +176,15 @@ class Expiry(Repairs):
         self.assertLasts(self.postpone(id, 5 * HOUR_MS, ", state = 'ready'"), HOUR_MS)
         self.assertEqual(self.me.state(id), "delayed")
 
+    def test_a_revival_starts_the_lifetime_when_the_job_is_due(self):
+        for ms, also in (0, ""), (-2 * HOUR_MS, ""), (-2 * HOUR_MS, ", ttl = '1h'"):
+            id = self.me.enqueue("t", ttl_ms=HOUR_MS)
+            self.me.rows("SELECT msg_reject(id, 'bad', token) FROM msg_claim('t')")
+            self.assertIsNone(self.postpone(id, 5 * HOUR_MS))
+            self.assertLasts(self.postpone(id, ms, ", state = 'ready'" + also), HOUR_MS)
+            self.assertEqual(self.me.state(id), "delayed" if ms else "ready")
+            self.me.rows("SELECT msg_cancel(?)", id)
+
     def test_a_call_keeps_its_expiry(self):
         id = self.me.enqueue("t", call_timeout_ms=HOUR_MS)
         self.assertLasts(self.postpone(id, 3 * HOUR_MS), -2 * HOUR_MS)

@@ -274,7 +274,7 @@ class Program:
 class Comparison(Case):
     def open_stores(self, local_path, mongodb_path):
         start_ms = clock.now_ms()
-        self.updated, self.retimed = set(), set()  # The open transaction has made these changes of committed jobs.
+        self.updated, self.revived = set(), set()  # The open transaction has made these changes of committed jobs.
         self.stale_runs, self.unsure_expiries = set(), set()
         self.local = LocalStore(support.connect(local_path), start_ms)
         self.mongodb = Store(support.connect(mongodb_path), start_ms)
@@ -290,22 +290,22 @@ class Comparison(Case):
         name = self.local.names.get(self.local.ids.get(name))
         return name not in self.local.committed and any(job.name == name for job in self.local.jobs)
 
-    def note_differences(self, committed):
-        """Notes the jobs to which one of two known differences applies. `committed` has the jobs before the step."""
+    def note_differences(self, committed, previous):
+        """Notes the jobs to which one of two known differences applies. The arguments are from before the step."""
         jobs = {job.name: job for job in self.local.jobs}
         for name in committed.keys() & jobs.keys():
             if jobs[name] != committed[name]:
                 self.updated.add(name)
-            if committed[name].state == "dead" and jobs[name].due != committed[name].due:
-                self.retimed.add(name)
-            if name in self.retimed and jobs[name].state != "dead":
+            if name in self.revived and jobs[name][-3:] != previous.get(name, jobs[name])[-3:]:
                 self.unsure_expiries.add(name)
+            if committed[name].state == "dead" and jobs[name].state != "dead":
+                self.revived.add(name)
         if not self.local.con.in_transaction:
             self.stale_runs |= self.updated - jobs.keys()
-            self.updated, self.retimed = set(), set()
+            self.updated, self.revived = set(), set()
 
     def comparable_jobs(self, store):
-        """If a revival also changes the delivery time, the stores may start the lifetime at different times."""
+        """If a transaction revives a job and then changes its times, MongoDB counts the lifetime from the new time."""
         return [job._replace(expiry=None) if job.name in self.unsure_expiries else job for job in store.jobs]
 
     def comparable_runs(self, store):
@@ -316,7 +316,7 @@ class Comparison(Case):
             yield (topic, name, None, outcome, error) if is_stale else (topic, value, attempt, outcome, error)
 
     def compare(self, step):
-        committed = self.local.committed
+        committed, previous = self.local.committed, {job.name: job for job in self.local.jobs}
         clock.advance(10)  # The jobs of different steps never have the same time.
         expected, result = self.local.run(step), self.mongodb.run(step)
         self.log.append(f"{step.sql}  {step.parameters or ''}  -> {expected}")
@@ -326,7 +326,7 @@ class Comparison(Case):
         self.assertEqual(self.mongodb.con.in_transaction, self.local.con.in_transaction)
         for store in self.local, self.mongodb:
             store.read_jobs()
-        self.note_differences(committed)
+        self.note_differences(committed, previous)
         self.assertCountEqual(self.comparable_jobs(self.mongodb), self.comparable_jobs(self.local))
         if not self.local.con.in_transaction:  # Runs show only the committed queue.
             self.assertCountEqual(self.comparable_runs(self.mongodb), self.comparable_runs(self.local))

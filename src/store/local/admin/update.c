@@ -141,9 +141,7 @@ static int read_min_delete_at(msg_local_session *s, const msg_local_item *item,
   sqlite3_stmt *stmt = NULL;
   int rc = msg_local_bound(s, sql, &stmt, err, "ii", item->seq, (int64_t)MSG_NEVER);
   if (rc == MSG_OK && (rc = msg_local_row(s, stmt, err)) == MSG_OK) {
-    const msg_message m = {.state =
-                               item->state == MSG_LOCAL_DEAD ? MSG_STATE_DEAD : MSG_STATE_READY,
-                           .deliver_at_ms = item->deliver_at_ms,
+    const msg_message m = {.deliver_at_ms = item->deliver_at_ms,
                            .ttl_ms = sqlite3_column_int64(stmt, 0),
                            .delete_at_ms = sqlite3_column_int64(stmt, 1)};
     *out = msg_update_min_delete_at(w->update, &m, w->now_ms);
@@ -201,21 +199,6 @@ static bool is_exclusive_free(const msg_local_item *item) {
          item->state == MSG_LOCAL_ADDRESSED || item->state == MSG_LOCAL_DELAYED;
 }
 
-/* Redrives a dead letter, and turns what is left of `makes_ready` into a delivery time. */
-static int make_ready(msg_local_session *s, msg_local_item *item, msg_update *u, int64_t now_ms,
-                      msg_err *err) {
-  if (item->state == MSG_LOCAL_DEAD) {
-    int rc = msg_local_redrive_one(s, item->seq, now_ms, err);
-    if (rc != MSG_OK || (rc = msg_local_item_load(s, item->seq, item, err)) != MSG_OK)
-      return rc;
-  }
-  if (item->state == MSG_LOCAL_DELAYED && !u->has_deliver_at) {
-    u->has_deliver_at = true;
-    u->deliver_at_ms = now_ms;
-  }
-  return MSG_OK;
-}
-
 static int update_work(msg_local_session *s, void *arg, msg_err *err) {
   const struct updating *w = arg;
   msg_update update = *w->update, *u = &update;
@@ -228,8 +211,13 @@ static int update_work(msg_local_session *s, void *arg, msg_err *err) {
   int64_t min_delete_at_ms = 0;
   if (rc == MSG_OK && (u->has_deliver_at || u->has_ttl))
     rc = read_min_delete_at(s, &item, w, &min_delete_at_ms, err);
-  if (rc == MSG_OK && u->makes_ready)
-    rc = make_ready(s, &item, u, w->now_ms, err);
+  const bool revives = rc == MSG_OK && u->makes_ready && item.state == MSG_LOCAL_DEAD;
+  if (rc == MSG_OK && u->makes_ready && !u->has_deliver_at &&
+      (revives ? !item.waiting && item.deliver_at_ms > w->now_ms
+               : item.state == MSG_LOCAL_DELAYED)) {
+    u->has_deliver_at = true;
+    u->deliver_at_ms = w->now_ms;
+  }
   if (rc == MSG_OK && item.state == MSG_LOCAL_READY)
     rc = msg_local_ready_remove(s, &item, err);
   if (rc == MSG_OK && u->has_deliver_at && item.deliver_at_ms > w->now_ms &&
@@ -249,7 +237,8 @@ static int update_work(msg_local_session *s, void *arg, msg_err *err) {
     rc = msg_local_item_place(s, &item, w->now_ms, err);
   else if (rc == MSG_OK && item.state == MSG_LOCAL_READY)
     rc = msg_local_ready_add(s, item.seq, err);
-  return rc;
+  /* The revival comes last, because it starts the lifetime from the new times. */
+  return rc == MSG_OK && revives ? msg_local_redrive_one(s, item.seq, w->now_ms, err) : rc;
 }
 
 int msg_local_update(msg_session *base, const msg_actor *actor, const msg_oid *id,
