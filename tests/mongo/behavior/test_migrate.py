@@ -9,8 +9,12 @@ from harness import Background, OwnServer, java_message, main, mongod, support, 
 sys.path.insert(1, os.path.join(support.SOURCE, "tests", "support"))
 import move  # noqa: E402
 
-# The copier may make an event's job during the run, and that job then counts as left too.
-LATE_JOBS = "SELECT count(*) AS jobs FROM migrate_left WHERE topic = 'billing';\n"
+AFTER_CLAIMS = "DROP TABLE IF EXISTS temp.migrate_with_steps;"
+# A job that the copier made later would count as left. These claims let it make all of them before the script lists them.
+AWAIT_JOBS = """CREATE TEMP TABLE awaited AS WITH RECURSIVE c(n) AS (SELECT 0 UNION ALL SELECT n + 1 FROM c WHERE
+  CASE WHEN n < 100 AND (SELECT count(*) FROM msg_jobs WHERE topic = 'billing' AND n NOT NULL) < {}
+  THEN msg_claim('migrate.probe', 1, 1000, 500) IS NULL END) SELECT n FROM c;
+"""
 
 
 class Base(OwnServer):
@@ -65,9 +69,8 @@ class MongodbToLocal(move.Moves, Base):
         events = self.slow_backlog_of_java_events()
         with open(move.BIG_BANG, encoding="utf-8") as script:
             with_one_claim = script.read().replace("claims < 30", "claims < 1")
-        summary, late = self.mover().run(with_one_claim + LATE_JOBS)[-2:]
-        self.assertIn(late["jobs"], (0, 1))
-        self.assertEqual(summary["left"], len(events) + late["jobs"])
+        awaiting = with_one_claim.replace(AFTER_CLAIMS, AWAIT_JOBS.format(len(events)) + AFTER_CLAIMS)
+        self.assertEqual(self.mover().run(awaiting)[-1]["left"], len(events))
         self.assertEqual(self.mover().big_bang()["left"], 0)
         self.assert_one_job_for_each(events)
 
@@ -75,20 +78,17 @@ class MongodbToLocal(move.Moves, Base):
         self.side("old", "shop").rows("INSERT INTO msg_subscriptions(name, topic) VALUES ('billing', 'order.*')")
         event = java_message("order.placed", ttl_ms=600000)
         reached, published = (os.path.join(self.directory, name) for name in ("reached", "published"))
-        after_claims = "DROP TABLE IF EXISTS temp.migrate_with_steps;"
         waiter = os.path.join(self.directory, "wait.sh")
         with open(waiter, "w", encoding="utf-8") as file:
             file.write(f"touch {reached}; until [ -e {published} ]; do sleep 0.05; done")
         pause = f".system timeout 20 sh {waiter}\n"
         with open(move.BIG_BANG, encoding="utf-8") as script:
-            paused = script.read().replace(after_claims, pause + after_claims)
-        running = Background(self.mover().run, paused + LATE_JOBS)
+            paused = script.read().replace(AFTER_CLAIMS, pause + AWAIT_JOBS.format(1) + AFTER_CLAIMS)
+        running = Background(self.mover().run, paused)
         until(lambda: os.path.exists(reached))
         self.insert(event)
         open(published, "w").close()
-        summary, late = running.result()[-2:]
-        self.assertIn(late["jobs"], (0, 1))
-        self.assertEqual(summary["left"], 1 + late["jobs"])
+        self.assertEqual(running.result()[-1]["left"], 1)
         self.assertEqual(self.mover().big_bang()["left"], 0)
         self.assert_one_job_for_each([event["_id"]["$oid"]])
 
