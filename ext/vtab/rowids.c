@@ -92,24 +92,16 @@ int msg_rowids_narrow(const msg_rowids *l, const msg_term *wanted, bool is_local
   return MSG_OK;
 }
 
-static void free_scanned(msg_rowid *row) {
-  if (row->scanned)
-    msg_message_clear(row->scanned);
-  msg_free(row->scanned);
-}
-
 int msg_rowid_keep(msg_rowid *row, const msg_message *m) {
-  msg_message header = *m;
-  header.value = (msg_value){0};
-  free_scanned(row);
-  row->scanned = msg_alloc(sizeof header);
-  return row->scanned ? msg_message_copy(row->scanned, &header) : MSG_NOMEM;
+  msg_message_free(row->scanned);
+  row->scanned = msg_message_new_without_value(m);
+  return row->scanned ? MSG_OK : MSG_NOMEM;
 }
 
 void msg_rowids_clear(msg_rowids *l) {
   for (size_t i = 0; i < l->cap; i++) {
     msg_free(l->at[i].columns);
-    free_scanned(&l->at[i]);
+    msg_message_free(l->at[i].scanned);
   }
   msg_free(l->at);
   *l = (msg_rowids){0};

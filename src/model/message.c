@@ -81,6 +81,21 @@ nomem:
   return MSG_NOMEM;
 }
 
+msg_message *msg_message_new_without_value(const msg_message *m) {
+  msg_message source = *m, *copy = msg_alloc(sizeof *copy);
+  source.value = (msg_value){0};
+  if (copy && msg_message_copy(copy, &source) == MSG_OK)
+    return copy;
+  msg_free(copy);
+  return NULL;
+}
+
+void msg_message_free(msg_message *m) {
+  if (m)
+    msg_message_clear(m);
+  msg_free(m);
+}
+
 int msg_message_add_recipient(msg_message *m, const char *node) {
   char *copy = msg_strdup(node);
   size_t cap = 1; /* Resizing to the same size costs nothing. */

@@ -91,6 +91,10 @@ void msg_message_init(msg_message *m);
 void msg_message_clear(msg_message *m);
 /** Deep copy, of which nothing is lent; on MSG_NOMEM *out is initialised and empty. */
 int msg_message_copy(msg_message *out, const msg_message *m);
+/** Allocates a deep copy that lacks the value. Returns NULL when memory is out. */
+msg_message *msg_message_new_without_value(const msg_message *m);
+/** Frees such a copy. NULL is allowed. */
+void msg_message_free(msg_message *m);
 /** Append one recipient (copied): MSG_OK, or MSG_NOMEM with m unchanged. */
 int msg_message_add_recipient(msg_message *m, const char *node);
 /** Keep the first of each recipient, in order: MSG_OK, or MSG_NOMEM with m unchanged. */

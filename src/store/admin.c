@@ -3,18 +3,19 @@
 #include "model/options.h"
 #include "store/session.h"
 
-int msg_find_by_id(msg_session *s, msg_filter filter, const msg_oid *id, msg_message *out,
-                   msg_err *err) {
-  msg_oid wanted = *id;
-  msg_find *find;
-  filter.ids = &wanted;
-  filter.id_count = 1;
-  int rc = s->ops->admin.find(s, &filter, &find, err);
-  if (rc != MSG_OK)
-    return rc;
-  rc = find->ops->find_next(find, out, err);
+int msg_find_take_first(msg_find *find, msg_message *out, msg_err *err) {
+  const int rc = find->ops->find_next(find, out, err);
   find->ops->find_close(find);
   return rc;
+}
+
+int msg_find_by_id(msg_session *s, msg_filter filter, const msg_oid *id, msg_message *out,
+                   msg_err *err) {
+  msg_find *find;
+  filter.ids = (msg_oid[]){*id};
+  filter.id_count = 1;
+  const int rc = s->ops->admin.find(s, &filter, &find, err);
+  return rc == MSG_OK ? msg_find_take_first(find, out, err) : rc;
 }
 
 int64_t msg_update_min_delete_at(const msg_update *u, const msg_message *m, int64_t now_ms) {
@@ -27,9 +28,7 @@ int64_t msg_update_min_delete_at(const msg_update *u, const msg_message *m, int6
   if (!u->keeps_alive || (!is_lengthened && due_ms <= m->deliver_at_ms) || ttl_ms <= 0 ||
       ttl_ms > MSG_DURATION_MAX_MS || due_ms > MSG_TIME_MAX_MS)
     return 0;
-  const bool revives = u->makes_ready && m->state == MSG_STATE_DEAD;
-  return revives || due_ms >= (u->has_ttl ? now_ms + ttl_ms : m->delete_at_ms) ? due_ms + ttl_ms
-                                                                               : 0;
+  return due_ms >= (u->has_ttl ? now_ms + ttl_ms : m->delete_at_ms) ? due_ms + ttl_ms : 0;
 }
 
 msg_message msg_update_result(const msg_update *u, const msg_message *m, int64_t now_ms) {

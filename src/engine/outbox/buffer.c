@@ -69,9 +69,7 @@ static bool grow(msg_buffer *b) {
 
 static void clear_write(msg_write *w) {
   msg_record_clear(&w->record);
-  if (w->scanned)
-    msg_message_clear(w->scanned);
-  msg_free(w->scanned);
+  msg_message_free(w->scanned);
 }
 
 int msg_buffer_add(msg_buffer *buffer, msg_write *write, msg_err *err) {
@@ -83,6 +81,7 @@ int msg_buffer_add(msg_buffer *buffer, msg_write *write, msg_err *err) {
   *copy = *write;
   copy->size = msg_record_encode(&copy->record, NULL);
   buffer->bytes += copy->size;
+  buffer->replacing += copy->record.message.replaces;
   buffer->at[buffer->n++] = copy;
   link_write(buffer, copy);
   return MSG_OK;
@@ -193,17 +192,22 @@ void msg_buffer_truncate(msg_buffer *buffer, size_t n) {
       if (bucket)
         *bucket = w->chain[index];
     }
-    if (w->changed)
+    if (w->changed && w->changed->is_obsolete) {
       w->changed->is_obsolete = false;
+      buffer->resolved = 0;
+    }
     if (w->changed && w->previous) {
       swap_record(buffer, w->changed, w->previous);
       msg_record_clear(w->previous);
       msg_free(w->previous);
     }
     buffer->bytes -= w->size;
+    buffer->replacing -= w->record.message.replaces;
     clear_write(w);
     msg_free(w);
   }
+  if (buffer->resolved > n)
+    buffer->resolved = n;
   if (n == 0) {
     msg_free(buffer->at);
     msg_free(buffer->buckets);

@@ -32,10 +32,17 @@ typedef struct msg_write {
   struct msg_write *chain[MSG_BUFFER_INDEXES];
 } msg_write;
 
+/** Tells whether the write counts for this queue, and whether it was sent directly or not. */
+static inline bool msg_write_belongs(const msg_write *w, const msg_store *store, bool applied) {
+  return w->store == store && !w->discard_file && !w->is_obsolete && w->applied == applied;
+}
+
 typedef struct msg_buffer {
   msg_write **at;
   size_t n, cap;
   size_t bytes;
+  size_t replacing; /* This many writes are sends that replace other messages. */
+  size_t resolved;  /* msg_channel_resolve_keys has nothing to ask about the writes before this. */
   msg_write **buckets; /* `cap` for each index; every chain starts with its newest write */
 } msg_buffer;
 

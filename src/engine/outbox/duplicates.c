@@ -46,9 +46,9 @@ static int ask_store(msg_channel *channel, const msg_call *call, msg_put **puts,
   return rc;
 }
 
-static bool is_unresolved(const msg_channel *channel, const msg_write *w) {
+static bool is_unresolved(const msg_store *store, const msg_write *w) {
   const msg_message *m = &w->record.message;
-  return m->key && !w->knows_key && w->store == channel->store && !w->is_obsolete && !w->applied &&
+  return m->key && !w->knows_key && msg_write_belongs(w, store, false) &&
          msg_record_kind(&w->record) == MSG_RECORD_SEND && !m->replaces && !m->copied;
 }
 
@@ -63,10 +63,14 @@ static void note_answer(const msg_channel *channel, msg_write *w, const msg_put 
 }
 
 int msg_channel_resolve_keys(msg_channel *channel, const msg_call *call, msg_err *err) {
-  const msg_buffer *buffer = &channel->txn->buffer;
-  size_t n = 0;
-  for (size_t i = 0; i < buffer->n; i++)
-    n += is_unresolved(channel, buffer->at[i]);
+  msg_buffer *buffer = &channel->txn->buffer;
+  size_t first = buffer->resolved, n = 0;
+  /* Programs look up each of many jobs, so a call must not pass over the whole buffer again. */
+  while (first < buffer->n && !is_unresolved(buffer->at[first]->store, buffer->at[first]))
+    first++;
+  buffer->resolved = first;
+  for (size_t i = first; i < buffer->n; i++)
+    n += is_unresolved(channel->store, buffer->at[i]);
   if (n == 0)
     return MSG_OK;
   msg_put *puts = msg_zalloc(n * sizeof *puts), **list = msg_alloc(n * sizeof(msg_put *));
@@ -75,16 +79,16 @@ int msg_channel_resolve_keys(msg_channel *channel, const msg_call *call, msg_err
     msg_err_nomem(err);
     goto done;
   }
-  for (size_t i = 0, k = 0; k < n; i++) {
-    if (is_unresolved(channel, buffer->at[i])) {
+  for (size_t i = first, k = 0; k < n; i++) {
+    if (is_unresolved(channel->store, buffer->at[i])) {
       puts[k].message = &buffer->at[i]->record.message;
       list[k] = &puts[k];
       k++;
     }
   }
   rc = ask_store(channel, call, list, n, err);
-  for (size_t i = 0, k = 0; rc == MSG_OK && k < n; i++)
-    if (is_unresolved(channel, buffer->at[i]))
+  for (size_t i = first, k = 0; rc == MSG_OK && k < n; i++)
+    if (is_unresolved(channel->store, buffer->at[i]))
       note_answer(channel, buffer->at[i], &puts[k++]);
 done:
   msg_free(list);
@@ -113,7 +117,7 @@ int msg_channel_drop_duplicates(msg_channel *channel, const msg_message *m, cons
   int rc = MSG_OK;
   for (msg_write *w = NULL;
        rc == MSG_OK && (w = msg_buffer_find_key(buffer, channel->store, m, w));) {
-    if (is_unresolved(channel, w) && !msg_channel_offline(channel) &&
+    if (is_unresolved(channel->store, w) && !msg_channel_offline(channel) &&
         (rc = msg_channel_resolve_keys(channel, NULL, err)) == MSG_UNAVAILABLE)
       return MSG_OK;
     if (rc == MSG_OK && !w->applied && !msg_oid_is_zero(&w->duplicate_of) &&

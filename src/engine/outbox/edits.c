@@ -1,7 +1,6 @@
 #include "engine/outbox/edits.h"
 
 #include "base/clock.h"
-#include "base/mem.h"
 #include "engine/node/policies.h"
 #include "engine/outbox/barrier.h"
 #include "engine/outbox/overlay.h"
@@ -181,11 +180,8 @@ static int edit_stored(msg_channel *channel, const msg_edit *edit, const msg_mes
   w.record.is_checked = is_checked || (earlier && !edit->removes && earlier->record.is_checked);
   if (earlier)
     return msg_buffer_change(buffer, earlier, &w.record, err);
-  msg_message header = *scanned;
-  header.value = (msg_value){0};
-  if ((w.scanned = msg_alloc(sizeof header)) && msg_message_copy(w.scanned, &header) == MSG_OK)
+  if ((w.scanned = msg_message_new_without_value(scanned)))
     return msg_buffer_add(buffer, &w, err);
-  msg_free(w.scanned);
   msg_record_clear(&w.record);
   return msg_err_nomem(err);
 }

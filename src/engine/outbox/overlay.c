@@ -59,7 +59,7 @@ bool msg_overlay_is_replaced(const msg_channel *channel, const msg_message *m,
 }
 
 static int add_write(overlay *o, const msg_filter *filter, const msg_write *w, int64_t now_ms) {
-  if (!w || w->store != o->channel->store || w->is_obsolete || w->applied || w->discard_file)
+  if (!w || !msg_write_belongs(w, o->channel->store, false))
     return MSG_OK;
   const msg_record *r = &w->record;
   const bool sends = msg_record_kind(r) == MSG_RECORD_SEND;
@@ -255,24 +255,18 @@ int msg_overlay_find(const msg_call *call, const msg_filter *filter, msg_find **
 
 int msg_overlay_get(const msg_call *call, msg_filter filter, const msg_oid *id, msg_message *out,
                     msg_err *err) {
-  msg_oid wanted = *id;
   msg_find *find = NULL;
-  filter.ids = &wanted;
+  filter.ids = (msg_oid[]){*id};
   filter.id_count = 1;
-  int rc = msg_overlay_find(call, &filter, &find, err);
-  if (!find)
-    return rc;
-  rc = find->ops->find_next(find, out, err);
-  find->ops->find_close(find);
-  return rc;
+  const int rc = msg_overlay_find(call, &filter, &find, err);
+  return find ? msg_find_take_first(find, out, err) : rc;
 }
 
-int msg_overlay_get_state(const msg_call *call, const msg_oid *id, bool durable, msg_message *out,
-                          msg_err *err) {
+msg_filter msg_overlay_state_filter(bool durable) {
   msg_filter filter;
   msg_filter_init(&filter);
   filter.bare = true;
   filter.durable = durable;
   filter.unused = MSG_FIELDS_PAYLOAD;
-  return msg_overlay_get(call, filter, id, out, err);
+  return filter;
 }

@@ -11,10 +11,9 @@ int msg_overlay_find(const msg_call *call, const msg_filter *filter, msg_find **
  *  Errors: MSG_NOTFOUND. */
 int msg_overlay_get(const msg_call *call, msg_filter filter, const msg_oid *id, msg_message *out,
                     msg_err *err);
-/** Reads a message of a server in that way, but without its payload. With `durable`, the store
- *  shows only what a failover cannot undo. Errors: MSG_NOTFOUND. */
-int msg_overlay_get_state(const msg_call *call, const msg_oid *id, bool durable, msg_message *out,
-                          msg_err *err);
+/** Returns the filter with which msg_overlay_get leaves out the payload. With `durable`, the store
+ *  shows only what a failover cannot undo. */
+msg_filter msg_overlay_state_filter(bool durable);
 /** Tells whether a send of the transaction replaces the message. `send` is the write that sends
  *  that message, or NULL if the store has it. */
 bool msg_overlay_is_replaced(const msg_channel *channel, const msg_message *m,

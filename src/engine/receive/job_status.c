@@ -135,20 +135,15 @@ static int look_at_own_removal(msg_channel *channel, search *s) {
   return rc;
 }
 
-static bool replaces_any(const msg_buffer *buffer) {
-  size_t i = 0;
-  while (i < buffer->n && !buffer->at[i]->record.message.replaces)
-    i++;
-  return i < buffer->n;
-}
-
 static int look_at_replacement(msg_channel *channel, search *s) {
   const msg_buffer *buffer = &channel->txn->buffer;
   const msg_write *send = msg_buffer_find_unapplied(buffer, channel->store, s->id, MSG_RECORD_SEND);
   const msg_write *own =
       send ? send : msg_buffer_find_unapplied(buffer, channel->store, s->id, MSG_RECORD_EDIT);
   msg_message stored = MSG_MESSAGE_INIT;
-  int rc = own ? MSG_OK : msg_overlay_get_state(&channel->own_call, s->id, false, &stored, s->err);
+  int rc = own ? MSG_OK
+               : msg_overlay_get(&channel->own_call, msg_overlay_state_filter(false), s->id,
+                                 &stored, s->err);
   const msg_message job = own ? msg_overlay_view(own, msg_clock_now_ms()) : stored;
   if (rc == MSG_OK && !(own && own->record.edit.removes) && job.exclusive &&
       msg_overlay_is_replaced(channel, &job, send)) {
@@ -164,7 +159,7 @@ static int look_at_channel(msg_channel *channel, search *s) {
   const msg_write *own = msg_buffer_find_id(buffer, channel->store, s->id, false);
   if (!own)
     own = msg_buffer_find_id(buffer, channel->store, s->id, true);
-  int rc = replaces_any(buffer) ? look_at_replacement(channel, s) : MSG_OK;
+  int rc = buffer->replacing > 0 ? look_at_replacement(channel, s) : MSG_OK;
   if (rc == MSG_OK && own && !s->found) {
     rc = note_record(s, &own->record);
     s->out->final = s->found && own->record.settles;
@@ -221,7 +216,7 @@ static int read_job(msg_use *u, msg_session *session, const search *s, msg_messa
   if (!s->call->channel)
     return MSG_STORE(u, session, get, s->id, job, s->err);
   msg_node_count(u->node, MSG_STAT_STORE_CALLS, 1);
-  return msg_overlay_get_state(s->call, s->id, s->durable, job, s->err);
+  return msg_overlay_get(s->call, msg_overlay_state_filter(s->durable), s->id, job, s->err);
 }
 
 static int look_at_store(msg_use *u, msg_session *session, bool durable, search *s) {

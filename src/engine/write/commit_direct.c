@@ -24,7 +24,9 @@ static int compare_tokens(const void *a, const void *b) {
 }
 
 static void mark_applied(const msg_channel *channel, size_t from, bool applied) {
-  const msg_buffer *buffer = &channel->txn->buffer;
+  msg_buffer *buffer = &channel->txn->buffer;
+  if (buffer->resolved > from)
+    buffer->resolved = from;
   for (size_t i = from; i < buffer->n; i++)
     if (msg_write_belongs(buffer->at[i], channel->store, !applied))
       buffer->at[i]->applied = applied;

@@ -23,10 +23,6 @@ typedef struct msg_commit_plan {
   bool recorded;           /* The writes are in that table, which is closed again. */
 } msg_commit_plan;
 
-static inline bool msg_write_belongs(const msg_write *w, const msg_store *store, bool applied) {
-  return w->store == store && !w->discard_file && !w->is_obsolete && w->applied == applied;
-}
-
 /* ---- commit_plan.c ---- */
 
 /** Fills one plan for each queue. `plans` has room for one for each channel.

@@ -21,17 +21,14 @@ typedef struct edit {
 /* Returns MSG_NOTFOUND unless the job is unfinished. The caller clears *job in any case. */
 static int read_unfinished(msg_use *u, const msg_call *call, const msg_oid *id, bool durable,
                            msg_message *job, msg_err *err) {
-  msg_filter filter;
-  msg_filter_init(&filter);
-  filter.bare = true;
+  msg_filter filter = msg_overlay_state_filter(durable);
   filter.ignores_locks = !durable;
-  filter.durable = durable;
-  filter.unused = MSG_FIELDS_PAYLOAD;
   msg_node_count(u->node, MSG_STAT_STORE_CALLS, 1);
   int rc = msg_overlay_get(call, filter, id, job, err);
-  if (rc == MSG_OK && (job->state == MSG_STATE_PROCESSED || job->state == MSG_STATE_EXPIRED)) {
+  if (rc == MSG_OK && filter.ignores_locks &&
+      (job->state == MSG_STATE_PROCESSED || job->state == MSG_STATE_EXPIRED)) {
     msg_message_clear(job); /* Only its lock shows that a Java node is still running this job. */
-    rc = msg_overlay_get_state(call, id, durable, job, err);
+    rc = msg_overlay_get(call, msg_overlay_state_filter(durable), id, job, err);
   }
   return rc == MSG_OK && !msg_message_is_unfinished_job(job) ? MSG_NOTFOUND : rc;
 }

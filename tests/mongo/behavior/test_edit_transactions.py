@@ -171,6 +171,16 @@ class WithOutbox(Basics, Sets, EditCase):
         self.me.rows("COMMIT")
         self.assertEqual(self.values(), [])
 
+    def test_a_duplicate_that_takes_the_place_of_a_rolled_back_send_is_hidden(self):
+        self.other.enqueue("t", 1, key="stored")
+        begin(self.me)
+        self.me.rows("SAVEPOINT s")
+        for key, values in ("new", [1, 2]), ("stored", [1]):
+            self.me.rows("INSERT INTO msg_jobs(topic, value, key) VALUES ('t', 2, ?)", key)
+            for _ in range(2):
+                self.assertCountEqual(self.me.column("SELECT value FROM msg_jobs"), values)
+            self.me.rows("ROLLBACK TO s")
+
     def test_own_jobs_that_wait_show_their_state(self):
         self.other.enqueue("t", 0, group="g", part_of="s")
         begin(self.me)
