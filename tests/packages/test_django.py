@@ -136,6 +136,7 @@ class Local(Project):
             "from django.core.wsgi import get_wsgi_application\napplication = get_wsgi_application()\nimport app.urls"
         )
         persistent = "DATABASES['default']['CONN_MAX_AGE'] = None"
+        self.connect().execute("PRAGMA journal_mode = wal").fetchall()
         request = self.serve("preload", "--preload", "--threads=2", PRELOAD="1", CHANGE_SETTINGS=persistent)
         with self.assertRaises(HTTPError) as refused:
             request("fail")

@@ -78,7 +78,7 @@ def prepare(connection: Connection, **_: object) -> None:
 def close_inherited(**_: object) -> None:
     """Close the connections that were opened before a fork, as under `gunicorn --preload`."""
     for connection in connections.all(initialized_only=True):
-        if getattr(connection, "sqlite_msg_pid", os.getpid()) != os.getpid() and not connection.in_atomic_block:
+        if getattr(connection, "sqlite_msg_pid", os.getpid()) != os.getpid() and not in_transaction(connection):
             connection.close()  # Django keeps a database in memory open, and the child may use its copy.
 
 

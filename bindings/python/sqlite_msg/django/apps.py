@@ -1,5 +1,6 @@
 """The application, which loads the extension into Django's connections to SQLite."""
 
+import os
 import sys
 
 from django.apps import AppConfig
@@ -25,6 +26,8 @@ class SqliteMsgConfig(AppConfig):
         note_real_files()
         connection_created.connect(prepare)
         request_started.connect(close_inherited)
+        if hasattr(os, "register_at_fork"):  # No other thread can close the connections of the one that forks.
+            os.register_at_fork(after_in_child=close_inherited)
         for connection in connections.all(initialized_only=True):
             if connection.connection:  # An earlier application has already used the database.
                 prepare(connection)
