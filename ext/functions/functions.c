@@ -169,7 +169,7 @@ static const msg_function FUNCTIONS[] = {
     {"msg_lock", 2, 3, DIRECT, 0, msg_run_lock, "msg_lock(name, lease_ms [, wait_ms])",
      "Takes or renews a named lock, and returns its fencing number, or NULL."},
     {"msg_unlock", 1, 1, DIRECT, 0, msg_run_unlock, "msg_unlock(name)",
-     "Frees a named lock, and returns whether this node held it."},
+     "Frees a named lock, and returns whether this connection held it."},
     {"msg_schedule_next", 1, 2, 0, 0, msg_run_schedule_next,
      "msg_schedule_next(schedule [, start_at])",
      "Returns the next tick of a schedule, in milliseconds since 1970."},

@@ -42,7 +42,7 @@ struct msg_membership_ops {
   /** Agrees with the queue on its layout, and sets the store's queue_id. This must precede the
    *  session's first use of messages. It does nothing while the store is not connected, and once it
    *  has succeeded. Only with MSG_CAP_SERVER.
-   *  Errors: MSG_MISUSE if the queue has another layout; MSG_UNSUPPORTED if the server cannot claim. */
+   *  Errors: MSG_MISUSE if the queue has another layout; MSG_UNSUPPORTED for an unfit server. */
   int (*join)(msg_session *, msg_err *);
   /** Writes the warning about live nodes of another layout that the last announcement or heartbeat
    *  has found, or "". Only with MSG_CAP_SERVER. */

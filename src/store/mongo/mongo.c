@@ -16,7 +16,6 @@
 #include "store/mongo/client/chores.h"
 #include "store/mongo/client/cluster.h"
 #include "store/mongo/client/events.h"
-#include "store/mongo/client/server.h"
 #include "store/mongo/client/warnings.h"
 #include "store/mongo/consumer/consumer.h"
 #include "store/mongo/lifecycle/compensation.h"
@@ -92,10 +91,7 @@ static int session_open(msg_store *base, msg_host *host, const char *queue,
     return msg_err_nomem(err);
   s->base = (msg_session){.ops = &SESSION_OPS, .store = base};
   s->store = (msg_mongo_store *)base;
-  s->read_only = settings->read_only;
   int rc = msg_mongo_session_set(s, queue, layout, err);
-  if (rc == MSG_OK && !settings->offline) /* An offline node opens whatever the server is. */
-    rc = msg_mongo_server_check(s, err);
   if (rc != MSG_OK) {
     msg_free(s);
     return rc;
@@ -108,6 +104,7 @@ static int session_open(msg_store *base, msg_host *host, const char *queue,
   s->registry = settings->registry_enabled;
   s->sweeps = settings->dm_cleanup_orphans_on_startup;
   s->lean = strcmp(msg_settings_indexes(settings), "lean") == 0;
+  s->read_only = settings->read_only;
   s->offline = settings->offline;
   s->takes_layout = settings->takes_layout;
   s->check = msg_settings_implementation_check(settings)[0];

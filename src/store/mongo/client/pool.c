@@ -9,7 +9,6 @@
 #include "store/mongo/client/cluster.h"
 #include "store/mongo/client/fail.h"
 #include "store/mongo/client/pool_bounded.h"
-#include "store/mongo/client/server.h"
 
 #define LONG_MS 300 /* who takes longer may wait for a leftover; and after 600, 1200, ... */
 
@@ -174,8 +173,6 @@ static int take_for(const msg_mongo_session *s, bool bounded, const char *what, 
   int64_t timeout_ms = bounded ? s->write_timeout_ms : MSG_MONGO_WRITE_MS;
   *out = (msg_mongo_use){0};
   int rc = msg_health_check(&s->base, err);
-  if (rc == MSG_OK) /* The store may have connected after the session was opened. */
-    rc = msg_mongo_server_check(s, err);
   if (rc != MSG_OK || (rc = take(s->store, OPERATIONS, what, timeout_ms, out, err)) != MSG_OK)
     return rc;
   if (bounded)

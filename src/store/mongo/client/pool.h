@@ -40,9 +40,8 @@ typedef struct msg_mongo_use {
 int msg_mongo_take(msg_mongo_store *store, const char *what, msg_mongo_use *out, msg_err *err);
 /** This does the same for the first `hello` of a store, and leaves the clock to the caller. */
 int msg_mongo_take_first(msg_mongo_store *store, msg_mongo_use *out, msg_err *err);
-/** This does the same for a session's call, which msg_health_check and msg_mongo_server_check may
- *  refuse. Only the checks of a commit are bounded. Other reads wait longer, so that they outlast
- *  an election. */
+/** This does the same for a session's call, which msg_health_check may refuse. Only the
+ *  checks of a commit are bounded. Other reads wait longer, so that they outlast an election. */
 int msg_mongo_take_for_call(const msg_mongo_session *s, const char *what, msg_mongo_use *out,
                             msg_err *err);
 /** This does the same for a call that may go without progress for the session's write_timeout_ms

@@ -150,7 +150,7 @@ int msg_mongo_server_meet(msg_mongo_store *s, const mongoc_uri_t *uri, msg_err *
 
 int msg_mongo_server_check(const msg_mongo_session *s, msg_err *err) {
   const msg_mongo_store *store = s->store;
-  if (s->read_only || !store->cluster || store->replicated || store->plain)
+  if (s->read_only || store->replicated || store->plain)
     return MSG_OK;
   return msg_err_set(
       err, MSG_UNSUPPORTED,

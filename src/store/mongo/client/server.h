@@ -13,8 +13,8 @@ int msg_mongo_server_meet(msg_mongo_store *store, const mongoc_uri_t *uri, msg_e
   "make it a replica set of one member by restarting it with `mongod --replSet rs0` and running "  \
   "`mongosh --eval \"rs.initiate()\"` once"
 
-/** Fails with MSG_UNSUPPORTED if the session may write and the server is a standalone mongod. This
- *  uses no network, and succeeds while the store is not connected. */
+/** Fails with MSG_UNSUPPORTED if the session may write and the server is a standalone mongod. The
+ *  store must be connected. */
 int msg_mongo_server_check(const msg_mongo_session *session, msg_err *err);
 
 #endif

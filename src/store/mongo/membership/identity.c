@@ -4,6 +4,7 @@
 #include "base/hash.h"
 #include "store/health.h"
 #include "store/mongo/client/fail.h"
+#include "store/mongo/client/server.h"
 #include "store/mongo/client/write.h"
 #include "store/mongo/format/document.h"
 #include "store/mongo/format/template.h"
@@ -123,8 +124,8 @@ static int try_to_agree(msg_mongo_session *s, msg_mongo_use *u, msg_mongo_identi
 static int agree(msg_mongo_session *s, msg_mongo_identity *identity, msg_err *err) {
   enum { ATTEMPTS = 3 };
   msg_mongo_use u;
-  int rc = msg_mongo_take_bounded(s, "open", &u, err);
-  if (rc != MSG_OK)
+  int rc = msg_mongo_server_check(s, err);
+  if (rc != MSG_OK || (rc = msg_mongo_take_bounded(s, "open", &u, err)) != MSG_OK)
     return rc;
   rc = MSG_EXISTS;
   for (int i = 0; rc == MSG_EXISTS && i < ATTEMPTS; i++)
@@ -164,7 +165,7 @@ int msg_mongo_join_queue(msg_session *base, msg_err *err) {
   if (s->has_joined || !s->store->cluster)
     return MSG_OK;
   msg_mongo_identity identity = msg_mongo_cluster_recall(s->store, s->queue->name);
-  int rc = is_current(s, &identity) ? MSG_OK : agree(s, &identity, err);
+  int rc = is_current(s, &identity) ? msg_mongo_server_check(s, err) : agree(s, &identity, err);
   if (rc == MSG_OK && s->takes_layout && identity.layout != s->queue->layout)
     rc = msg_mongo_refuse_layout(s, identity.layout, err);
   if (rc != MSG_OK)

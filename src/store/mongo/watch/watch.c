@@ -16,7 +16,6 @@
 #include "store/mongo/client/clock.h"
 #include "store/mongo/client/pool.h"
 #include "store/mongo/client/read.h"
-#include "store/mongo/client/server.h"
 #include "store/mongo/client/warnings.h"
 #include "store/mongo/format/query.h"
 #include "store/mongo/lifecycle/timers.h"
@@ -377,7 +376,7 @@ static int watch_new(msg_store *store, const msg_settings *settings, mongo_watch
   int rc =
       store->ops->session_open(store, NULL, msg_settings_queue(settings), settings, &session, err);
   w->session = (msg_mongo_session *)session;
-  return rc == MSG_OK ? msg_mongo_server_check(w->session, err) : rc;
+  return rc;
 }
 
 static int begin(mongo_watch *w, msg_err *err) {
