@@ -110,21 +110,18 @@ class OtherLayout(Commands):
         sqlite_msg.load(db, self.target, queue=self.queue, **settings)
         return db
 
-    def test_only_readers_take_the_layout_auto(self):
-        auto = *self.address, "--layout=auto"
-        out, error = self.command("jobs", *auto)
-        self.assertEqual(("welcome" in out, error), (True, ""))
-        self.assertIn("welcome", self.dashboard(*auto)("jobs"))
-        self.assertEqual(self.tail(self.multi, *auto), "")
-        self.assertIn("name the layout", self.command("enqueue", *auto, "mail", "1", status=1)[1])
-        self.assertIn("name its layout", self.command("web", *auto, "--write", status=2)[1])
-
-    def test_the_dashboard_keeps_the_layout_of_nodes_that_have_gone(self):
-        fetch = self.dashboard(*self.address, "--layout=auto")
-        self.assertIn("welcome", fetch("jobs"))
+    def test_the_commands_take_the_layout_of_the_queue(self):
+        self.assertEqual(self.tail(self.multi, *self.address), "")
+        self.assertEqual(self.command("enqueue", *self.address, "mail", "second")[1], "")
+        self.assertCountEqual(column(self.multi, "SELECT value FROM msg_jobs"), ["welcome", "second"])
         self.multi.close()
-        self.assertIn("no live node", self.command("jobs", *self.address, "--layout=auto", status=1)[1])
-        self.assertIn("welcome", fetch("jobs"))
+        out, error = self.command("jobs", *self.address)
+        self.assertEqual(("welcome" in out, error), (True, ""))
+        self.assertIn("welcome", self.dashboard(*self.address, "--write")("jobs"))
+
+    def test_a_command_that_names_another_layout_is_refused(self):
+        error = self.command("enqueue", *self.address, "--layout=standard", "mail", "astray", status=1)[1]
+        self.assertRegex(error, r"\A.*'multi'.*\n\Z")
 
     def test_an_address_in_the_place_of_a_topic_is_not_repeated(self):
         printed = self.command("pause", *self.address, "mongodb://shop:s3cret@localhost/db")

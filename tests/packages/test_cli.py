@@ -12,7 +12,6 @@ import sys
 import termios
 import uuid
 from contextlib import closing
-from functools import partial
 
 import sqlite_msg
 from installed import MONGODB, PATIENCE_S, SOURCE, Case, column, until
@@ -265,16 +264,15 @@ class Outage(CommandCase):
         with socket.socket() as closed, closing(sqlite3.connect(self.folder / "till.db")) as db:
             closed.bind(("127.0.0.1", 0))
             target = f"mongodb://ann:hunter2@127.0.0.1:{closed.getsockname()[1]}/app?serverSelectionTimeoutMS=100"
-            sqlite_msg.load(db, target, offline=True)
+            sqlite_msg.load(db, target, offline=True, queue=self.queue)
             with db:
                 sqlite_msg.enqueue(db, "sales", 1)
-            doctor = partial(self.start, "doctor", "--target", target, file="till.db")
-            for process in doctor(), doctor("--layout", "auto"):
-                printed = b"".join(process.communicate(timeout=PATIENCE_S)).decode()
-                self.assertEqual(process.returncode, 1)
-                self.assertRegex(printed, "outbox backlog:? +1 entries")
-                self.assertIn("Warning: store: not reachable", printed)
-                self.assertNotIn("hunter2", printed)
+            process = self.start("doctor", "--target", target, file="till.db")
+            printed = b"".join(process.communicate(timeout=PATIENCE_S)).decode()
+            self.assertEqual(process.returncode, 1)
+            self.assertRegex(printed, "outbox backlog:? +1 entries")
+            self.assertIn("Warning: store: not reachable", printed)
+            self.assertNotIn("hunter2", printed)
 
 
 class MongoDB(Local):
@@ -282,7 +280,7 @@ class MongoDB(Local):
 
     def test_the_doctor_reports_the_outbox_after_a_refused_login(self):
         target = self.target.replace("://", "://nobody:hunter2@")
-        sqlite_msg.load(self.db, target, offline=True)
+        sqlite_msg.load(self.db, target, offline=True, queue=self.queue)
         sqlite_msg.enqueue(self.db, "sales", 1)
         printed = b"".join(self.start("doctor", "--target", target).communicate(timeout=PATIENCE_S)).decode()
         self.assertRegex(printed, "(?s)outbox backlog:? +1 entries.*Warning: store: login refused")

@@ -50,7 +50,7 @@ class ForgottenTarget(Case):
 
     def test_it_is_refused(self):
         command = (sys.executable, "-m", "sqlite_msg", "enqueue", "shop.db", "t", "lost")
-        self.assertRegex(self.run_program(*command, fails=True, MSG_TARGET=""), r"\A.*MongoDB.*--target.*\n\Z")
+        self.assertRegex(self.run_program(*command, fails=True, MSG_TARGET=""), r"\A.*MongoDB.*MSG_TARGET.*\n\Z")
         admin.Database(self.file, MONGODB, write=True).close()
         admin.Database(self.file, "local").close()
         with mock.patch.dict(os.environ, MSG_TARGET="local"):
@@ -58,15 +58,12 @@ class ForgottenTarget(Case):
         response = create_app(self.file, "").test_client().get("/")
         self.assertEqual((response.status_code, "no target" in response.text), (503, True))
 
-    def test_a_file_with_a_local_queue_gets_only_a_warning(self):
+    def test_a_file_that_also_has_a_local_queue_needs_the_target_local(self):
         with admin.Database(self.file, "local", write=True) as db:
             db.value("SELECT msg_enqueue('t', 'local')")
-        with admin.Database(self.file) as db:
+        self.assertRaisesRegex(admin.AdminError, "give the target 'local'", admin.Database, self.file)
+        with admin.Database(self.file, "local") as db:
             self.assertEqual(db.value("SELECT value FROM msg_jobs"), "local")
-        warning = "has also sent messages to MongoDB"
-        self.assertIn(warning, self.run_program(sys.executable, "-m", "sqlite_msg", "jobs", "shop.db", MSG_TARGET=""))
-        pages = [create_app(self.file, target).test_client().get("/").text for target in (None, "local")]
-        self.assertEqual([warning in page for page in pages], [True, False])
 
 
 @unittest.skipUnless(sys.platform == "linux" and os.geteuid() == 0, "Only root can act as other users.")

@@ -36,10 +36,6 @@ _LOCKED = (
     "another connection keeps the file locked, even for readers. If a job or request does slow work in a write"
     " transaction, commit before the slow work. In WAL mode, a writer does not keep readers out."
 )
-_TWO_STORES = (
-    "No target is given, so this is the file's local queue, but the file has also sent messages to MongoDB."
-    " Give its URL or 'local' as the target."
-)
 
 
 class AdminError(Exception):
@@ -94,7 +90,8 @@ class Database:
                 )
             uri += "?mode=rw" if write else "?mode=ro"
         self.write = write
-        self.on_warning: Callable[[str], None] | None = None  # It receives what is added to `warning` later.
+        self.warning: str | None = None
+        self.on_warning: Callable[[str], None] | None = None  # It receives what is added to `warning`.
         with self.errors():
             self.connection = sqlite3.connect(uri, uri=True, isolation_level=None)
         try:
@@ -125,17 +122,9 @@ class Database:
     def _load(self, target: str | None, settings: dict[str, Any]) -> None:
         self.connection.text_factory = lambda data: data.decode(errors="surrogateescape")
         tables = {row["name"].lower() for row in self.rows("SELECT name FROM sqlite_master WHERE name LIKE 'msg%'")}
-        lacks_target = "msg_store_outbox" in tables and not (target or os.environ.get("MSG_TARGET"))
-        self.warning = _TWO_STORES if lacks_target else None
-        if lacks_target and "msg_store_message" not in tables:
-            raise AdminError(
-                f"{self.name}: This file sends its messages to MongoDB, but no target is given. Give the URL with"
-                " --target, MSG_TARGET or create_app(). To start a queue in the file itself, give the target 'local'."
-            )
         with self.errors():
             load(self.connection, target, **(settings if self.write else {**settings, "read_only": True}))
         self.queue: str = self.value("SELECT msg_config('queue')")
-        self.layout: str = self.value("SELECT msg_config('layout')")
         # A table of the user takes precedence over ours of that name, except over one in temp.
         for name in _TABLES & tables:
             self.value(f"CREATE VIRTUAL TABLE IF NOT EXISTS temp.{name} USING {name}")

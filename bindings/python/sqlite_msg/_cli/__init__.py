@@ -18,15 +18,13 @@ def add_queue_arguments(parser: argparse.ArgumentParser) -> None:
     group.add_argument("--target", help="the MongoDB URL, or env:NAME, of a FILE whose messages are there; or local")
     group.add_argument("--queue", metavar="NAME", help="the setting queue")
     layouts = ("standard", "dual", "multi", "auto")
-    group.add_argument("--layout", choices=layouts, help="the setting layout; auto takes that of the live nodes")
+    group.add_argument("--layout", choices=layouts, help="the setting layout; auto takes that of the queue")
 
 
 def open_queue(arguments: argparse.Namespace, *, write: bool = False, **settings: object) -> admin.Database:
     os.environ.setdefault("MONGOC_DISABLE_SHM", "1")  # libmongoc can warn on stderr about its shared counters.
     db = admin.Database(arguments.file, arguments.target, settings_of(arguments) | settings, write=write)
     db.on_warning = note
-    if db.warning:
-        note(db.warning)
     return db
 
 

@@ -199,9 +199,6 @@ def _open_for_doctor(arguments: argparse.Namespace) -> admin.Database:
         if engine_code(error.__context__ or error) not in ("UNAVAILABLE", "AUTH") or not os.path.isfile(arguments.file):
             raise
         output.note(str(error))
-    # Only the server knows the layout. With the wrong one, the entries show as those of another queue.
-    if arguments.layout == "auto":
-        arguments.layout = "standard"
     return open_queue(arguments, offline=True)
 
 

@@ -109,13 +109,9 @@ def add_tail_arguments(parser: argparse.ArgumentParser) -> None:
 
 
 def tail(arguments: argparse.Namespace) -> int:
-    node: dict[str, object] = {}
     for number in set(STOP_SIGNALS) - {signal.SIGINT}:
         signal.signal(number, signal.default_int_handler)
-    if arguments.layout == "auto":  # A listener is a participant, so it has to name its layout.
-        with open_queue(arguments) as db:
-            node["layout"] = db.layout
-    with open_queue(arguments, write=True, **node) as db, suppress(KeyboardInterrupt):
+    with open_queue(arguments, write=True) as db, suppress(KeyboardInterrupt):
         for message in islice(_messages(db, arguments.pattern), arguments.count):
             fields = (admin.format_time(message["sent_at"]), message["topic"], message["value"])
             print(output.as_json(message) if arguments.json else "  ".join(map(admin.format_value, fields)), flush=True)

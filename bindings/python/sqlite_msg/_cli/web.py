@@ -44,8 +44,8 @@ def run(arguments: argparse.Namespace) -> int:
         if password is None:
             raise UsageError(f"--host {host} needs a password. Set {_PASSWORD_VARIABLE} or give --password-file.")
         hosts += [host, socket.gethostname()]
-    # A wrong file is an error now, but a server may come back later, and so may the nodes that tell the layout.
-    open_queue(arguments, offline=True, layout="standard").close()
+    # A wrong file is an error now, but a server may come back later.
+    open_queue(arguments, offline=True).close()
     settings = settings_of(arguments)
     try:
         app = create_app(

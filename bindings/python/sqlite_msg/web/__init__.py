@@ -37,8 +37,6 @@ def create_app(
     password: require it by HTTP Basic authentication, with any user name.
     hosts: the site's names besides localhost. Without a password, your own login must guard such a site.
     """
-    if write and settings.get("layout") == "auto":
-        raise ValueError("A dashboard that can change the queue has to name its layout. 'auto' is only for reading.")
     # The registry of Windows may call scripts text/plain, and a browser then refuses to run them.
     if "javascript" not in (mimetypes.guess_type("dashboard.js")[0] or ""):
         mimetypes.add_type("text/javascript", ".js")

@@ -10,7 +10,6 @@ from urllib.parse import urlencode
 from flask import abort, current_app, g, request, url_for
 
 from .. import _admin as admin
-from .._client.errors import engine_code
 
 PREVIEW = 200  # A list shows this many characters of a value.
 _FILTER_ARGUMENTS = """id topic pattern task state search since until failed_since include_backoff
@@ -25,7 +24,6 @@ class Site:
     settings: dict[str, object]
     readings: deque[admin.Row]  # The depths that were shown last, for charts without samples.
     set_sizes: dict[str, int] = field(default_factory=dict)  # The most members that each listed set has had.
-    layout: str | None = None  # The layout of the last request, for the time when 'auto' finds no live node.
 
 
 def site() -> Site:
@@ -37,22 +35,10 @@ def database(**settings: object) -> admin.Database:
     """Return this request's connection. Only a POST that has passed the guards can write on it."""
     if "db" not in g:
         try:
-            g.db = _open({**site().settings, **settings}, write=request.method == "POST")
+            g.db = site().open({**site().settings, **settings}, write=request.method == "POST")
         except admin.AdminError as error:
             abort(503, str(error))
     db: admin.Database = g.db
-    return db
-
-
-def _open(settings: dict[str, object], write: bool) -> admin.Database:
-    """Open the queue. A backlog has to stay visible when the last node that told the layout has gone."""
-    try:
-        db = site().open(settings, write=write)
-    except admin.AdminError as error:
-        if not site().layout or engine_code(error.__context__ or error) != "MISUSE":
-            raise
-        return site().open({**settings, "layout": site().layout}, write=write)
-    site().layout = db.layout
     return db
 
 
