@@ -11,6 +11,8 @@ const { explainMissingLibrary, LIBRARY } = require("./library.js");
  * @type {WeakMap<Connection, string | null>}
  */
 const targets = new WeakMap();
+/** @type {WeakMap<Connection, unknown>} The setting layout as it was given to load(). */
+const layouts = new WeakMap();
 /** @type {WeakMap<Connection, Map<string, (parameters: unknown[]) => any[]>>} */
 const statements = new WeakMap();
 /** @type {Connection | undefined} */
@@ -28,6 +30,7 @@ function load(db, target, settings) {
   if (target || settings) {
     query(db, "SELECT msg_open(?, ?)", target ?? null, encodeOptions(settings));
     targets.set(db, target ?? null);
+    layouts.set(db, settings?.layout);
   }
 }
 
@@ -206,6 +209,7 @@ module.exports = {
   isOpen,
   isOutage,
   isTemporary,
+  layouts,
   load,
   milliseconds,
   query,

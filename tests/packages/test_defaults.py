@@ -110,6 +110,36 @@ class OptionsOnMongoDB(Options):
         self.assertEqual(column(db, "SELECT value FROM msg_jobs"), ["welcome"])
 
 
+class GuessedLayout(Defaults):
+    """An offline node on a new file guesses the layout standard, but its idle queue has the layout multi."""
+
+    target = MONGODB
+
+    def check(self, *command: str) -> None:
+        """Each step has its own process, because a process remembers the layout."""
+        show = "import sqlite3, sqlite_msg; db = sqlite3.connect(':memory:'); sqlite_msg.load(db, {})\n"
+        show += "print(*db.execute('SELECT msg_config(?)', ['layout']).fetchone()); db.close()"
+        with environment(queue=self.queue):
+            self.run_program(sys.executable, "-c", show.format("layout='multi'"))
+            self.run_program(*command)
+            self.assertEqual(self.run_program(sys.executable, "-c", show.format("read_only=True")), "multi\n")
+
+    def test_a_call_in_python_does_not_store_the_guess(self) -> None:
+        code = """if True:
+            import contextlib, sqlite3, sqlite_msg
+            sqlite_msg.load(db := sqlite3.connect("shop.db"), offline=True)
+            with contextlib.suppress(sqlite3.Error, TimeoutError):
+                sqlite_msg.call(db, "price", 1, "10s")"""
+        self.check(sys.executable, "-c", code)
+
+    @needs("node")
+    def test_a_call_in_node_does_not_store_the_guess(self) -> None:
+        script = """const msg = require("sqlite-msg"), db = require("better-sqlite3")("shop.db");
+            msg.load(db, null, { offline: true });
+            msg.call(db, "price", 1, "10s").catch(() => {});"""
+        self.check("node", "-e", script)
+
+
 class Helper(Defaults):
     def test_the_connection_in_memory_takes_no_setting(self) -> None:
         code = "from sqlite_msg._client.connection import *; print(ask_engine('SELECT msg_config(?)', 'intake'))"
