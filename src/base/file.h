@@ -33,6 +33,10 @@ static inline bool msg_file_is_still(const char *path, const msg_file_id *id) {
  *  Errors: MSG_NOTFOUND, also for a folder or a device; MSG_IO. */
 int msg_file_read(const char *path, void *bytes, size_t *size);
 
+/** Make the creation and deletion of the absolute `path`'s neighbours durable. As in SQLite, this
+ *  does nothing on Windows or where a folder cannot be synced. */
+void msg_file_sync_folder(const char *path);
+
 /** Return how many bytes this process may still write to the disk of the file `path`, or
  *  UINT64_MAX if the system does not say. */
 uint64_t msg_file_free_bytes(const char *path);

@@ -105,7 +105,7 @@ typedef struct msg_outbox_ops {
   bool (*changed_rows)(void *host);
   /** Sets that count to 0. SQLite cannot set it to another number without writing as many rows. */
   int (*reset_changes)(msg_outbox_table *table, msg_err *err);
-  /** Tells whether the host's commit syncs the table's file, as with synchronous = FULL. */
+  /** Tells whether the host's commit does all that `sync` would do. */
   int (*commit_syncs)(msg_outbox_table *table, bool *out, msg_err *err);
   /** Syncs what any process has committed to the file. It needs no connection and takes no lock.
    *  Errors: MSG_IO, MSG_NOMEM. */

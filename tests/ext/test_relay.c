@@ -4,6 +4,11 @@
 #include <stdatomic.h>
 #include <stdio.h>
 #include <string.h>
+#ifdef __linux__
+#include <sys/stat.h>
+#include <sys/syscall.h>
+#include <unistd.h>
+#endif
 
 #include "base/mem.h"
 #include "base/thread.h"
@@ -478,6 +483,33 @@ static void the_relay_syncs_what_a_commit_has_not(void **state) {
   }
 }
 
+#ifdef __linux__
+static atomic_int folder_syncs;
+
+/* This replaces the C library's function, and counts the folders that other threads sync. */
+int fsync(int fd) {
+  struct stat status;
+  if (syscall(SYS_gettid) != getpid() && fstat(fd, &status) == 0 && S_ISDIR(status.st_mode))
+    folder_syncs++;
+  return (int)syscall(SYS_fsync, fd);
+}
+
+static void the_relay_syncs_the_deletion_of_a_journal(void **state) {
+  static const char *const PRAGMAS[] = {"synchronous = full", "synchronous = extra",
+                                        "journal_mode = wal; PRAGMA synchronous = normal"};
+  for (size_t i = 0; i < sizeof PRAGMAS / sizeof *PRAGMAS; i++) {
+    setup(state);
+    sqlite3 *db = open_node(0, "");
+    host_run(db, "PRAGMA %s", PRAGMAS[i]);
+    folder_syncs = 0;
+    send_with_row(db, 1);
+    assert_string_equal(delivered(), "1");
+    assert_int_equal(folder_syncs, i == 0);
+    host_close(db);
+  }
+}
+#endif
+
 static void an_attached_file_is_synced_by_its_own_setting(void **state) {
   (void)state;
   path = host_path();
@@ -622,6 +654,9 @@ int main(void) {
       cmocka_unit_test_setup(rows_of_a_former_address_keep_their_place, setup),
       cmocka_unit_test_setup(an_exclusively_locked_file_has_its_outbox, setup),
       cmocka_unit_test(the_relay_syncs_what_a_commit_has_not),
+#ifdef __linux__
+      cmocka_unit_test(the_relay_syncs_the_deletion_of_a_journal),
+#endif
       cmocka_unit_test_setup(an_attached_file_is_synced_by_its_own_setting, setup_counting),
       cmocka_unit_test_setup(rows_wait_for_a_sync_that_succeeds_in_any_process, setup_counting),
       cmocka_unit_test_setup(a_refused_batch_is_kept_and_blocks_nothing, setup),

@@ -7,6 +7,7 @@
 #include <errno.h>
 #include <fcntl.h>
 #include <limits.h>
+#include <stdio.h>
 #include <string.h>
 #include <sys/stat.h>
 #include <sys/statvfs.h>
@@ -20,6 +21,17 @@ bool msg_file_identify(const char *path, msg_file_id *out) {
     return false;
   *out = (msg_file_id){(uint64_t)status.st_dev, (uint64_t)status.st_ino};
   return true;
+}
+
+void msg_file_sync_folder(const char *path) {
+  char folder[PATH_MAX];
+  const char *slash = strrchr(path, '/');
+  (void)snprintf(folder, sizeof folder, "%.*s", slash ? (int)(slash - path) + 1 : 0, path);
+  int fd = open(folder, O_RDONLY | O_DIRECTORY | O_CLOEXEC);
+  if (fd < 0)
+    return;
+  (void)fsync(fd);
+  close(fd);
 }
 
 uint64_t msg_file_free_bytes(const char *path) {

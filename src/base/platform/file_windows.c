@@ -39,6 +39,10 @@ done:
   return file;
 }
 
+void msg_file_sync_folder(const char *path) {
+  (void)path;
+}
+
 uint64_t msg_file_free_bytes(const char *path) {
   enum { LONGEST = 1024 };
   wchar_t file[LONGEST], volume[LONGEST];

@@ -160,7 +160,7 @@ static void gather_locked(const msg_relay *r, const msg_entry *entry, delivery *
       /* The store makes a unit's edits first, and each of its messages can have only one. The holds
        * that precede the edits must all belong to their transaction, or some might never end. */
       if (single || msg_record_is_edit(row->body, row->size) ||
-          (d->records->is_edit && row->created_ms != d->first.created_ms) ||
+          (d->n > 0 && d->records->is_edit && row->created_ms != d->first.created_ms) ||
           (full && !joins_sends(d, &last->row, row)) ||
           (mixes && !(may_mix && is_plain_transaction(entry))) || !(receipt = receipt_for(d, row)))
         return;

@@ -53,9 +53,11 @@ int msg_local_schema_changed(sqlite3 *host, const char *schema, bool *out) {
 }
 
 int msg_local_schema_syncs(sqlite3 *host, const char *schema, bool *out) {
-  answer level;
+  answer level, mode = {""};
   int code = ask(host, schema, "synchronous", &level);
-  *out = strcmp(level.text, "2") == 0 || strcmp(level.text, "3") == 0;
+  if (code == SQLITE_OK && strcmp(level.text, "2") == 0)
+    code = ask(host, schema, "journal_mode", &mode);
+  *out = strcmp(level.text, "3") == 0 || (mode.text[0] && strcmp(mode.text, "delete") != 0);
   return code;
 }
 

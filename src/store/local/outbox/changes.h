@@ -9,8 +9,8 @@
  *  failure SQLite may have rolled the transaction back. */
 int msg_local_schema_changed(sqlite3 *host, const char *schema, bool *out);
 
-/** Tells whether the schema has synchronous = FULL or higher. The answer is false where SQLite
- *  cannot be asked. The result is as above. */
+/** Tells whether a commit leaves nothing for sync.h to do. The answer is false where SQLite cannot
+ *  be asked. The result is as above. */
 int msg_local_schema_syncs(sqlite3 *host, const char *schema, bool *out);
 
 /** Tells whether PRAGMA query_only is on. */

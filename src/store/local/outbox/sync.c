@@ -1,7 +1,10 @@
 /* Under synchronous = NORMAL, SQLite leaves out one sync at the end of a commit: that of the WAL,
  * or that of a truncated rollback journal. Neither file carries locks, so they can be opened here
  * even if only the host may open the database. The database itself needs no sync, because SQLite
- * syncs it before it empties or deletes either file. */
+ * syncs it before it empties or deletes either file.
+ *
+ * In the default journal mode, deleting the journal is the commit. Even under FULL, SQLite does not
+ * sync that deletion, which is a change of the folder. */
 #include "store/local/outbox/sync.h"
 
 #include "base/file.h"
@@ -21,7 +24,7 @@ static bool exists(sqlite3_vfs *vfs, const char *name) {
  * belong to a connection. Windows syncs only a file that is open for writing. */
 static int sync_journal(sqlite3_vfs *vfs, const char *name) {
   if (!exists(vfs, name))
-    return SQLITE_OK;
+    return SQLITE_NOTFOUND;
   sqlite3_file *file = msg_zalloc((size_t)vfs->szOsFile);
   if (!file)
     return SQLITE_NOMEM;
@@ -30,26 +33,32 @@ static int sync_journal(sqlite3_vfs *vfs, const char *name) {
   if (code == SQLITE_OK)
     code = file->pMethods->xSync(file, SQLITE_SYNC_NORMAL);
   else if (!exists(vfs, name))
-    code = SQLITE_OK;
+    code = SQLITE_NOTFOUND;
   if (file->pMethods)
     file->pMethods->xClose(file);
   msg_free(file);
   return code;
 }
 
+/* Returns SQLITE_NOTFOUND if there is no such journal. */
+static int sync_suffix(sqlite3_vfs *vfs, const char *database, const char *suffix) {
+  char *path = sqlite3_mprintf("%s%s", database, suffix);
+  /* A VFS may look for URI parameters, which only a name from this function allows. */
+  const char *name = path ? sqlite3_create_filename(path, "", "", 0, NULL) : NULL;
+  int code = name ? sync_journal(vfs, name) : SQLITE_NOMEM;
+  sqlite3_free_filename((char *)name);
+  sqlite3_free(path);
+  return code;
+}
+
 int msg_local_outbox_sync(const msg_outbox_file *file, msg_err *err) {
-  static const char *const SUFFIXES[] = {"-wal", "-journal"};
   sqlite3_vfs *vfs = sqlite3_vfs_find(file->vfs);
-  int code = vfs ? SQLITE_OK : SQLITE_CANTOPEN;
-  for (size_t i = 0; code == SQLITE_OK && i < sizeof SUFFIXES / sizeof *SUFFIXES; i++) {
-    char *path = sqlite3_mprintf("%s%s", file->path, SUFFIXES[i]);
-    /* A VFS may look for URI parameters, which only a name from this function allows. */
-    const char *name = path ? sqlite3_create_filename(path, "", "", 0, NULL) : NULL;
-    code = name ? sync_journal(vfs, name) : SQLITE_NOMEM;
-    sqlite3_free_filename((char *)name);
-    sqlite3_free(path);
+  int code = vfs ? sync_suffix(vfs, file->path, "-wal") : SQLITE_CANTOPEN;
+  if (code == SQLITE_NOTFOUND) {
+    msg_file_sync_folder(file->path);
+    code = sync_suffix(vfs, file->path, "-journal");
   }
-  if (code == SQLITE_OK)
+  if (code == SQLITE_OK || code == SQLITE_NOTFOUND)
     return MSG_OK;
   if (code == SQLITE_NOMEM)
     return msg_err_nomem(err);

@@ -1,4 +1,4 @@
-/* sync.h - makes the commits to a file as durable as PRAGMA synchronous = FULL makes them. */
+/* sync.h - makes the commits to a file as durable as PRAGMA synchronous = EXTRA makes them. */
 #ifndef MSG_LOCAL_OUTBOX_SYNC_H
 #define MSG_LOCAL_OUTBOX_SYNC_H
 
