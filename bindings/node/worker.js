@@ -152,8 +152,7 @@ class Worker {
   async run() {
     const [db, plan] = [this.#db, this.#plan];
     if (inTransaction(db)) throw new Error("A worker cannot start inside a transaction. Commit first.");
-    const [{ warning }] = query(db, "SELECT msg_check_locks() AS warning");
-    if (warning) plan.onError(new Error(warning));
+    query(db, "SELECT msg_check_locks()");
     if (this.#hasObeyed) this.#isStopped = this.#hasObeyed = false;
     const run = new Run(db, plan, () => this.#isStopped);
     const done = await (plan.handleSignals ? withSignals(() => this.stop(), () => run.work()) : run.work());

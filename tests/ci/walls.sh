@@ -64,6 +64,7 @@ ext/worker      $EXT ext/connection ext/convert ext/transaction
 ext/functions   $EXT ext/connection ext/convert ext/transaction ext/worker
 ext/vtab        $EXT ext/connection ext/convert ext/transaction ext/worker ext/functions
 ext/monitor     $EXT ext/connection ext/transaction ext/functions ext/vtab
+ext/mongo_store.c $EXT ext ext/* $L/outbox $M
 ext/msg_ext.c   $EXT ext ext/* $L $L/db $L/outbox $M
 ext             $EXT ext/*
 TABLE

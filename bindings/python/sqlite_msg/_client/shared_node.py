@@ -75,8 +75,8 @@ def _close_before_fork() -> None:
 @cache
 def _warn_of_fork(purpose: str) -> None:
     _log.warning(
-        "This process forks while its %s have the queue's file open. A child that writes to this file can lose its "
-        "commits. Fork earlier, or start processes with multiprocessing's method 'spawn'.",
+        "This process forks while its %s have the queue's file open. In WAL mode, the child therefore cannot use "
+        "that file. Fork earlier, or start processes with multiprocessing's method 'spawn'.",
         purpose,
     )
 

@@ -87,9 +87,7 @@ class Worker(BaseWorker):
                 "A worker cannot start inside a transaction. Commit first, and do not open its "
                 "connection with autocommit=False."
             )
-        [(warning,)] = query(self.db, "SELECT msg_check_locks()")
-        if warning:
-            _log.warning("%s", warning)
+        query(self.db, "SELECT msg_check_locks()")
 
     def _new_scope(self, state: RunState) -> Scope:
         """Return the scope of the worker's own connection."""

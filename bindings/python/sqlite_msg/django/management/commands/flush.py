@@ -16,8 +16,9 @@ class Command(flush.Command):
         execute = connection.ops.execute_sql_flush
 
         def execute_with_queue(statements: list[str]) -> None:
-            # The outbox belongs to a queue in MongoDB, which flush never changes.
-            tables = [name for name in connection.introspection.table_names() if name != "msg_store_outbox"]
+            # These tables belong to a queue in MongoDB, which flush never changes.
+            remote = ("msg_store_outbox", "msg_store_destination")
+            tables = [name for name in connection.introspection.table_names() if name not in remote]
             ours = [name for name in tables if is_store_table(connection, name)]
             if ours and _has_local_node(connection.connection):
                 ours.insert(0, "msg_policies")  # Only a change through this table refreshes the cached policies.
