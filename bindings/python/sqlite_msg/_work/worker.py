@@ -1,7 +1,6 @@
 """The workers' public interface, which chooses the scope and the executors of the pipeline in run.py."""
 
 import inspect
-import logging
 import sqlite3
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
@@ -16,8 +15,6 @@ from .handler import NOT_ASYNC
 from .run import Run
 from .scopes import Scope
 from .state import RunState
-
-_log = logging.getLogger("sqlite_msg")
 
 
 def work(db: PlainHost, topic: str, sql: str, **options: object) -> int:
