@@ -2,6 +2,7 @@
 
 import atexit
 import contextlib
+import os
 import secrets
 import threading
 
@@ -19,7 +20,7 @@ def new_name():
 
 
 def take(uri):
-    """Returns the name of a database without documents."""
+    """Returns the name of a database without documents, apart from the identity of its queue."""
     return emptied.pop(uri, None) or new_name()
 
 
@@ -29,9 +30,12 @@ def recycle(admin, uri, name):
     # A node that has not withdrawn was killed or is still open.
     if "system.profile" in collections or admin.find(name, "msg_participants", limit=1):
         return drop(admin, uri, name)
+    # The queue's identity stays, because the connection pools of this process remember it.
+    if admin.find(name, "msg_keys", {"_id": "queue", "layout": {"$ne": os.environ.get("MSG_TEST_LAYOUT") or "standard"}}):
+        return drop(admin, uri, name)
     for collection in collections:
         if collection in KEPT:
-            admin.delete(name, collection, {})
+            admin.delete(name, collection, {"_id": {"$ne": "queue"}})
         else:
             admin.run(name, {"drop": collection})
     if "msg" in collections:

@@ -59,7 +59,8 @@ class Counts(Idle):
     def test_empty_collections_of_other_topics_cost_no_commands(self):
         for i in range(5):
             self.admin.run(self.database, {"create": f"msg_other{i}"})
-        db = self.db(None, {"layout": "multi", "registry_update_interval_s": 3600})  # A heartbeat asks them all.
+        options = {"layout": "multi", "implementation_check": "warn"}
+        db = self.db(None, {**options, "registry_update_interval_s": 3600})  # A heartbeat asks them all.
         for count in 4, 2:  # So does the start.
             self.proxy.commands.clear()
             until(lambda n=count: self.wait(db) is None and sum(map(is_periodic_query, self.commands())) >= n)

@@ -239,7 +239,8 @@ class Connections(Counting):
         # The cursor thread opens and closes its change stream meanwhile. These texts identify its commands.
         background = b"getMore", b"killCursors", b"$changeStream", b"singleBatch", b"monitor/", b"sq.until", b"sq.head"
         self.enterContext(clock.paused())
-        for sql, most in ("SELECT * FROM msg_topics", 8), ("SELECT msg_send('news', 'x')", 9):
+        # The first connection also reads the queue's identity for the pool.
+        for sql, most in ("SELECT * FROM msg_topics", 8 + 1), ("SELECT msg_send('news', 'x')", 9):
             self.proxy.commands.clear()
             with self.subTest(sql), contextlib.closing(self.node()) as db:
                 db.rows(sql)
@@ -324,17 +325,15 @@ class Announcements(Counting):
         db.close()
         self.assertEqual(self.participants(), {"other"})
 
-    def test_a_completion_still_makes_a_strict_implementation_check(self):
-        me = self.start(implementation_check="throw")
+    def test_a_node_of_another_layout_does_not_undo_finished_work(self):
+        me = self.start()
         self.enqueue([1])
         job = self.claim(me)
         self.java("Java").announce("MultiCollectionMessaging")
-        db = self.unannounced(implementation_check="throw")
-        self.assertFails("MISUSE: announce", db.execute, COMPLETE, job)
-        self.admin.delete(self.database, "msg_participants", {"_id": "Java"})
+        db = self.unannounced()
         db.execute(COMPLETE, job)
         db.execute("COMMIT")
-        self.assertEqual((self.jobs(), len(self.participants())), ([], 2))
+        self.assertEqual((self.jobs(), len(self.participants())), ([], 3))
 
 
 class Deliveries(Counting, OwnServer):

@@ -95,9 +95,9 @@ class Seen(OwnServer):
 
     def test_a_steady_stream_does_not_hold_up_the_marks_of_other_collections(self):
         topics = ["quiet1", "busy", "quiet2"]
-        sender = self.db("multi-sender", {"layout": "multi"})
+        sender = self.db("multi-sender", {"layout": "multi", "implementation_check": "warn"})
         link = self.link()
-        reader = self.db("reader", {"layout": "multi"})
+        reader = self.db("reader", {"layout": "multi", "implementation_check": "warn"})
 
         def hand_out(topic, value):
             sender.send(topic, value, ttl_ms=600000)

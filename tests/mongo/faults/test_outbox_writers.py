@@ -136,7 +136,7 @@ class Writers(OwnServer):
         self.assertEqual(self.db().one("SELECT msg_flush()"), 0)
         self.assert_transactions(before, deliveries=[1])
         self.assertEqual(self.stored(), [1, 2, 3, 4, 5])
-        receipts = self.find(collection="msg_keys")
+        receipts = self.find({"_id": {"$ne": "queue"}}, "msg_keys")
         self.assertCountEqual([(r["_id"], r["batch"]) for r in receipts], [("outbox:" + w, b) for w, b in last])
         self.assertEqual([set(r) for r in receipts], [{"_id", "batch", "at"}] * 3)
 

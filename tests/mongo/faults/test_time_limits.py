@@ -56,6 +56,7 @@ class TimeLimits(OwnServer):
     def test_the_limit_is_the_time_that_the_call_has_left(self):
         link = self.link()
         n = self.db("n", {"write_timeout_ms": 7000})
+        link.commands.clear()
         with clock.paused():
             n.enqueue("work")
         self.assertEqual([write.limit_ms for write in writes_of(link) if write.name == "insert"], [7000])

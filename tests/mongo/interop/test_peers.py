@@ -389,22 +389,20 @@ class Participants(Case):
 
     def test_another_layout_is_warned_of_and_the_warning_can_be_queried(self):
         self.foreign()
-        n = self.db("c-node")
+        n = self.db("c-node", {"layout": "standard", "implementation_check": "warn"})
         n.send("t", "x")
         rows = until(lambda: [r for r in n.dicts("SELECT * FROM msg_doctor")
                               if "MultiCollectionMessaging" in json.dumps(r)])
         self.assertIn("Node_A1", json.dumps(rows))
 
-    def test_another_layout_is_an_error_where_asked_for(self):
+    def test_another_layout_is_an_error(self):
         self.foreign()
-        options = {"implementation_check": "throw"}
-        self.assertFails("MultiCollectionMessaging",
-                         lambda: self.db("c-node", options).send("t", "x"))
+        self.assertFails("'Node_A1'", self.db, "c-node", {"layout": "standard"})
         self.assertEqual(self.find({"_id": "c-node"}, "msg_participants"), [])
 
     def test_another_layout_is_ignored_where_asked_for(self):
         self.foreign()
-        n = self.db("c-node", {"implementation_check": "ignore"})
+        n = self.db("c-node", {"layout": "standard", "implementation_check": "ignore"})
         n.send("t", "x")
         self.assertNotIn("MultiCollectionMessaging", json.dumps(n.rows("SELECT * FROM msg_doctor")))
 

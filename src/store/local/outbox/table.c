@@ -230,7 +230,8 @@ static void disconnect(msg_outbox_table *t) {
     t->statements[i] = NULL;
   }
   if (t->own && t->db) {
-    sqlite3_exec(t->db, "COMMIT", NULL, NULL, NULL);
+    if (!sqlite3_get_autocommit(t->db))
+      sqlite3_exec(t->db, "COMMIT", NULL, NULL, NULL);
     sqlite3_close_v2(t->db);
   }
   msg_texts_clear(&t->aliases);

@@ -457,6 +457,10 @@ int msg_mongo_run_indexes(msg_mongo_session *s, msg_mongo_use *u, msg_err *err) 
   return ensure(s, u, s->queue->runs, of_runs, COUNT(of_runs), err);
 }
 
+int msg_mongo_key_indexes(msg_mongo_session *s, msg_mongo_use *u, msg_err *err) {
+  return ensure(s, u, s->names.keys, of_keys, COUNT(of_keys), err);
+}
+
 int msg_mongo_event_index(msg_mongo_session *s, msg_mongo_use *u, msg_err *err) {
   enum { ABSENT_RETRY_MS = 5000, FAILED_RETRY_MS = 60000 };
   if (msg_clock_mono_ms() < s->place->event_index_due_ms)
@@ -477,7 +481,7 @@ int msg_mongo_indexes(msg_mongo_session *s, msg_mongo_use *u, msg_err *err) {
   if (rc == MSG_OK)
     rc = ensure(s, u, s->names.locks, of_locks, COUNT(of_locks), err);
   if (rc == MSG_OK)
-    rc = ensure(s, u, s->names.keys, of_keys, COUNT(of_keys), err);
+    rc = msg_mongo_key_indexes(s, u, err);
   if (rc == MSG_OK) {
     msg_mutex_lock(s->store->mtx);
     s->place->indexed = true;

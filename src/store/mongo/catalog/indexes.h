@@ -10,6 +10,8 @@
 int msg_mongo_indexes(msg_mongo_session *s, msg_mongo_use *u, msg_err *err);
 /** Create the queue's collection of runs and its indexes, if they are missing. */
 int msg_mongo_run_indexes(msg_mongo_session *s, msg_mongo_use *u, msg_err *err);
+/** Do the same for the collection of keys. */
+int msg_mongo_key_indexes(msg_mongo_session *s, msg_mongo_use *u, msg_err *err);
 /** Creates sq_event at the session's place if that is due (event_index_due_ms). A refusal is no
  *  error, because events can also be found without the index. */
 int msg_mongo_event_index(msg_mongo_session *s, msg_mongo_use *u, msg_err *err);

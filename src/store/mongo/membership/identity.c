@@ -3,6 +3,7 @@
 #include "base/clock.h"
 #include "base/hash.h"
 #include "store/health.h"
+#include "store/mongo/catalog/indexes.h"
 #include "store/mongo/client/fail.h"
 #include "store/mongo/client/server.h"
 #include "store/mongo/client/write.h"
@@ -63,14 +64,17 @@ int msg_mongo_identity_read(msg_mongo_session *s, msg_mongo_use *u, const char *
   return rc == MSG_OK ? msg_mongo_cluster_remember(s->store, s->queue->name, out, err) : rc;
 }
 
-/* Returns MSG_EXISTS if another node was faster. */
+/* Returns MSG_EXISTS if another node was faster. The index comes first, because building one on a
+ * collection with a document waits for every member of the replica set. */
 static int create(msg_mongo_session *s, msg_mongo_use *u, msg_mongo_identity *identity,
                   msg_err *err) {
   const msg_oid unique = msg_oid_new();
   const int64_t id = (int64_t)(msg_hash_bytes(MSG_HASH_INIT, &unique, sizeof unique) >> 1 | 1);
   msg_auto_bson *doc =
       MSG_BSON({"_id": Name(DOCUMENT_ID), "id": Long(id), "layout": Name(identity->layout->name)});
-  int rc = msg_mongo_insert(u, s->names.keys, "open", &(const bson_t *){doc}, 1, NULL, err);
+  int rc = msg_mongo_key_indexes(s, u, err);
+  if (rc == MSG_OK)
+    rc = msg_mongo_insert(u, s->names.keys, "open", &(const bson_t *){doc}, 1, NULL, err);
   if (rc == MSG_OK)
     identity->id = id;
   return rc;
