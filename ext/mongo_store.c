@@ -83,7 +83,7 @@ static int choose_layout(msg_connection *c, const char *target, msg_settings *se
   int rc = msg_mongo_open_unconnected(target, &store, err);
   if (rc != MSG_OK)
     return rc;
-  const char *layout = msg_mongo_known_layout(store, msg_settings_queue(settings));
+  const char *layout = msg_mongo_known_layout(store, settings);
   settings->takes_layout = true;
   if (!layout && (rc = guess_layout(c, store, settings, err)) == MSG_OK && !settings->offline &&
       !is_known_outage(target, settings))

@@ -145,9 +145,10 @@ static int check_default_local(msg_connection *c, msg_err *err) {
   if (rc != MSG_OK || !memory.is_remote)
     return rc;
   return msg_err_set(err, MSG_MISUSE,
-                     "the queue of this file is on MongoDB, but no target is given: set MSG_TARGET "
-                     "to its connection string, or give that as the target. To use a separate "
-                     "queue in the file itself, give the target 'local'");
+                     "the queue of this file is on MongoDB%s%s, but no target is given: set "
+                     "MSG_TARGET to its connection string, or give that as the target. To use a "
+                     "separate queue in the file itself, give the target 'local'",
+                     memory.cluster[0] ? " at " : "", memory.cluster);
 }
 
 /* Who opens the file's new holder must not meet the old one. */

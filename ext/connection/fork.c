@@ -27,8 +27,8 @@ int msg_connection_check_fork(msg_connection *c, msg_err *err) {
     return msg_files_check_inherited(c, err);
   if (!is_in_memory(c->db))
     return msg_err_set(err, MSG_FORKED,
-                       "this connection was opened before fork: open the database again in the "
-                       "child");
+                       "this connection was opened before fork: close all connections to the file "
+                       "before the fork, and open the database again in the child");
   for (const msg_opened *o = c->nodes; o; o = o->next)
     if (belongs_to_parent(o))
       return msg_err_set(err, MSG_FORKED,

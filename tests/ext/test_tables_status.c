@@ -77,8 +77,11 @@ static int die_as_ghost(void *path) {
 
 static void participants_may_be_withdrawn_when_dead(void **state) {
   (void)state;
+  const char *path = host_path(); /* A child cannot use the WAL file that its parent has open. */
+  host_close(db);
+  assert_int_equal(child_wait(child_start(die_as_ghost, path)), 0);
+  db = host_open_node(path, "me");
   host_run(db, "SELECT msg_send('x', 1)");
-  assert_int_equal(child_wait(child_start(die_as_ghost, sqlite3_db_filename(db, "main"))), 0);
   assert_string_equal(
       host_text(
           db,

@@ -27,7 +27,7 @@ int msg_mongo_connect(msg_store *store, msg_err *err);
 /** Returns the static name of a layout, or that of the default for an unknown one. */
 const char *msg_mongo_layout_name(const char *name);
 /** Returns the queue's layout if this process knows it, and else NULL. This uses no network. */
-const char *msg_mongo_known_layout(const msg_store *store, const char *queue);
+const char *msg_mongo_known_layout(const msg_store *store, const msg_settings *settings);
 /** Connects the store, and finds the queue's layout for a node that names none. *layout is static.
  *  Errors: those of msg_mongo_open and of membership.join. */
 int msg_mongo_ask_layout(msg_store *store, const msg_settings *settings, const char **layout,

@@ -9,7 +9,9 @@ from pathlib import Path
 import support
 
 SOURCE = Path(support.SOURCE)
+DESTINATION = "msg_store_destination"  # Only a node on MongoDB creates this table, and does so when it opens.
 ALL = set(re.findall(r"DROP TABLE IF EXISTS main\.(\w+)", (SOURCE / "sql/remove.sql").read_text("utf-8")))
+ALL.remove(DESTINATION)
 
 
 def create(db):
@@ -28,7 +30,7 @@ class Creating(support.Case):
     def test_it_lists_what_it_creates_and_can_be_repeated(self):
         db = self.db("a")
         names = create(db)
-        self.assertCountEqual(names, ["msg_store_outbox"] if support.MONGODB else ALL)
+        self.assertCountEqual(names, [DESTINATION, "msg_store_outbox"] if support.MONGODB else ALL)
         self.assertEqual(tables(db), set(names))
         db.enqueue("work", 1)
         before = schema(db)
@@ -41,7 +43,7 @@ class Creating(support.Case):
         db.rows("BEGIN")
         create(db)
         db.rows("ROLLBACK")
-        self.assertEqual(tables(db), set())
+        self.assertEqual(tables(db), {DESTINATION} if support.MONGODB else set())
         db.enqueue("work", 1)
         self.assertEqual(db.claim("work")["value"], 1)
 

@@ -47,7 +47,7 @@ class Layouts(Case):
         self.node("multi").close()
         (before,) = self.find({"_id": "queue"}, "msg_keys")
         self.node("dual")
-        self.assertEqual(self.find({"_id": "queue"}, "msg_keys"), [{**before, "layout": "dual"}])
+        self.assertEqual(self.find({"_id": "queue"}, "msg_keys"), [{**before, "layout": "dual", "next": None}])
 
     def test_another_layout_is_refused_while_a_node_lives(self):
         worker = self.worker("till", {"layout": "multi"})
@@ -89,6 +89,32 @@ class Layouts(Case):
         old.close()
         self.node("multi")
         self.assertEqual(self.stored(), ["multi"])
+
+    def test_default_nodes_follow_a_finished_move(self):
+        old = self.node("standard", implementation_check="warn")
+        old.enqueue("t", "original")
+        new = self.node("multi", implementation_check="warn")
+        new.enqueue("t", "copy")
+        new.close()
+        self.assertEqual(self.layout(), "standard")
+        old.rows("DELETE FROM msg_jobs")
+        old.close()
+        self.assertEqual((self.layout(read_only=True), self.stored()), ("multi", ["standard"]))
+        clock.advance(5000)
+        self.assertEqual((self.node().column("SELECT value FROM msg_jobs"), self.stored()), (["copy"], ["multi"]))
+
+    def test_a_visitor_of_another_layout_changes_nothing(self):
+        worker = self.node("standard")
+        self.node("multi", implementation_check="ignore").close()
+        worker.close()
+        self.assertEqual(self.layout(), "standard")
+        self.assertIsNone(self.find({"_id": "queue"}, "msg_keys")[0]["next"])
+
+    def test_a_reader_follows_a_change_of_layout(self):
+        self.node().close()
+        self.worker(None, {"layout": "multi"})
+        clock.advance(5000)
+        self.assertEqual(self.node(read_only=True).one("SELECT msg_config('layout')"), "multi")
 
     def test_a_queue_of_an_earlier_release_keeps_the_layout_of_its_nodes(self):
         self.node("dual")

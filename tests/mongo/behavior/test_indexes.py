@@ -84,6 +84,7 @@ class FirstUse(OwnServer, Listing):
         self.assertIn("sq_claim", self.listed())
 
     def test_the_next_node_creates_the_indexes_after_a_kill(self):
+        self.worker().kill()  # This creates the queue's identity, with the index of its collection.
         self.fail_point("alwaysOn", failCommands=["createIndexes"], errorCode=50)  # MaxTimeMSExpired
         killed = self.worker("killed", {"offline": True})
         killed.rows("SELECT msg_enqueue('t', 'x')")
@@ -108,8 +109,8 @@ class Older(OwnServer, Listing):
     """A server whose indexes cannot be as narrow as we like, as before 6.0."""
 
     def test_it_gets_a_wide_one(self):
-        self.fail_point({"times": 1}, failCommands=["createIndexes"], errorCode=67)
         n = self.db("n")
+        self.fail_point({"times": 1}, failCommands=["createIndexes"], errorCode=67)
         n.enqueue("t", "first")
         self.insert(java_message("t", exclusive=True, processed_by=None, ttl_ms=0))
         self.assertIn("processed_by", self.listed()["sq_claim"])

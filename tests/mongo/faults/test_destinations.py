@@ -50,7 +50,7 @@ class Memory(Case):
             with self.subTest(sql):
                 self.assertFails(REFUSAL, con.execute, sql)
         con.execute("BEGIN IMMEDIATE")
-        self.assertFails(REFUSAL, con.execute, "SELECT msg_enqueue('t', 1)")
+        self.assertIn(f"/{self.database}, but", self.assertFails(REFUSAL, con.execute, "SELECT msg_enqueue('t', 1)"))
         con.execute("ROLLBACK")
         self.assertEqual(self.tables(), ["msg_store_destination"])
 

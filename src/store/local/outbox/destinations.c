@@ -3,19 +3,21 @@
 #include <string.h>
 
 #include "base/hash.h"
+#include "base/mem.h"
+#include "store/local/db/schema.h"
 
 #define NAME  "msg_store_destination"
-#define TABLE "\"%w\"." NAME
+#define TABLE "@." NAME
 
 static const char CREATE[] =
     "CREATE TABLE IF NOT EXISTS " TABLE "(destination TEXT PRIMARY KEY, queue_id INTEGER)";
 /* Recording a destination again moves it to the end. */
 static const char LIST[] = "SELECT destination, queue_id FROM " TABLE " ORDER BY rowid";
 
-static int prepare(sqlite3 *db, const char *schema, const char *format, sqlite3_stmt **out) {
-  char *sql = sqlite3_mprintf(format, schema);
-  int code = sql ? sqlite3_prepare_v2(db, sql, -1, out, NULL) : SQLITE_NOMEM;
-  sqlite3_free(sql);
+static int prepare(sqlite3 *db, const char *schema, const char *sql, sqlite3_stmt **out) {
+  char *quoted = msg_schema_quote(schema);
+  int code = quoted ? msg_schema_prepare(db, quoted, sql, 0, out) : SQLITE_NOMEM;
+  msg_free(quoted);
   return code;
 }
 
@@ -56,7 +58,7 @@ struct comparison {
 
 /* Former addresses stay in the table, so only those that still have rows count. */
 static int add_alias(struct comparison *c, const char *name, enum msg_ownership ownership) {
-  static const char SQL[] = "SELECT 1 FROM \"%w\".msg_store_outbox WHERE destination = ?1";
+  static const char SQL[] = "SELECT 1 FROM @.msg_store_outbox WHERE destination = ?1";
   int code = c->has_rows ? SQLITE_OK : prepare(c->db, c->schema, SQL, &c->has_rows);
   if (code == SQLITE_OK)
     code = sqlite3_bind_text(c->has_rows, 1, name, -1, SQLITE_STATIC);
@@ -97,9 +99,9 @@ int msg_local_destinations_read(sqlite3 *db, const char *schema, const msg_addre
   return code;
 }
 
-static int run(sqlite3 *db, const char *schema, const char *format, const msg_address *address) {
+static int run(sqlite3 *db, const char *schema, const char *sql, const msg_address *address) {
   sqlite3_stmt *stmt = NULL;
-  int code = prepare(db, schema, format, &stmt);
+  int code = prepare(db, schema, sql, &stmt);
   if (code == SQLITE_OK && address) {
     sqlite3_bind_int64(stmt, 2, *address->queue_id);
     code = sqlite3_bind_text(stmt, 1, address->name, -1, SQLITE_STATIC);
@@ -117,8 +119,9 @@ int msg_local_destinations_record(sqlite3 *db, const char *schema, const msg_add
   if (code == SQLITE_OK && find_table(db, schema, NAME) == SQLITE_ERROR)
     return SQLITE_AUTH;
   if (code == SQLITE_OK)
-    code = run(db, schema, "REPLACE INTO " TABLE " VALUES (?1, CASE WHEN ?2 > 0 THEN ?2 END)",
-               address);
+    code =
+        run(db, schema,
+            "INSERT OR REPLACE INTO " TABLE " VALUES (?1, CASE WHEN ?2 > 0 THEN ?2 END)", address);
   sqlite3_set_last_insert_rowid(db, host_rowid);
   return code;
 }
@@ -145,6 +148,8 @@ static int recall_record(void *arg, const char *name, int64_t queue_id) {
   const int rank = 2 * (queue_id != 0) + ((same & MSG_SAME_HOSTS) != 0);
   const char *end = strrchr(name, '#'), *layout = end;
   r->memory->is_remote = true;
+  sqlite3_snprintf((int)sizeof r->memory->cluster, r->memory->cluster, "%.*s",
+                   (int)strcspn(name, "#"), name);
   if (!same || !end || rank < r->rank)
     return SQLITE_OK;
   while (layout > name && layout[-1] != '#')
@@ -155,17 +160,22 @@ static int recall_record(void *arg, const char *name, int64_t queue_id) {
   return SQLITE_OK;
 }
 
+/* A schema tool may have dropped some of these. */
+static bool has_local_tables(sqlite3 *db, const char *schema) {
+  return find_table(db, schema, "msg_store") == SQLITE_OK ||
+         find_table(db, schema, "msg_store_message") == SQLITE_OK;
+}
+
 /* A release without this table has left only an outbox in the file of a queue on MongoDB. */
 int msg_local_destinations_recall(sqlite3 *db, const char *schema, const char *name,
                                   msg_local_memory *out) {
   *out = (msg_local_memory){0};
   out->is_remote = find_table(db, schema, NAME) == SQLITE_ERROR &&
                    find_table(db, schema, "msg_store_outbox") == SQLITE_OK &&
-                   find_table(db, schema, "msg_store_message") == SQLITE_ERROR;
+                   !has_local_tables(db, schema);
   return each_record(db, schema, recall_record, &(struct recall){name, out, 0});
 }
 
 bool msg_local_destinations_ruled_out(sqlite3 *db, const char *schema) {
-  return find_table(db, schema, "msg_store_message") == SQLITE_OK &&
-         find_table(db, schema, NAME) == SQLITE_ERROR;
+  return has_local_tables(db, schema) && find_table(db, schema, NAME) == SQLITE_ERROR;
 }

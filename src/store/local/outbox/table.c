@@ -14,6 +14,7 @@
 
 #define TABLE "@.msg_store_outbox"
 #define ROWS  "SELECT seq, writer, batch, created_at FROM " TABLE " WHERE destination = ?"
+#define ROW   "seq = ?2 AND batch = ?3 AND destination = ?"
 
 /* This byte of a database header is 2 in WAL mode. */
 #define WRITE_VERSION_OFFSET 18
@@ -40,7 +41,7 @@ static const char *const SQL[STATEMENTS] = {
     [BODY] = "SELECT body FROM " TABLE " WHERE seq = ?2",
     [INSERT] = "INSERT INTO " TABLE "(destination, writer, batch, created_at, body)"
                " VALUES (?1, ?2, ?3, ?4, ?5)",
-    [REMOVE] = "DELETE FROM " TABLE " WHERE seq = ?2 AND batch = ?3 AND destination IN (?1",
+    [REMOVE] = "DELETE FROM " TABLE " WHERE " ROW "1",
 };
 
 /* These statements go on with one text for each alias, and then end. SQLite merges the parts of a
@@ -50,7 +51,7 @@ static const struct {
 } REST[STATEMENTS] = {
     [OLDEST] = {" UNION ALL " ROWS, " ORDER BY seq"},
     [NEWEST] = {" UNION ALL " ROWS, " ORDER BY seq DESC"},
-    [REMOVE] = {", ?", ")"},
+    [REMOVE] = {" OR " ROW, ""},
 };
 
 struct msg_outbox_table {
@@ -383,9 +384,13 @@ static bool record_beside(msg_outbox_table *t, sqlite3 *host, const char *schema
   enum { BUSY_MS = 20 };
   if (use_own_to_peek(t, NULL) == MSG_OK && has_record(t))
     return true;
-  return sqlite3_txn_state(host, schema) == SQLITE_TXN_NONE && !msg_local_is_query_only(host) &&
-         use_own(t, false, NULL) == MSG_OK && sqlite3_busy_timeout(t->db, BUSY_MS) == SQLITE_OK &&
-         lock_file(t, NULL) == MSG_OK && msg_local_destinations_allowed(host, schema) &&
+  if (sqlite3_txn_state(host, schema) != SQLITE_TXN_NONE || msg_local_is_query_only(host) ||
+      use_own(t, false, NULL) != MSG_OK)
+    return false;
+  /* If the host has not opened the WAL, nobody else would remove it. */
+  sqlite3_db_config(t->db, SQLITE_DBCONFIG_NO_CKPT_ON_CLOSE, 0, NULL);
+  sqlite3_busy_timeout(t->db, BUSY_MS);
+  return lock_file(t, NULL) == MSG_OK && msg_local_destinations_allowed(host, schema) &&
          msg_local_destinations_record(t->db, t->schema, t->address) == SQLITE_OK &&
          sqlite3_exec(t->db, "COMMIT", NULL, NULL, NULL) == SQLITE_OK;
 }

@@ -38,6 +38,7 @@ typedef struct msg_mongo_cluster {
 typedef struct msg_mongo_identity {
   int64_t id;                     /* This is MSG_NO_QUEUE_ID if there is no document. */
   const msg_mongo_layout *layout; /* This is NULL if the layout is not known. */
+  const msg_mongo_layout *next;   /* The queue may be moving to this layout, unless it is NULL. */
   int64_t read_ms;                /* The document was read at this time. */
 } msg_mongo_identity;
 

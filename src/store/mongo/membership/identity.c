@@ -30,6 +30,8 @@ static int note_row(void *arg, const bson_t *doc, msg_err *err) {
     return r->row ? r->row(r->arg, doc, err) : MSG_OK;
   r->out->id = msg_mongo_get_int(doc, "id", 0);
   r->out->layout = msg_mongo_layout_of(layout);
+  const char *next = msg_mongo_get_text(doc, "next");
+  r->out->next = next ? msg_mongo_layout_of(next) : NULL;
   if (r->out->id > 0 && r->out->layout)
     return MSG_OK;
   return msg_err_set(err, MSG_UNSUPPORTED,
@@ -53,9 +55,10 @@ int msg_mongo_identity_read(msg_mongo_session *s, msg_mongo_use *u, const char *
     {"$match": {"_id": Name(DOCUMENT_ID)}},
     {"$unionWith": {"coll": Name(s->names.participants),
                     "pipeline": [{"$match": Doc(participants)}]}}]);
-  *out = (msg_mongo_identity){.id = MSG_NO_QUEUE_ID, .read_ms = msg_clock_now_ms()};
+  *out = (msg_mongo_identity){.id = MSG_NO_QUEUE_ID};
   int rc = msg_mongo_each(u, s->names.keys, what, pipeline, NULL, note_row,
                           &(struct reading){s, row, arg, out}, err);
+  out->read_ms = out->next ? 0 : msg_clock_now_ms(); /* The move may have ended. */
   if (lacks_stage(rc, err))
     return msg_err_set(err, MSG_UNSUPPORTED,
                        "the server has refused the stage $unionWith, without which no job can be "
@@ -80,21 +83,19 @@ static int create(msg_mongo_session *s, msg_mongo_use *u, msg_mongo_identity *id
   return rc;
 }
 
-/* Returns MSG_EXISTS if another node was faster. */
-static int replace_layout(msg_mongo_session *s, msg_mongo_use *u, msg_mongo_identity *identity,
-                          msg_err *err) {
-  msg_auto_bson *filter =
-      MSG_BSON({"_id": Name(DOCUMENT_ID), "layout": Name(identity->layout->name)});
-  msg_auto_bson *change = MSG_BSON({"$set": {"layout": Name(s->queue->layout->name)}});
+/* Returns MSG_EXISTS if another node has changed the layout first. */
+static int replace(msg_mongo_session *s, msg_mongo_use *u, const msg_mongo_identity *old,
+                   const msg_mongo_identity *identity, msg_err *err) {
+  msg_auto_bson *filter = MSG_BSON({"_id": Name(DOCUMENT_ID), "layout": Name(old->layout->name)});
+  msg_auto_bson *change = MSG_BSON({"$set": {"layout": Name(identity->layout->name),
+                                             "next": Text(identity->next ? identity->next->name : NULL)}});
   int64_t matched;
   int rc = msg_mongo_update(u, s->names.keys, "open", filter, change, &matched, err);
-  if (rc == MSG_OK && matched == 0)
-    return msg_err_set(err, MSG_EXISTS,
-                       "the layout of queue '%s' keeps changing: give all its nodes the same one",
-                       s->queue->name);
-  if (rc == MSG_OK)
-    identity->layout = s->queue->layout;
-  return rc;
+  if (rc != MSG_OK || matched > 0)
+    return rc;
+  return msg_err_set(err, MSG_EXISTS,
+                     "the layout of queue '%s' keeps changing: give all its nodes the same one",
+                     s->queue->name);
 }
 
 /* ---- agreeing on the layout ---- */
@@ -103,8 +104,33 @@ static bool is_strict(const msg_mongo_session *s) {
   return s->check == 't' || s->takes_layout;
 }
 
-/* Reads the document, creates it if it is missing, and gives it the layout that the node names
- * unless something would be lost by that. */
+/* A move ends when only one of its two layouts is still in use. */
+static int follow_move(msg_mongo_session *s, msg_mongo_use *u, msg_mongo_identity *identity,
+                       msg_err *err) {
+  int rc = msg_mongo_check_other_layouts(s, u, identity->layout, err);
+  if (rc == MSG_MISUSE && (rc = msg_mongo_check_other_layouts(s, u, identity->next, err)) == MSG_OK)
+    identity->layout = identity->next;
+  if (rc == MSG_OK)
+    identity->next = NULL;
+  return rc == MSG_MISUSE ? MSG_OK : rc;
+}
+
+/* A node that names another layout gives it to the queue unless something would be lost by that.
+ * If it opens all the same, it may be moving the queue. */
+static int propose_layout(msg_mongo_session *s, msg_mongo_use *u, msg_mongo_identity *identity,
+                          msg_err *err) {
+  int rc = msg_mongo_check_other_layouts(s, u, s->queue->layout, err);
+  const bool mixes = rc == MSG_MISUSE && !is_strict(s);
+  if (!s->read_only && rc == MSG_OK) {
+    identity->layout = s->queue->layout;
+    identity->next = NULL;
+  } else if (!s->read_only && mixes) {
+    identity->next = s->queue->layout;
+  }
+  return mixes ? MSG_OK : rc;
+}
+
+/* Reads the document, and creates or changes it as necessary. */
 static int try_to_agree(msg_mongo_session *s, msg_mongo_use *u, msg_mongo_identity *identity,
                         msg_err *err) {
   msg_auto_bson *nobody = MSG_BSON({"_id": ""});
@@ -117,12 +143,13 @@ static int try_to_agree(msg_mongo_session *s, msg_mongo_use *u, msg_mongo_identi
     if (rc == MSG_OK && !s->read_only)
       rc = create(s, u, identity, err);
   }
-  if (rc != MSG_OK || s->takes_layout || identity->layout == s->queue->layout)
-    return rc;
-  rc = msg_mongo_check_other_layouts(s, u, err);
-  if (rc == MSG_OK && !s->read_only)
-    return replace_layout(s, u, identity, err);
-  return rc == MSG_MISUSE && !is_strict(s) ? MSG_OK : rc;
+  const msg_mongo_identity stored = *identity;
+  if (rc == MSG_OK && identity->next)
+    rc = follow_move(s, u, identity, err);
+  if (rc == MSG_OK && !s->takes_layout && identity->layout != s->queue->layout)
+    rc = propose_layout(s, u, identity, err);
+  const bool has_changed = identity->layout != stored.layout || identity->next != stored.next;
+  return rc == MSG_OK && has_changed && !s->read_only ? replace(s, u, &stored, identity, err) : rc;
 }
 
 static int agree(msg_mongo_session *s, msg_mongo_identity *identity, msg_err *err) {
@@ -135,6 +162,7 @@ static int agree(msg_mongo_session *s, msg_mongo_identity *identity, msg_err *er
   for (int i = 0; rc == MSG_EXISTS && i < ATTEMPTS; i++)
     rc = try_to_agree(s, &u, identity, err);
   msg_mongo_give(&u);
+  identity->read_ms = msg_clock_now_ms();
   /* A reader may have rights for single collections. A writer is refused when it announces itself,
    * with better advice. */
   if (msg_mongo_lacks_right(rc, err)) {
@@ -145,13 +173,13 @@ static int agree(msg_mongo_session *s, msg_mongo_identity *identity, msg_err *er
 }
 
 /* A participant reads the document with each announcement, and keeps others from changing the
- * layout. Other nodes have to read it again now and then, unless the server is away. */
+ * layout. Other nodes, and all during a move, read it again now and then unless the server is away. */
 static bool is_current(const msg_mongo_session *s, const msg_mongo_identity *known) {
   if (!known->layout || (known->id == MSG_NO_QUEUE_ID && !s->read_only))
     return false;
   if (known->layout != s->queue->layout && (is_strict(s) || !s->queue->has_other_layout))
     return false;
-  return (!s->read_only && !s->offline) || msg_mongo_identity_is_recent(known) ||
+  return (!s->read_only && !s->offline && !known->next) || msg_mongo_identity_is_recent(known) ||
          msg_health_get(s->base.store) != MSG_HEALTH_UP;
 }
 
@@ -160,8 +188,9 @@ int msg_mongo_refuse_layout(const msg_mongo_session *s, const msg_mongo_layout *
   return msg_err_set(
       err, MSG_MISUSE,
       "queue '%s' has the layout '%s', but this node has started with '%s', and "
-      "messages get lost between layouts: open it again with the setting layout '%s'",
-      s->queue->name, stored->name, s->queue->layout->name, stored->name);
+      "messages get lost between layouts: open it again with the setting layout '%s'%s",
+      s->queue->name, stored->name, s->queue->layout->name, stored->name,
+      s->offline ? ", and redirect any outbox entries that msg_doctor then reports" : "");
 }
 
 int msg_mongo_join_queue(msg_session *base, msg_err *err) {

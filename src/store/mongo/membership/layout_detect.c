@@ -184,23 +184,25 @@ int msg_mongo_layout_in_use(msg_mongo_session *s, msg_mongo_use *u, const msg_mo
   return rc;
 }
 
-int msg_mongo_check_other_layouts(msg_mongo_session *s, msg_mongo_use *u, msg_err *err) {
+int msg_mongo_check_other_layouts(msg_mongo_session *s, msg_mongo_use *u,
+                                  const msg_mongo_layout *own, msg_err *err) {
   evidence java = {0}, found = {0};
   int other;
   int rc = find_live_nodes(s, u, &java, &found, err);
   for (int i = 0; i < LAYOUT_COUNT; i++)
-    if (strcmp(LAYOUTS[i], s->queue->layout->name) == 0)
+    if (strcmp(LAYOUTS[i], own->name) == 0)
       found.of[i].s[0] = '\0';
   const bool has_nodes = count_layouts(&found, &other) > 0;
   if (rc == MSG_OK && !has_nodes)
-    rc = find_messages(s, u, s->queue->layout, &found, err);
+    rc = find_messages(s, u, own, &found, err);
   if (rc != MSG_OK || count_layouts(&found, &other) == 0)
     return rc;
   return msg_err_set(err, MSG_MISUSE,
                      "the setting layout is '%s', but queue '%s' has %s '%s' with the layout '%s', "
                      "and messages get lost between layouts: leave the setting out or use the "
-                     "layout '%s'. To move the queue, open with implementation_check 'warn'",
-                     s->queue->layout->name, s->queue->name,
+                     "layout '%s'. To move the queue, run migrate_big_bang.sql on nodes with "
+                     "implementation_check 'warn'",
+                     own->name, s->queue->name,
                      has_nodes ? "the live node" : "unfinished messages in the collection",
                      found.of[other].s, LAYOUTS[other], LAYOUTS[other]);
 }

@@ -49,6 +49,7 @@ static void check_rest(const char *text) {
   static const char *const known[] = {
       "CREATE ", "DROP TRIGGER ", "EXPLAIN ", "INSERT INTO @.msg_store(version",
       "UPDATE @.msg_store SET version = %d",
+      " UNION ALL SELECT seq, writer", /* This adds an alias to a scan of the outbox. */
       /* parts of find.c's */
       "m.state ", " FROM @.msg_store_message AS w", " FROM @.msg_store_message AS m",
       " AND m.seq IN (", " AND r.topic IN (", "coalesce(iif($state ", "(SELECT l.",
