@@ -42,8 +42,8 @@ unsigned msg_destination_compare(const char *a, const char *b) {
          (have_same(&x, &y, LAYOUT) ? MSG_SAME_LAYOUT : 0U);
 }
 
-/* The layout must match, or a move's deletion of an original could hit its copy. The exception is an
- * offline node that has never been accepted: it has only sent, perhaps with the wrong layout. */
+/* The layout must match, or a move's deletion of an original could hit its copy. The exception is
+ * an offline node that has never been accepted: it has only sent, perhaps in a wrong layout. */
 enum msg_ownership msg_destination_ownership(const msg_address *node, const char *name,
                                              int64_t queue_id) {
   const int64_t own_id = *node->queue_id;

@@ -79,7 +79,7 @@ typedef struct msg_outbox_ops {
   /** Notes which file the path names now, and how the host locks it.
    *  `open` refuses another file under that path. */
   void (*identify)(msg_outbox_file *file);
-  /** Opens the rows that belong to a node. `host` may be NULL. The arguments must outlive the table.
+  /** Opens a node's rows. `host` may be NULL. The arguments must outlive the table.
    *  Errors: MSG_NOTFOUND without a table; MSG_BUSY after `busy_ms`; MSG_AUTH; MSG_READONLY;
    *  MSG_UNSUPPORTED if only the host may open the file, and none is given. */
   int (*open)(void *host, const msg_outbox_file *file, const msg_address *address,
@@ -87,7 +87,7 @@ typedef struct msg_outbox_ops {
   void (*close)(msg_outbox_table *table);
   /** The result holds as long as the table is open. */
   int (*scope)(msg_outbox_table *table, msg_outbox_scope *out, msg_err *err);
-  /** Records the destination in a table that is open for writing, unless that is done or forbidden. */
+  /** Records the destination unless that is done or forbidden. The table must be writable. */
   int (*record)(msg_outbox_table *table, msg_err *err);
   /** Does the same in a commit of its own, and creates no outbox. This gives up if the file is
    *  locked or the host is using it. It returns whether the destination is recorded now. */

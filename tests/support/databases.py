@@ -31,7 +31,8 @@ def recycle(admin, uri, name):
     if "system.profile" in collections or admin.find(name, "msg_participants", limit=1):
         return drop(admin, uri, name)
     # The queue's identity stays, because the connection pools of this process remember it.
-    if admin.find(name, "msg_keys", {"_id": "queue", "layout": {"$ne": os.environ.get("MSG_TEST_LAYOUT") or "standard"}}):
+    usual = os.environ.get("MSG_TEST_LAYOUT") or "standard"
+    if admin.find(name, "msg_keys", {"_id": "queue", "$or": [{"layout": {"$ne": usual}}, {"next": {"$ne": None}}]}):
         return drop(admin, uri, name)
     for collection in collections:
         if collection in KEPT:

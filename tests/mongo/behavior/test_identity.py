@@ -35,7 +35,7 @@ class Layouts(Case):
         for layout in "multi", "dual", "standard":
             with self.subTest(layout):
                 self.node(layout).close()
-                self.assertEqual((self.stored(), self.layout(), self.layout(read_only=True)), ([layout], layout, layout))
+                self.assertEqual([*self.stored(), self.layout(), self.layout(read_only=True)], [layout] * 3)
                 sender = self.node()
                 sender.enqueue("t", layout)
                 sender.close()

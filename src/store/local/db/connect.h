@@ -23,7 +23,8 @@ const char *msg_local_refusal(sqlite3 *host, const char *schema, bool closing);
 void msg_local_append_uri(msg_str *out, const char *path, const char *vfs);
 
 /** Opens a connection for one thread, and returns SQLite's result code. An `immutable` one takes
- *  no locks, and any other gets msg_local_guard_locks. The caller closes *out even after a failure. */
+ *  no locks, and any other gets msg_local_guard_locks. The caller closes *out even after a
+ *  failure. */
 int msg_local_open_file(const char *path, const char *vfs, bool writable, bool immutable,
                         sqlite3 **out);
 

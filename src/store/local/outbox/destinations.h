@@ -1,4 +1,4 @@
-/* destinations.h - the table msg_store_destination, in which a file remembers its queues on MongoDB.
+/* destinations.h - the table msg_store_destination, which lists a file's queues on MongoDB.
  * These functions run on the connection that they are given, and return SQLite's result codes. */
 #ifndef MSG_LOCAL_OUTBOX_DESTINATIONS_H
 #define MSG_LOCAL_OUTBOX_DESTINATIONS_H

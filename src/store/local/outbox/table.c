@@ -410,7 +410,7 @@ static bool try_record(void *host, const msg_outbox_file *file, const msg_addres
   return is_recorded;
 }
 
-/* A peek can fail while another connection commits, and only the host can read an encrypted file. */
+/* A peek can fail during a commit, and only the host can read an encrypted file. */
 int msg_local_outbox_recall(sqlite3 *host, const char *name, msg_local_memory *out, msg_err *err) {
   msg_outbox_file file;
   msg_outbox_table t = {.file = &file};

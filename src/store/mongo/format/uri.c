@@ -41,7 +41,7 @@ static bool is_known(const char *name) {
 }
 
 /* A string that is shared with other drivers may have these options, which some or all versions of
- * libmongoc ignore. None of them affects security, or which cluster is reached and by what route. */
+ * libmongoc ignore. None of them affects security or routing. */
 static bool is_harmless(const char *name) {
   static const char *const HARMLESS[] = {"enableOverloadRetargeting",
                                          "maxAdaptiveRetries",

@@ -11,7 +11,8 @@
 char *msg_mongo_uri_pool_key(const char *text, const mongoc_uri_t *uri);
 
 /** Fails with MSG_INVALID if libmongoc would ignore an option, unless that does no harm. The text
- *  need not be a valid connection string. The error shows nothing that may be part of a password. */
+ *  need not be a valid connection string. The error shows nothing that may be part of a
+ *  password. */
 int msg_mongo_uri_check_options(const char *text, msg_err *err);
 
 #endif

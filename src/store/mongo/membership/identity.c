@@ -87,8 +87,9 @@ static int create(msg_mongo_session *s, msg_mongo_use *u, msg_mongo_identity *id
 static int replace(msg_mongo_session *s, msg_mongo_use *u, const msg_mongo_identity *old,
                    const msg_mongo_identity *identity, msg_err *err) {
   msg_auto_bson *filter = MSG_BSON({"_id": Name(DOCUMENT_ID), "layout": Name(old->layout->name)});
-  msg_auto_bson *change = MSG_BSON({"$set": {"layout": Name(identity->layout->name),
-                                             "next": Text(identity->next ? identity->next->name : NULL)}});
+  const char *next = identity->next ? identity->next->name : NULL;
+  msg_auto_bson *change =
+      MSG_BSON({"$set": {"layout": Name(identity->layout->name), "next": Text(next)}});
   int64_t matched;
   int rc = msg_mongo_update(u, s->names.keys, "open", filter, change, &matched, err);
   if (rc != MSG_OK || matched > 0)
@@ -173,7 +174,8 @@ static int agree(msg_mongo_session *s, msg_mongo_identity *identity, msg_err *er
 }
 
 /* A participant reads the document with each announcement, and keeps others from changing the
- * layout. Other nodes, and all during a move, read it again now and then unless the server is away. */
+ * layout. Other nodes, and all during a move, read it again now and then unless the server is
+ * away. */
 static bool is_current(const msg_mongo_session *s, const msg_mongo_identity *known) {
   if (!known->layout || (known->id == MSG_NO_QUEUE_ID && !s->read_only))
     return false;

@@ -5,11 +5,12 @@
 #include "store/mongo/client/pool.h"
 
 /** Finds the layout of the queue's live Java nodes, or else of its live nodes, or else of its
- *  unfinished messages. *out stays as it is if there are none. Errors: MSG_MISUSE if they differ. */
+ *  unfinished messages. *out stays as it is if there are none.
+ *  Errors: MSG_MISUSE if they differ. */
 int msg_mongo_layout_in_use(msg_mongo_session *s, msg_mongo_use *u, const msg_mongo_layout **out,
                             msg_err *err);
-/** Fails with MSG_MISUSE if the queue has a live node of another layout than `own`, or an unfinished
- *  message that a node of that layout would not see. */
+/** Fails with MSG_MISUSE if the queue has a live node of another layout than `own`, or an
+ *  unfinished message that a node of that layout would not see. */
 int msg_mongo_check_other_layouts(msg_mongo_session *s, msg_mongo_use *u,
                                   const msg_mongo_layout *own, msg_err *err);
 /** Warns of messages in the collections that only other layouts of the queue use. */
