@@ -136,8 +136,8 @@ static const struct allowed {
     /* The outbox is read from one end in key order, and the doctor counts it by destination. */
     {"SELECT seq, writer, batch, created_at FROM", "SCAN main.msg_store_outbox"},
     {"msg_store_outbox WHERE 0", "SCAN main.msg_store_outbox"},
-    {"msg_store_outbox WHERE 0",
-     "SCAN main.msg_store_outbox USING INDEX msg_store_outbox_destination"},
+    /* These stores lack the outbox's index, as the files of early releases do. */
+    {"SELECT 1 FROM main.msg_store_outbox WHERE destination", "SCAN main.msg_store_outbox"},
     {"SELECT destination, count(*)", "SCAN main.msg_store_outbox"},
     {"SELECT destination, count(*)", "USE TEMP B-TREE FOR GROUP BY"},
     /* The script that creates the triggers for sets first removes stale rows, once per file. */

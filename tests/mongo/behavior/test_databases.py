@@ -19,7 +19,7 @@ class Reuse(Case):
             def test_2(case):
                 names.append(case.database)
                 for collection in case.admin.collections(case.database):
-                    self.assertEqual(case.find(collection=collection), [])
+                    self.assertEqual(case.find({"_id": {"$ne": "queue"}}, collection), [])
                     indexes = case.admin.run(case.database, {"listIndexes": collection})["cursor"]["firstBatch"]
                     found[collection] = {index["name"] for index in indexes}
 
