@@ -2,6 +2,7 @@
 
 import os
 import sqlite3
+import time
 import warnings
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import chdir
@@ -45,6 +46,7 @@ class Transport(BrokerCase):
         for body in "ababab":
             message = channel.basic_get("q")
             self.assertEqual(message.payload, body)
+            time.sleep(0.002)  # Jobs with delivery times in the same millisecond keep the order of their sends.
             message.requeue()
         self.assertEqual(self.states("q"), ["ready", "ready"])
 

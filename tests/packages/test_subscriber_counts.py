@@ -47,7 +47,9 @@ class MongoDB(Case):
             with clock.paused():
                 output = self.run_program(*worker, queue, *patterns, MSG_TARGET=target.geturl())
             collections = f"sq.records.{queue}", f"mmsg_{queue}_keys"
-            self.assertIn(sum(each.collection in collections for each in link.commands), range(1, most + 1))
+            # Announcements, which read the participants, begin with the queue's identity in the same collection.
+            counted = [each for each in link.commands if b"_participants\0" not in each.body]
+            self.assertIn(sum(each.collection in collections for each in counted), range(1, most + 1))
             self.assertEqual(output, "")
         db = self.enterContext(closing(sqlite3.connect(":memory:")))
         sqlite_msg.load(db, MONGODB, queue=queue)
