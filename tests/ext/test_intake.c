@@ -11,7 +11,7 @@ static const char CLAIM[] = "SELECT count(*) FROM msg_claim('none')";
 /* The connection that moves the rows is private, so an automatic extension observes all of them. */
 static struct {
   long steps, deletes, largest_batch, statements_until_interrupt;
-  sqlite3 *host;
+  sqlite3 *host, *deleter;
 } seen;
 
 static int count_step(void *arg) {
@@ -22,21 +22,25 @@ static int count_step(void *arg) {
 
 static void count_delete(void *arg, int op, const char *schema, const char *table,
                          sqlite3_int64 id) {
-  (void)arg, (void)schema, (void)id;
-  if (op == SQLITE_DELETE && sqlite3_stricmp(table, "outgoing") == 0)
+  (void)schema, (void)id;
+  if (op == SQLITE_DELETE && sqlite3_stricmp(table, "outgoing") == 0) {
     seen.deletes++;
+    seen.deleter = arg;
+  }
 }
 
-static int count_commit(void *arg) {
-  (void)arg;
+/* The extension's own connections have a commit hook already, so this follows each statement. */
+static void count_commit(sqlite3 *db) {
+  if (!sqlite3_get_autocommit(db) || seen.deleter != db)
+    return;
   if (seen.deletes > seen.largest_batch)
     seen.largest_batch = seen.deletes;
   seen.deletes = 0;
-  return 0;
 }
 
-static int interrupt_at_zero(unsigned event, void *arg, void *stmt, void *sql) {
-  (void)event, (void)arg, (void)stmt, (void)sql;
+static int after_statement(unsigned event, void *arg, void *stmt, void *sql) {
+  (void)event, (void)arg, (void)sql;
+  count_commit(sqlite3_db_handle(stmt));
   if (--seen.statements_until_interrupt == 0)
     sqlite3_interrupt(seen.host);
   return 0;
@@ -45,9 +49,8 @@ static int interrupt_at_zero(unsigned event, void *arg, void *stmt, void *sql) {
 static int observe(sqlite3 *db, char **error, const void *api) {
   (void)error, (void)api;
   sqlite3_progress_handler(db, 1, count_step, NULL);
-  sqlite3_update_hook(db, count_delete, NULL);
-  sqlite3_commit_hook(db, count_commit, NULL);
-  sqlite3_trace_v2(db, SQLITE_TRACE_PROFILE, interrupt_at_zero, NULL);
+  sqlite3_update_hook(db, count_delete, db);
+  sqlite3_trace_v2(db, SQLITE_TRACE_PROFILE, after_statement, NULL);
   return SQLITE_OK;
 }
 
