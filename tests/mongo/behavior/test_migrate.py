@@ -116,17 +116,26 @@ class StandardToMulti(move.Moves, Base):
 
     def setUp(self):
         super().setUp()
-        self.old, self.new = self.database_side(), self.database_side({"layout": "multi", "implementation_check": "ignore"})
+        self.old, self.new = (self.database_side({"layout": layout, "implementation_check": "warn"})
+                              for layout in ("standard", "multi"))
 
     def test_one_transaction_sends_to_both(self):
         db = move.Traffic(self, self.old, self.new).open("new", "multi")
-        db.one("SELECT msg_open(?, ?)", self.old.target, '{"sender_id": "standard"}')
+        db.one("SELECT msg_open(?, ?)", self.old.target,
+               '{"sender_id": "standard", "layout": "standard", "implementation_check": "warn"}')
         db.rows("BEGIN")
         for node in ("multi", "standard"):
             db.enqueue("work", node, node=node)
         db.rows("COMMIT")
         for node in ("multi", "standard"):
             self.assertEqual(db.column("SELECT value FROM msg_messages WHERE node = ?", node), [node])
+
+    def test_a_program_with_default_settings_finds_the_moved_jobs(self):
+        sender = self.db()
+        sender.enqueue("work", 1)
+        sender.close()
+        self.assertEqual(self.mover().big_bang()["moved"], 1)
+        self.assertEqual(self.worker().rows("SELECT value, msg_config('layout') FROM msg_claim('work')"), [[1, "multi"]])
 
 
 class StandardToDual(move.Moves, Base):
@@ -141,7 +150,7 @@ class SameMessages(Base):
     def setUp(self):
         super().setUp()
         how = {"layout": "dual", "implementation_check": "ignore"}
-        self.old, self.new = self.database_side({"implementation_check": "ignore"}), self.database_side(how)
+        self.old, self.new = self.database_side({**how, "layout": "standard"}), self.database_side(how)
 
     def test_nothing_moves(self):
         db = move.Traffic(self, self.old, self.new).open("old", "shop")
