@@ -77,8 +77,8 @@ def committed_jobs_finish(job):
     if not job.final and (any(op.result == 1 for op in job.of("send")) or (sent(job) and not job.spec.key)):
         yield ("was lost",)
     if not job.final and sent(job) and job.spec.key:
-        others = same_key(job)
-        if not any(stands_in(other, job.send) for other in others):
+        others = job.same_key()
+        if not any(other.stands_in(job.send) for other in others):
             yield "was dropped although its key had no unfinished job", *others
 
 
@@ -136,7 +136,7 @@ def jobs_that_stay_keep_their_members(job):
 
 
 def keys_have_one_unfinished_job(job):
-    for other in same_key(job):
+    for other in job.same_key():
         both_stored = max(min([j.stored_by(), *(claim.end for claim in j.of("claim"))]) for j in (job, other))
         if job.final and job.name < other.name and both_stored < min(job.earliest_end(), other.earliest_end()):
             yield f"was unfinished beside {other.name} at {both_stored}", other
@@ -154,18 +154,6 @@ def failed_claims_cost_no_attempt(job):
 
 def sent(job):
     return job.send and job.send.result == 1
-
-
-def same_key(job):
-    jobs = job.history.jobs.values() if job.spec.key else ()
-    twins = (other for other in jobs if (other.spec.topic, other.spec.key) == (job.spec.topic, job.spec.key))
-    return [other for other in twins if other is not job and other.final]
-
-
-def stands_in(job, send):
-    """Tells whether the job may have been unfinished for that send. The job that the send's own ack settles is not."""
-    settled = send.kind == "ack" and send.job == job.name
-    return not settled and job.send.start < job.history.delivered(send) and job.ended_by() > send.start
 
 
 def counts_for(member, waiting):

@@ -131,10 +131,30 @@ class Job:
         acks = ((op, state == "done" and self.outbox_ack(op)) for op, state in self.endings())
         return min((self.history.delivered(ack) if ack else op.end for op, ack in acks), default=inf)
 
+    def same_key(self):
+        jobs = self.history.jobs.values() if self.spec.key else ()
+        twins = (other for other in jobs if (other.spec.topic, other.spec.key) == (self.spec.topic, self.spec.key))
+        return [other for other in twins if other is not self and other.final]
+
+    def stands_in(self, send):
+        """Tells whether the job may have been unfinished for that send. One that the send's own ack settles is not."""
+        settled = send.kind == "ack" and send.job == self.name
+        return not settled and self.send.start < self.history.delivered(send) and self.ended_by() > send.start
+
+    def was_dropped(self):
+        """Tells whether a transaction's send may have been dropped as a duplicate after it had returned a new id."""
+        was_stored = self.of("claim") or any(op.result == 1 for op in self.of("cancel"))
+        if not self.send or self.send.route == "call" or was_stored:
+            return False
+        stored = (other for other in self.same_key() if other.of("claim", "cancel", "delete"))
+        return any(other.stands_in(self.send) for other in stored)
+
     def earliest(self, state):
         """Returns the time at which the first possible cause of that ending began, or infinity."""
         kinds = {"done": ["ack"], "cancelled": ["cancel", "delete"], "dead": ["reject"]}[state]
         times = [op.start for op in self.of(*kinds) if op.may_apply]
+        if state == "cancelled" and self.was_dropped():
+            times.append(self.send.start)
         if state == "dead":
             times += [op.start for op in self.of("retry") if op.may_apply and op.attempt >= self.spec.max_attempts]
             times.append(self.lease_end(self.spec.max_attempts))

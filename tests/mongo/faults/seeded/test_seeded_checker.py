@@ -89,6 +89,8 @@ VIOLATIONS = {
             [LONG, *IN_OUTBOX, at(4, "claim", 2, file="b"), delivered(6), ROW_DONE],
     },
     "endings_have_causes": {
+        "a send is dropped after its twin has ended":
+            [send(KEPT), *worked_off("j", 1), send(TWIN, time=4), final("cancelled", "twin")],
         "msg_cancel returns 0 and cancels": [send(Spec("j"), **FAILED), at(1, "cancel", 0), final("cancelled")],
         "a failed claim kills the job":
             [send(Spec("j", max_attempts=1)), at(1, "claim", job=None, **FAILED), final("dead")],
@@ -155,6 +157,8 @@ VIOLATIONS = {
 }
 
 ALLOWED = {
+    "an outage hides a duplicate from its sender":
+        [send(KEPT), send(TWIN, time=1), *worked_off("j", 3), final("cancelled", "twin")],
     "the other file cancels while the acknowledgement waits": [*OVERRULED, at(3, "status", "done")],
     "a process has not seen the acknowledgement's delivery": [*OVERRULED, at(7, "status", "done", client="a2")],
     "a process has not seen the send's delivery": [*RELAYED, at(7, "status", "pending", client="a2")],
