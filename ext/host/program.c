@@ -20,6 +20,7 @@ bool msg_program_look(sqlite3 *db, sqlite3_stmt *running, msg_program *out) {
     if (!opcode)
       break;
     out->opens = out->opens || is_opening(opcode);
+    out->runs_trigger = out->runs_trigger || strcmp(opcode, "Program") == 0;
     out->results += strcmp(opcode, "ResultRow") == 0;
     if (strcmp(opcode, "Transaction") == 0)
       out->schemas |= UINT64_C(1) << (sqlite3_column_int(stmt, 2) & 63);
