@@ -1,6 +1,8 @@
 """A queue keeps its id and its layout in one document, which every node consults."""
 
 # test-labels: one-layout
+import json
+
 from harness import IMPLEMENTATIONS, Case, clock, long, main, now_ms, support, until
 
 
@@ -109,6 +111,33 @@ class Layouts(Case):
         worker.close()
         self.assertEqual(self.layout(), "standard")
         self.assertIsNone(self.find({"_id": "queue"}, "msg_keys")[0]["next"])
+
+    def before_the_next_change(self, **options):
+        """Lets another process send a job and leave, just before a later node's first change of the document."""
+        sender, pending = self.worker(None, {"read_only": True}, self.path + ".other"), [json.dumps(options)]
+        sender.rows("SELECT msg_close()")
+
+        def intervene(command):
+            if (command.name, command.collection) == ("update", "msg_keys") and pending:
+                sender.rows("SELECT msg_open(NULL, ?)", pending.pop())
+                sender.rows("SELECT msg_enqueue('t', 'late')")
+                sender.rows("SELECT msg_close()")
+
+        self.link().refuse(intervene, None)
+
+    def test_a_sender_between_the_check_and_the_change_keeps_its_layout(self):
+        self.node("standard").close()
+        self.before_the_next_change(layout="standard")
+        self.assertFails("unfinished messages in the collection 'msg'", self.node, "multi")
+        self.assertEqual((self.stored(), self.node().column("SELECT value FROM msg_jobs")), (["standard"], ["late"]))
+
+    def test_the_end_of_one_move_does_not_erase_the_start_of_another(self):
+        worker = self.node("standard")
+        self.node("dual", implementation_check="warn").close()
+        self.before_the_next_change(layout="multi", implementation_check="warn")
+        self.node(implementation_check="warn").close()
+        worker.close()
+        self.assertEqual(self.layout(), "multi")
 
     def test_a_reader_follows_a_change_of_layout(self):
         self.node().close()

@@ -32,7 +32,7 @@ static int note_row(void *arg, const bson_t *doc, msg_err *err) {
   r->out->layout = msg_mongo_layout_of(layout);
   const char *next = msg_mongo_get_text(doc, "next");
   r->out->next = next ? msg_mongo_layout_of(next) : NULL;
-  if (r->out->id > 0 && r->out->layout)
+  if (r->out->id > 0 && r->out->layout && (!next || r->out->next))
     return MSG_OK;
   return msg_err_set(err, MSG_UNSUPPORTED,
                      "the document '" DOCUMENT_ID "' in the collection '%s' has an unknown layout "
@@ -83,16 +83,24 @@ static int create(msg_mongo_session *s, msg_mongo_use *u, msg_mongo_identity *id
   return rc;
 }
 
-/* Returns MSG_EXISTS if another node has changed the layout first. */
+static const char *name_of(const msg_mongo_layout *layout) {
+  return layout ? layout->name : NULL;
+}
+
+/* Returns MSG_EXISTS if the document has to be read again, because another node was faster or the
+ * layout is new. A sender of the old layout may have come since the check, and only this write
+ * keeps further ones out. So the change is stored as a move back, for follow_move to decide. */
 static int replace(msg_mongo_session *s, msg_mongo_use *u, const msg_mongo_identity *old,
                    const msg_mongo_identity *identity, msg_err *err) {
-  msg_auto_bson *filter = MSG_BSON({"_id": Name(DOCUMENT_ID), "layout": Name(old->layout->name)});
-  const char *next = identity->next ? identity->next->name : NULL;
-  msg_auto_bson *change =
-      MSG_BSON({"$set": {"layout": Name(identity->layout->name), "next": Text(next)}});
+  const bool is_new = identity->layout != old->layout;
+  msg_auto_bson *filter = MSG_BSON({
+    "_id": Name(DOCUMENT_ID), "layout": Name(old->layout->name), "next": Text(name_of(old->next))});
+  msg_auto_bson *change = MSG_BSON({"$set": {
+    "layout": Name(identity->layout->name),
+    "next": Text(name_of(is_new ? old->layout : identity->next))}});
   int64_t matched;
   int rc = msg_mongo_update(u, s->names.keys, "open", filter, change, &matched, err);
-  if (rc != MSG_OK || matched > 0)
+  if (rc != MSG_OK || (matched > 0 && !is_new))
     return rc;
   return msg_err_set(err, MSG_EXISTS,
                      "the layout of queue '%s' keeps changing: give all its nodes the same one",
@@ -147,6 +155,8 @@ static int try_to_agree(msg_mongo_session *s, msg_mongo_use *u, msg_mongo_identi
   const msg_mongo_identity stored = *identity;
   if (rc == MSG_OK && identity->next)
     rc = follow_move(s, u, identity, err);
+  if (rc == MSG_OK && identity->layout != stored.layout && !s->read_only)
+    return replace(s, u, &stored, identity, err);
   if (rc == MSG_OK && !s->takes_layout && identity->layout != s->queue->layout)
     rc = propose_layout(s, u, identity, err);
   const bool has_changed = identity->layout != stored.layout || identity->next != stored.next;
@@ -154,7 +164,7 @@ static int try_to_agree(msg_mongo_session *s, msg_mongo_use *u, msg_mongo_identi
 }
 
 static int agree(msg_mongo_session *s, msg_mongo_identity *identity, msg_err *err) {
-  enum { ATTEMPTS = 3 };
+  enum { ATTEMPTS = 6 };
   msg_mongo_use u;
   int rc = msg_mongo_server_check(s, err);
   if (rc != MSG_OK || (rc = msg_mongo_take_bounded(s, "open", &u, err)) != MSG_OK)
