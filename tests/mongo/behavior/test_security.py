@@ -42,12 +42,12 @@ class Rights(OwnServer):
     def release_database(self, name):
         """It goes with the server; our own user may not."""
 
-    def open(self, node, announce=True, **options):
+    def open(self, node, announce=True, user=USER, **options):
         db = self.db(load=False)
         db.con.enable_load_extension(True)
         db.con.load_extension(os.environ["MSG_SO"])
         os.environ["SHOP"] = "mongodb://%s:%s@%s/%s?replicaSet=rs0" % (
-            USER, PASSWORD, self.cluster.nodes[0].name, self.database)
+            user, PASSWORD, self.cluster.nodes[0].name, self.database)
         self.addCleanup(os.environ.pop, "SHOP", None)
         db.one("SELECT msg_open('env:SHOP', ?, ?)", json.dumps({"sender_id": node, **options}), announce)
         return db
@@ -250,6 +250,19 @@ class Rights(OwnServer):
                 self.assertNotIn("not readable", db.one("SELECT msg_report()"))
                 self.assertEqual(db.rows(WARNINGS), [])
                 db.close()
+
+    def test_a_reader_without_the_keys_finds_the_layout_in_use(self):
+        self.open("a", layout="multi", outbox=False).enqueue("work")  # The file gets no record of the layout.
+        for user, rights in {
+            "nodes": {"msg_participants": "find"},
+            "messages": {"": "listCollections", "msg": "find", "msg_work": "find"},
+        }.items():
+            privileges = [{"resource": {"db": self.database, "collection": name}, "actions": [action]}
+                          for name, action in rights.items()]
+            self.admin.run(self.database, {"createRole": user, "privileges": privileges, "roles": []})
+            self.admin.run(self.database, {"createUser": user, "pwd": PASSWORD, "roles": [user]})
+            with self.subTest(user):
+                self.assertEqual(self.open(None, user=user, read_only=True).one("SELECT msg_config('layout')"), "multi")
 
     def test_a_user_who_may_not_write_is_told_about_read_only(self):
         self.admin.run(self.database, {"updateUser": USER, "roles": ["read"]})

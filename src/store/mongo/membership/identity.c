@@ -113,6 +113,14 @@ static bool is_strict(const msg_mongo_session *s) {
   return s->check == 't' || s->takes_layout;
 }
 
+/* A queue whose document is missing or unreadable has the layout that is in use. */
+static int detect_layout(msg_mongo_session *s, msg_mongo_use *u, msg_mongo_identity *identity,
+                         msg_err *err) {
+  identity->layout = s->queue->layout;
+  int rc = msg_mongo_layout_in_use(s, u, &identity->layout, err);
+  return rc == MSG_MISUSE && !is_strict(s) ? MSG_OK : rc;
+}
+
 /* A move ends when only one of its two layouts is still in use. */
 static int follow_move(msg_mongo_session *s, msg_mongo_use *u, msg_mongo_identity *identity,
                        msg_err *err) {
@@ -144,14 +152,9 @@ static int try_to_agree(msg_mongo_session *s, msg_mongo_use *u, msg_mongo_identi
                         msg_err *err) {
   msg_auto_bson *nobody = MSG_BSON({"_id": ""});
   int rc = msg_mongo_identity_read(s, u, "open", nobody, NULL, NULL, identity, err);
-  if (rc == MSG_OK && !identity->layout) {
-    identity->layout = s->queue->layout;
-    rc = msg_mongo_layout_in_use(s, u, &identity->layout, err);
-    if (rc == MSG_MISUSE && !is_strict(s))
-      rc = MSG_OK;
-    if (rc == MSG_OK && !s->read_only)
-      rc = create(s, u, identity, err);
-  }
+  if (rc == MSG_OK && !identity->layout && (rc = detect_layout(s, u, identity, err)) == MSG_OK &&
+      !s->read_only)
+    rc = create(s, u, identity, err);
   const msg_mongo_identity stored = *identity;
   if (rc == MSG_OK && identity->next)
     rc = follow_move(s, u, identity, err);
@@ -172,14 +175,12 @@ static int agree(msg_mongo_session *s, msg_mongo_identity *identity, msg_err *er
   rc = MSG_EXISTS;
   for (int i = 0; rc == MSG_EXISTS && i < ATTEMPTS; i++)
     rc = try_to_agree(s, &u, identity, err);
-  msg_mongo_give(&u);
-  identity->read_ms = msg_clock_now_ms();
   /* A reader may have rights for single collections. A writer is refused when it announces itself,
    * with better advice. */
-  if (msg_mongo_lacks_right(rc, err)) {
-    identity->layout = identity->layout ? identity->layout : s->queue->layout;
-    rc = MSG_OK;
-  }
+  if (msg_mongo_lacks_right(rc, err))
+    rc = identity->layout ? MSG_OK : detect_layout(s, &u, identity, err);
+  msg_mongo_give(&u);
+  identity->read_ms = msg_clock_now_ms();
   return rc == MSG_OK ? msg_mongo_cluster_remember(s->store, s->queue->name, identity, err) : rc;
 }
 

@@ -8,6 +8,7 @@
 #include "store/mongo/catalog/place_catalog.h"
 #include "store/mongo/catalog/place_pipe.h"
 #include "store/mongo/client/clock.h"
+#include "store/mongo/client/fail.h"
 #include "store/mongo/format/document.h"
 #include "store/mongo/format/query.h"
 #include "store/mongo/membership/presence_people.h"
@@ -130,7 +131,7 @@ static int count_layouts(const evidence *found, int *last) {
   return count;
 }
 
-/* Only our nodes name their process. */
+/* Only our nodes name their process. A reader may lack the right to see the nodes. */
 static int find_live_nodes(msg_mongo_session *s, msg_mongo_use *u, evidence *java, evidence *all,
                            msg_err *err) {
   msg_mongo_people people;
@@ -145,7 +146,7 @@ static int find_live_nodes(msg_mongo_session *s, msg_mongo_use *u, evidence *jav
     }
   }
   msg_mongo_people_clear(&people);
-  return rc;
+  return msg_mongo_lacks_right(rc, err) ? MSG_OK : rc;
 }
 
 static int refuse_mixture(const msg_mongo_session *s, const char *source, const evidence *found,
