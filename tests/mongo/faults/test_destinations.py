@@ -184,13 +184,14 @@ class Addresses(Case):
         self.assertEqual(self.stored(), [1, 2, 3])
 
     def test_an_offline_node_without_rows_of_its_own_asks_for_them(self):
-        self.strand(1)
+        self.strand(1, 2)
         target, proxy = self.address()
         outage = proxy.refuse("aggregate", DENIED)
         con = self.connection(target, offline=True)
-        self.assertEqual(con.execute("SELECT msg_flush(50)").fetchall(), [(1,)])
+        # They count as one entry until the server has told whose they are.
+        self.assertEqual(con.execute("SELECT msg_flush(50), count(*) FROM msg_pending").fetchall(), [(1, 0)])
         outage.end()
-        until(lambda: self.stored() == [1])
+        until(lambda: self.stored() == [1, 2])
 
     def test_another_queue_of_the_same_name_does_not_get_them(self):
         self.strand(1)
@@ -227,6 +228,12 @@ class Addresses(Case):
         self.connection(self.address()[0], layout="multi").close()
         con = self.connection(self.address()[0], offline=True)
         self.assertEqual(con.execute("SELECT msg_config('layout')").fetchall(), [("multi",)])
+
+    def test_a_queue_that_is_created_again_takes_its_layout_from_the_file(self):
+        self.connection(self.address()[0], layout="multi").close()
+        self.admin.delete(self.database, "msg_keys", {})
+        self.connection(self.address()[0])
+        self.assertEqual(self.find({"_id": "queue"}, "msg_keys")[0]["layout"], "multi")
 
     def test_an_offline_node_that_has_guessed_wrongly_loses_nothing(self):
         self.db(None, {"layout": "multi"}, self.path + ".other")
