@@ -226,9 +226,11 @@ class Commands(Case):
 
     def test_a_server_without_union_is_refused(self):
         link = self.link()
-        link.refuse(lambda command: b"$unionWith" in command.body, {"code": 304, "errmsg": "not supported"})
-        for options in {}, {"layout": "standard"}, {"read_only": True}, {"implementation_check": "ignore"}:
-            self.assertIn("$unionWith", self.assertFails("UNSUPPORTED", self.db, None, options))
+        for code in 40324, 304, 115, 238:
+            rule = link.refuse(lambda command: b"$unionWith" in command.body, {"code": code, "errmsg": "not supported"})
+            for options in {}, {"layout": "standard"}, {"read_only": True}, {"implementation_check": "ignore"}:
+                self.assertIn("$unionWith", self.assertFails("UNSUPPORTED", self.db, None, options))
+            rule.end()
         self.assertEqual(self.admin.collections(self.database), [])
 
 

@@ -40,11 +40,11 @@ static int note_row(void *arg, const bson_t *doc, msg_err *err) {
                      r->s->names.keys);
 }
 
-/* DocumentDB, Cosmos DB, FerretDB and MongoDB itself refuse an unknown stage with these codes. */
+/* A missing stage has the code 40324 on MongoDB, 304 or 40324 on Amazon DocumentDB, 115 on the
+ * open-source DocumentDB, and 238 on FerretDB 1. */
 static bool lacks_stage(int rc, const msg_err *err) {
   return rc != MSG_OK && err && err->domain == MSG_DOMAIN_SERVER &&
-         (err->native == 303 || err->native == 304 || err->native == 115 || err->native == 238 ||
-          err->native == 40324);
+         (err->native == 40324 || err->native == 304 || err->native == 115 || err->native == 238);
 }
 
 int msg_mongo_identity_read(msg_mongo_session *s, msg_mongo_use *u, const char *what,
