@@ -34,9 +34,9 @@ static int check_table(msg_connection *c, const char *name, msg_err *err) {
     return rc;
   return msg_err_set(err, MSG_MISUSE,
                      ".import created an ordinary table %s and enqueued nothing: run DROP TABLE "
-                     "main.%s; CREATE VIRTUAL TABLE IF NOT EXISTS temp.%s USING %s; and import "
+                     "main.%s; CREATE VIRTUAL TABLE IF NOT EXISTS temp.%s USING %s%s; and import "
                      "again",
-                     name, name, name, name);
+                     name, name, name, name, strcmp(name, "msg_jobs") == 0 ? "(topic, value)" : "");
 }
 
 int msg_import_check(msg_connection *c, msg_err *err) {

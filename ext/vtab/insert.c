@@ -359,7 +359,12 @@ static int read_copy(msg_connection *c, sqlite3_value **fields, msg_message *m, 
 
 /* --- the row ------------------------------------------------------------------------------- */
 
-static int check_read_only(sqlite3_value **fields, msg_err *err) {
+static int check_read_only(enum msg_verb verb, sqlite3_value **fields, msg_err *err) {
+  /* A row of SELECT * FROM msg_jobs lacks most options of its job, so it cannot restore that. */
+  if (verb == MSG_VERB_ENQUEUE && !is_unset(fields[MSG_FIELD_STATE]))
+    return msg_err_set(err, MSG_INVALID,
+                       "column state is read only: name the columns of the new jobs, as in INSERT "
+                       "INTO msg_jobs(topic, value) SELECT topic, value FROM archive");
   for (int f = 0; f < MSG_FIELD_COUNT; f++)
     if (msg_field_read_only((enum msg_field)f) && !is_unset(fields[f]))
       return msg_err_set(err, MSG_INVALID,
@@ -435,7 +440,7 @@ static int set_columns(msg_connection *c, enum msg_verb verb, msg_options *o,
 int msg_insert_read(msg_connection *c, enum msg_verb verb, sqlite3_value **fields, msg_options *o,
                     int64_t *delete_at_ms, msg_err *err) {
   sqlite3_value *options = fields[MSG_COLUMN_OPTIONS];
-  int rc = check_read_only(fields, err);
+  int rc = check_read_only(verb, fields, err);
   if (rc == MSG_OK)
     rc = read_delete_at(fields[MSG_FIELD_DELETE_AT], delete_at_ms, err);
   o->m.exclusive =

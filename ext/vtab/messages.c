@@ -2,8 +2,8 @@
  * update.c. Hidden columns: options (INSERT: the options of a send, as JSON) and node (whose queue;
  * default the current node's), and the options by name.
  *
- * msg_jobs has the same columns, of which topic and value are visible. It shows only the unfinished
- * messages that have one owner, and its INSERT enqueues. */
+ * msg_jobs has the same columns, of which JOB_COLUMNS are visible unless its declaration lists
+ * others. It shows only the unfinished messages that have one owner, and its INSERT enqueues. */
 #include "base/mem.h"
 #include "ext/convert/field.h"
 #include "ext/host/values.h"
@@ -18,6 +18,10 @@ typedef struct messages_table {
   int visible;                 /* the number of leading columns that are not hidden */
   int order[MSG_COLUMN_COUNT]; /* the field or MSG_COLUMN_* at each declared position */
 } messages_table;
+
+static const char *const JOB_COLUMNS[] = {"id",       "topic",     "state",     "attempts",
+                                          "value",    "reason",    "key",       "group",
+                                          "priority", "timestamp", "deliver_at"};
 
 /* --- life ---------------------------------------------------------------------------------- */
 
@@ -59,12 +63,10 @@ static int choose_columns(messages_table *t, int argc, const char *const *argv, 
     t->visible = MSG_FIELD_COUNT;
     return msg_table_no_arguments(argc, argv, err);
   }
-  if (argc <= 3) {
-    rc = show_column(t, "topic", err);
-    return rc == MSG_OK ? show_column(t, "value", err) : rc;
-  }
-  for (int i = 3; rc == MSG_OK && i < argc; i++)
-    rc = show_column(t, argv[i], err);
+  const char *const *names = argc > 3 ? argv + 3 : JOB_COLUMNS;
+  const int count = argc > 3 ? argc - 3 : (int)(sizeof JOB_COLUMNS / sizeof JOB_COLUMNS[0]);
+  for (int i = 0; rc == MSG_OK && i < count; i++)
+    rc = show_column(t, names[i], err);
   return rc;
 }
 

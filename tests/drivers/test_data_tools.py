@@ -85,13 +85,13 @@ class Litestream(ToolCase):
         db.executescript("""
             PRAGMA journal_mode = wal;
             CREATE TABLE orders AS SELECT 'tea' AS item UNION ALL SELECT 'rice';
-            INSERT INTO msg_jobs SELECT 'ship', item FROM orders;
+            INSERT INTO msg_jobs(topic, value) SELECT 'ship', item FROM orders;
         """)
         self.shell(recipe("Declare"))
         [claimed] = column(db, "SELECT id FROM msg_claim('ship', 1, '1h')")
         self.shell(recipe("Litestream"))
         self.assertEqual(column(db, "SELECT msg_ack(?)", claimed), [1])
-        db.executescript("INSERT INTO orders VALUES ('late'); INSERT INTO msg_jobs VALUES ('ship', 'late')")
+        db.executescript("INSERT INTO orders VALUES ('late'); INSERT INTO msg_jobs(topic, value) VALUES ('ship', 'late')")
         db.close()
         self.shell("rm shop.db*")
         self.shell(recipe("Restoring"))

@@ -357,7 +357,7 @@ static void the_hosts_last_insert_rowid_stays(void **state) {
   (void)state;
   host_run(db, "CREATE TABLE app(x); INSERT INTO app(rowid) VALUES (77);"
                "INSERT INTO msg_messages(topic) VALUES ('t'); UPDATE msg_messages SET priority = 1;"
-               "DELETE FROM msg_messages; INSERT INTO msg_jobs VALUES ('t', 1)");
+               "DELETE FROM msg_messages; INSERT INTO msg_jobs(topic, value) VALUES ('t', 1)");
   assert_int_equal(sqlite3_last_insert_rowid(db), 77);
   host_fails(db, SQLITE_ERROR, "topic", "INSERT INTO msg_messages(value) VALUES (1)");
   assert_int_equal(sqlite3_last_insert_rowid(db), 77);

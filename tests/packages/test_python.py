@@ -145,7 +145,7 @@ class Local(Case):
 
     def test_text_that_is_not_utf8_reaches_the_handler(self):
         with self.db:
-            self.db.execute("INSERT INTO msg_jobs VALUES (?, CAST(x'4dfc' AS TEXT))", [self.topic])
+            self.db.execute("INSERT INTO msg_jobs(topic, value) VALUES (?, CAST(x'4dfc' AS TEXT))", [self.topic])
         jobs = []
         self.assertEqual(self.worker(jobs.append).run(), 1)
         self.assertEqual(jobs[0].value.encode(errors="surrogateescape"), b"M\xfc")

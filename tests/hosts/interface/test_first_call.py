@@ -63,15 +63,17 @@ class Import(Case):
             ".import --csv --skip 1 in.csv j",
         )
         self.assertEqual(errors, "")
-        found = self.db().rows('SELECT *, ttl_ms, "group" FROM msg_jobs ORDER BY value')
+        found = self.db().rows('SELECT topic, value, ttl_ms, "group" FROM msg_jobs ORDER BY value')
         self.assertEqual(found, [("t", "a,b", 600000, "7"), ("t", "c", None, None)])
 
-    def test_an_import_enqueues_or_names_a_remedy_that_works(self):
+    def test_an_import_without_columns_fails_and_its_remedy_works(self):
         csv, load = "t,a\nt,b\n", ".import --csv in.csv msg_jobs"
         errors = self.shell(csv, load, "SELECT * FROM msg_topics")
-        if errors:
-            remedy = errors.split("enqueued nothing: run ")[1].split(" and import")[0]
-            self.assertEqual(self.shell(csv, remedy, load, "SELECT * FROM msg_topics"), "")
+        if "enqueued nothing" not in errors:  # An older shell finds the table, and gives it the topic as the id.
+            self.assertIn("'t', no message id", errors)
+            errors = self.shell("", 'CREATE TABLE "msg_jobs"(\n"t", "a")', "SELECT * FROM msg_topics")
+        remedy = errors.split("enqueued nothing: run ")[1].split(" and import")[0]
+        self.assertEqual(self.shell(csv, remedy, load, "SELECT * FROM msg_topics"), "")
         self.assertEqual([job["value"] for job in self.db().claims("t")], ["a", "b"])
 
     def test_only_a_table_that_the_shell_just_made_is_an_error(self):

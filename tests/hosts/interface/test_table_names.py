@@ -41,9 +41,9 @@ class TableNames(Case):
 
     def test_a_table_created_by_another_connection_wins(self):
         db = self.db()
-        db.rows("INSERT INTO msg_jobs VALUES ('t', 'job')")
+        db.rows("INSERT INTO msg_jobs(topic, value) VALUES ('t', 'job')")
         self.plain().execute("CREATE TABLE msg_jobs(topic, value)")
-        db.rows("INSERT INTO msg_jobs VALUES ('t', 'row')")
+        db.rows("INSERT INTO msg_jobs(topic, value) VALUES ('t', 'row')")
         self.assertEqual(db.column("SELECT value FROM msg_jobs"), ["row"])
         db.rows("CREATE VIRTUAL TABLE temp.work USING msg_jobs")
         self.assertEqual(db.column("SELECT value FROM work"), ["job"])

@@ -45,7 +45,7 @@ class Registry(support.Case):
                     "INSERT INTO msg_messages(topic, value) VALUES('news', 1)",
                     "INSERT INTO msg_messages(topic, value) SELECT 'news', value FROM json_each('[1,2]')"):
             self.assertFails("nobody", n.rows, sql)
-        n.rows("INSERT INTO msg_jobs VALUES('news', 1)")  # exclusive: it waits
+        n.rows("INSERT INTO msg_jobs(topic, value) VALUES('news', 1)")  # exclusive: it waits
         self.assertEqual(self.sent(n), ["news"])
 
     def test_within_a_transaction(self):

@@ -59,7 +59,7 @@ class StrayJobs(Case):
         self.assertIn("msg: INVALID", self.follow_advice(2))
         self.plain().execute("CREATE TABLE msg_jobs AS SELECT 't' AS topic, 3 AS value")
         self.assertEqual(self.follow_advice(1), "")
-        self.assertEqual(self.db().rows("SELECT * FROM msg_jobs"), [("t", 3)])
+        self.assertEqual(self.db().rows("SELECT topic, value FROM msg_jobs"), [("t", 3)])
         self.assertEqual(self.db().rows("SELECT * FROM msg_jobs_copy"), [("t", 1), ("", 2)])
         self.assertEqual(self.db().rows("SELECT value FROM msg_messages"), [(3,)])
 

@@ -13,20 +13,20 @@ class Jobs(Case):
         db = self.db(isolation_level="")
         db.con.executescript("CREATE TABLE orders(item); INSERT INTO orders VALUES (1), (2), (3)")
         with db.con:
-            cursor = db.con.execute("INSERT INTO msg_jobs SELECT 'o', item FROM orders")
+            cursor = db.con.execute("INSERT INTO msg_jobs(topic, value) SELECT 'o', item FROM orders")
             self.assertEqual((cursor.rowcount, cursor.lastrowid), (3, 3))
-            db.con.executemany("INSERT INTO msg_jobs VALUES ('o', ?)", [(4,), (b"5",)])
+            db.con.executemany("INSERT INTO msg_jobs(topic, value) VALUES ('o', ?)", [(4,), (b"5",)])
         jobs = db.claims("o")
         self.assertEqual([job["value"] for job in jobs], [1, 2, 3, 4, b"5"])
         self.assertEqual({job["delete_at"] for job in jobs}, {None})
 
     def test_a_rollback_or_a_failed_statement_enqueues_nothing(self):
         db = self.db(isolation_level="")
-        db.rows("INSERT INTO msg_jobs VALUES ('t', 'rolled back')")
+        db.rows("INSERT INTO msg_jobs(topic, value) VALUES ('t', 'rolled back')")
         db.con.rollback()
         for _ in range(2):
-            self.assertFails("topic", db.rows, "INSERT INTO msg_jobs VALUES ('t', 1), (NULL, 2)")
-            db.rows("INSERT INTO msg_jobs VALUES ('t', 'kept')")
+            self.assertFails("topic", db.rows, "INSERT INTO msg_jobs(topic, value) VALUES ('t', 1), (NULL, 2)")
+            db.rows("INSERT INTO msg_jobs(topic, value) VALUES ('t', 'kept')")
         db.con.commit()
         self.assertEqual(db.column("SELECT value FROM msg_messages"), ["kept", "kept"])
 
@@ -59,7 +59,7 @@ class Jobs(Case):
         db = self.db()
         db.send("t", "news", ttl_ms=600000)
         db.enqueue("t", "job")
-        self.assertEqual(db.rows("SELECT * FROM msg_jobs ORDER BY seq LIMIT 1"), [("t", "job")])
+        self.assertEqual(db.rows("SELECT topic, value FROM msg_jobs ORDER BY seq LIMIT 1"), [("t", "job")])
         db.rows("UPDATE msg_jobs SET priority = 1")
         self.assertEqual(db.column("SELECT value FROM msg_messages WHERE priority = 1"), ["job"])
         db.rows("DELETE FROM msg_jobs")
@@ -76,7 +76,7 @@ class Acks(Case):
         self.assertEqual(db.state(job["id"]), "claimed")
         with db.con:
             db.con.execute(ACK, job)
-        self.assertEqual(db.rows("SELECT * FROM msg_jobs UNION ALL SELECT * FROM msg_acks"), [])
+        self.assertEqual(db.rows("SELECT id FROM msg_jobs UNION ALL SELECT id FROM msg_acks"), [])
 
     def test_a_lost_lease_rolls_the_worker_back(self):
         db = self.db(isolation_level="")
@@ -96,7 +96,7 @@ class Acks(Case):
 
     def test_a_statement_acks_all_rows_or_none(self):
         db = self.db()
-        db.rows("INSERT INTO msg_jobs VALUES ('t', 1), ('t', 2), ('t', 3)")
+        db.rows("INSERT INTO msg_jobs(topic, value) VALUES ('t', 1), ('t', 2), ('t', 3)")
         job = db.claim("t", 600000)
         self.assertFails("lease", db.con.execute, ACK + ", (:id, :token)", job)
         db.rows("INSERT INTO msg_acks SELECT id, token FROM msg_claim('t', 5)")

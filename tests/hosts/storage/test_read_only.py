@@ -12,7 +12,7 @@ CHANGES = """
     SELECT msg_claim('t'); SELECT * FROM msg_claim('t'); SELECT * FROM msg_await('t', 0);
     SELECT msg_listen('t'); SELECT msg_ack(:id, :token); SELECT msg_release(:id, :token);
     SELECT msg_extend(:id, 5, :token); SELECT msg_reject(:id, 'no', :token);
-    INSERT INTO msg_jobs VALUES ('t', 1); INSERT INTO msg_acks VALUES (:id, :token);
+    INSERT INTO msg_jobs(topic, value) VALUES ('t', 1); INSERT INTO msg_acks VALUES (:id, :token);
     DELETE FROM msg_messages; UPDATE msg_messages SET priority = 1; DELETE FROM msg_locks
 """
 TABLES = ["messages", "jobs", "queues", "topics", "locks", "participants", "lanes", "listeners", "doctor"]
@@ -25,7 +25,7 @@ def environment(**options):
 class ReadOnly(Case):
     def test_every_change_is_refused(self):
         writer = self.db("writer")
-        writer.rows("INSERT INTO msg_jobs VALUES ('t', 1), ('t', 2)")
+        writer.rows("INSERT INTO msg_jobs(topic, value) VALUES ('t', 1), ('t', 2)")
         job = writer.claim("t", 600000)
         before = writer.rows("SELECT * FROM msg_messages")
         by_pragma = self.db()
