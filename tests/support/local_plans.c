@@ -84,7 +84,7 @@ static const struct allowed {
     {"", "SCAN main.sqlite_sequence"},
     {"", "SCAN main.msg_store_holder"},
     {"", "SCAN msg_store_holder"},
-    /* This table has a row for each address that the file has used. */
+    /* This table has a few rows for each queue. */
     {"", "SCAN main.msg_store_destination"},
     /* once a process: what a dead one leaves; who holds nothing, when a new one comes */
     {"FROM \"main\".msg_store_claim WHERE holder = +?1", "SCAN main.msg_store_claim"},

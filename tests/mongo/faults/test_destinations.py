@@ -166,6 +166,17 @@ class Addresses(Case):
         db.close()
         self.assertEqual(self.plain().execute("SELECT count(*) FROM msg_store_outbox").fetchall(), [(0,)])
 
+    def test_the_file_forgets_old_addresses_that_have_no_rows(self):
+        self.db(None, {"queue": "other"}).close()
+        self.strand(1)
+        plain = self.plain()
+        other, stranded = plain.execute(RECORDS)
+        unused = [(f"host{i}/{self.database}#standard#msg", stranded[1]) for i in range(4)]
+        plain.executemany("INSERT INTO msg_store_destination VALUES (?, ?)", unused)
+        db = self.db()
+        self.assertEqual(db.rows(RECORDS)[:-1], [other, stranded, *unused[2:]])
+        self.assertEqual((db.one("SELECT msg_flush()"), self.stored()), (0, [1]))
+
     def test_a_reader_shows_them_as_its_own(self):
         self.strand(1, 2)
         reader = self.db(None, {"read_only": True})

@@ -13,6 +13,13 @@ static const char CREATE[] =
     "CREATE TABLE IF NOT EXISTS " TABLE "(destination TEXT PRIMARY KEY, queue_id INTEGER)";
 /* Recording a destination again moves it to the end. */
 static const char LIST[] = "SELECT destination, queue_id FROM " TABLE " ORDER BY rowid";
+/* Each former address of a queue costs every commit a lookup. The latest three stay even without
+ * rows, because other processes may use them, and an offline node cannot record the id again. */
+#define FORGET                                                                                     \
+  "DELETE FROM " TABLE " WHERE queue_id = ?2 AND +rowid < (SELECT rowid FROM " TABLE               \
+  " WHERE queue_id = ?2 ORDER BY rowid DESC LIMIT 1 OFFSET 2)"
+static const char FORGET_UNUSED[] = FORGET " AND NOT EXISTS (SELECT 1 FROM @.msg_store_outbox"
+                                           " WHERE destination = " NAME ".destination)";
 
 static int prepare(sqlite3 *db, const char *schema, const char *sql, sqlite3_stmt **out) {
   char *quoted = msg_schema_quote(schema);
@@ -56,7 +63,7 @@ struct comparison {
   sqlite3_stmt *has_rows;
 };
 
-/* Former addresses stay in the table, so only those that still have rows count. */
+/* A former address counts only while it has rows. */
 static int add_alias(struct comparison *c, const char *name, enum msg_ownership ownership) {
   static const char SQL[] = "SELECT 1 FROM @.msg_store_outbox WHERE destination = ?1";
   int code = c->has_rows ? SQLITE_OK : prepare(c->db, c->schema, SQL, &c->has_rows);
@@ -122,6 +129,10 @@ int msg_local_destinations_record(sqlite3 *db, const char *schema, const msg_add
     code =
         run(db, schema,
             "INSERT OR REPLACE INTO " TABLE " VALUES (?1, CASE WHEN ?2 > 0 THEN ?2 END)", address);
+  if (code == SQLITE_OK) {
+    const bool lacks_outbox = find_table(db, schema, "msg_store_outbox") == SQLITE_ERROR;
+    code = run(db, schema, lacks_outbox ? FORGET : FORGET_UNUSED, address);
+  }
   sqlite3_set_last_insert_rowid(db, host_rowid);
   return code;
 }

@@ -11,7 +11,7 @@
  *  other destinations whose rows in the outbox belong to the node. */
 int msg_local_destinations_read(sqlite3 *db, const char *schema, const msg_address *address,
                                 msg_outbox_scope *scope, msg_texts *aliases);
-/** Records the address, and creates the table if it is missing. */
+/** Records the address, forgets old ones of its queue, and creates the table if it is missing. */
 int msg_local_destinations_record(sqlite3 *db, const char *schema, const msg_address *address);
 /** Tells whether the connection's authorizer lets it create the table. */
 bool msg_local_destinations_allowed(sqlite3 *db, const char *schema);
