@@ -27,6 +27,7 @@ SQLITE_EXTENSION_INIT1
 #include "store/local/db/connect.h"
 #include "store/local/db/host.h"
 #include "store/local/db/lock_probe.h"
+#include "store/local/outbox/changes.h"
 #include "store/local/outbox/table.h"
 #ifdef MSG_HAVE_MONGODB
 #include "store/mongo/destination.h"
@@ -160,18 +161,12 @@ static int check_local(msg_opened *o, msg_err *err) {
   return rc;
 }
 
-static bool query_only(msg_connection *c) {
-  char on[4];
-  return msg_nested_text(c, "PRAGMA query_only", on, sizeof on, NULL) != MSG_OK ||
-         strcmp(on, "0") != 0;
-}
-
 static int rights_local(msg_opened *o, msg_err *err) {
   msg_rights rights;
   if (msg_local_unchanged(o->session) && o->rights_known)
     return MSG_OK;
   int rc = msg_local_rights(o->host->db, o->schema, &rights, err);
-  o->query_only = query_only(o->host->arg);
+  o->query_only = msg_local_is_query_only(o->host->db, true);
   o->rights_known = rc == MSG_OK && rights.known;
   o->all_rights = rights.all;
   return rc;

@@ -2,13 +2,9 @@
 
 #include <string.h>
 
+#include "ext/connection/files.h"
 #include "ext/connection/state.h"
 #include "ext/host/errors.h"
-
-static bool has_table(const msg_connection *c, const char *schema, const char *name) {
-  return sqlite3_table_column_metadata(c->db, schema, name, NULL, NULL, NULL, NULL, NULL, NULL) ==
-         SQLITE_OK;
-}
 
 /* Unlike <>, the two comparisons use the index, so the rows of `except` are never read. The last
  * column is the recorded id, 0 for a record without one, and NULL without a record. */
@@ -18,13 +14,13 @@ static char *new_query(const msg_connection *c, const char *except) {
   sqlite3_str_appendall(sql, "SELECT destination, count(created_at), min(created_at), max(id) FROM"
                              " (SELECT '' AS destination, 0 AS created_at, 0 AS id WHERE 0");
   for (int i = 0; (schema = msg_connection_schema(c, i)) != NULL; i++) {
-    if (!has_table(c, schema, "msg_store_outbox"))
+    if (!msg_files_has_table(c->db, schema, "msg_store_outbox"))
       continue;
     sqlite3_str_appendf(sql,
                         " UNION ALL SELECT destination, created_at, NULL FROM"
                         " \"%w\".msg_store_outbox WHERE destination < %Q OR destination > %Q",
                         schema, except, except);
-    if (has_table(c, schema, "msg_store_destination"))
+    if (msg_files_has_table(c->db, schema, "msg_store_destination"))
       sqlite3_str_appendf(sql,
                           " UNION ALL SELECT destination, NULL, ifnull(queue_id, 0) FROM"
                           " \"%w\".msg_store_destination",

@@ -28,6 +28,11 @@ bool msg_files_is_open(sqlite3 *db, const char *schema) {
   return file && file->pMethods && vfs && strcmp(vfs->zName, "memdb") != 0;
 }
 
+bool msg_files_has_table(sqlite3 *db, const char *schema, const char *name) {
+  return sqlite3_table_column_metadata(db, schema, name, NULL, NULL, NULL, NULL, NULL, NULL) ==
+         SQLITE_OK;
+}
+
 static const char *path_of(const msg_connection *c, const char *schema) {
   const char *path = sqlite3_db_filename(c->db, schema);
   return path ? path : "";

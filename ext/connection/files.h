@@ -6,6 +6,8 @@
 
 /** Tells whether a schema has a file open, and is therefore not in memory. */
 bool msg_files_is_open(sqlite3 *db, const char *schema);
+/** This looks at the cached schema if there is one, and then starts no read transaction. */
+bool msg_files_has_table(sqlite3 *db, const char *schema, const char *name);
 /** Brings the connection's entries in base/open_files.h up to date. Errors: MSG_NOMEM. */
 int msg_files_list(msg_connection *c, msg_err *err);
 void msg_files_unlist(msg_connection *c);

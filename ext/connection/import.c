@@ -3,23 +3,18 @@
 #include <string.h>
 
 #include "base/process.h"
+#include "ext/connection/files.h"
 #include "ext/connection/state.h"
 
 /* The tables whose INSERT sends. Each has one bit in watches_import. */
 static const char *const TABLES[] = {"msg_jobs", "msg_messages"};
 enum { TABLE_COUNT = sizeof TABLES / sizeof TABLES[0] };
 
-/* This looks at the cached schema, so it starts no read transaction. */
-static bool has_table(sqlite3 *db, const char *name) {
-  return sqlite3_table_column_metadata(db, "main", name, NULL, NULL, NULL, NULL, NULL, NULL) ==
-         SQLITE_OK;
-}
-
 void msg_import_watch(msg_connection *c, bool has_schema) {
   if (strcmp(msg_process_program(), "sqlite3") != 0)
     return;
   for (unsigned i = 0; i < TABLE_COUNT; i++)
-    if (!has_schema || !has_table(c->db, TABLES[i]))
+    if (!has_schema || !msg_files_has_table(c->db, "main", TABLES[i]))
       c->watches_import |= 1U << i;
 }
 
@@ -42,7 +37,7 @@ static int check_table(msg_connection *c, const char *name, msg_err *err) {
 int msg_import_check(msg_connection *c, msg_err *err) {
   int rc = MSG_OK;
   for (unsigned i = 0; rc == MSG_OK && i < TABLE_COUNT; i++) {
-    if ((c->watches_import & 1U << i) && has_table(c->db, TABLES[i])) {
+    if ((c->watches_import & 1U << i) && msg_files_has_table(c->db, "main", TABLES[i])) {
       c->watches_import &= ~(1U << i);
       rc = check_table(c, TABLES[i], err);
     }

@@ -5,6 +5,7 @@
 
 #include "base/str.h"
 #include "engine/coordination/schedule.h"
+#include "ext/connection/files.h"
 #include "ext/connection/nested.h"
 #include "ext/connection/state.h"
 #include "store/in_transit.h"
@@ -108,8 +109,7 @@ int msg_doctor_left_in_file(msg_connection *c, msg_doctor_fn fn, void *arg, msg_
   int rc = MSG_OK;
   for (size_t i = 0; rc == MSG_OK && i < sizeof KINDS / sizeof *KINDS; i++) {
     char sql[TEXT_MAX], text[TEXT_MAX];
-    if (sqlite3_table_column_metadata(c->db, "main", KINDS[i].table, NULL, NULL, NULL, NULL, NULL,
-                                      NULL) != SQLITE_OK)
+    if (!msg_files_has_table(c->db, "main", KINDS[i].table))
       continue;
     snprintf(sql, sizeof sql,
              "SELECT group_concat(n || ' in the local queue ' || quote(queue), ', ') FROM"

@@ -1,5 +1,6 @@
 #include "store/destination.h"
 
+#include <stdio.h>
 #include <string.h>
 
 #include "base/str.h"
@@ -27,6 +28,12 @@ static parts split(const char *name) {
     p.at[i] = at;
   }
   return p;
+}
+
+void msg_destination_layout(const char *name, char *out, size_t size) {
+  const parts p = split(name);
+  const int n = (int)(p.at[QUEUE] - p.at[LAYOUT]);
+  snprintf(out, size, "%.*s", n > 0 ? n - 1 : 0, p.at[LAYOUT] + (n > 0));
 }
 
 static bool have_same(const parts *a, const parts *b, int i) {

@@ -7,6 +7,7 @@
 
 #include <stdatomic.h>
 #include <stdbool.h>
+#include <stddef.h>
 #include <stdint.h>
 
 typedef struct msg_address {
@@ -16,6 +17,7 @@ typedef struct msg_address {
 
 /* The caller of msg_destination_name frees its result, which is NULL if memory is out. */
 char *msg_destination_name(const char *cluster, const char *layout, const char *queue);
+void msg_destination_layout(const char *name, char *out, size_t size);
 
 enum { MSG_SAME_QUEUE = 1, MSG_SAME_HOSTS = 2, MSG_SAME_LAYOUT = 4 };
 /** Returns 0 unless both names have the same database and queue, and else a set of these flags. */

@@ -133,13 +133,11 @@ static const struct allowed {
     {"SELECT topic, sender, count(*)", "USE TEMP B-TREE FOR GROUP BY"},
     /* The backlog of a subscription with a match is counted by testing each of its messages. */
     {" GROUP BY seq", "USE TEMP B-TREE FOR GROUP BY"},
-    /* The outbox is read from one end in key order, and the doctor counts it by destination. */
+    /* The outbox is read from one end in key order. */
     {"SELECT seq, writer, batch, created_at FROM", "SCAN main.msg_store_outbox"},
     {"msg_store_outbox WHERE 0", "SCAN main.msg_store_outbox"},
     /* These stores lack the outbox's index, as the files of early releases do. */
     {"SELECT 1 FROM main.msg_store_outbox WHERE destination", "SCAN main.msg_store_outbox"},
-    {"SELECT destination, count(*)", "SCAN main.msg_store_outbox"},
-    {"SELECT destination, count(*)", "USE TEMP B-TREE FOR GROUP BY"},
     /* The script that creates the triggers for sets first removes stale rows, once per file. */
     {"DELETE FROM main.msg_store_dependency AS d", "SCAN d"},
     /* The first undecided set will do, and msg_sets groups the jobs that it has found by index. */

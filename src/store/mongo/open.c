@@ -259,10 +259,8 @@ const char *msg_mongo_layout_name(const char *name) {
 const char *msg_mongo_known_layout(const msg_store *store, const msg_settings *settings) {
   const msg_mongo_identity known =
       msg_mongo_cluster_recall((const msg_mongo_store *)store, msg_settings_queue(settings));
-  const bool is_settled =
-      known.id > 0 && !known.next && (!settings->read_only || settings->offline);
-  const bool holds = known.layout && (is_settled || msg_mongo_identity_is_recent(&known));
-  return holds ? known.layout->name : NULL;
+  const bool holds = msg_mongo_identity_holds(&known, settings->read_only && !settings->offline);
+  return holds && known.layout ? known.layout->name : NULL;
 }
 
 /* A store serves one layout, so this one must not be registered afterwards. */

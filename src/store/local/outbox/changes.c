@@ -61,7 +61,8 @@ int msg_local_schema_syncs(sqlite3 *host, const char *schema, bool *out) {
   return code;
 }
 
-bool msg_local_is_query_only(sqlite3 *host) {
+bool msg_local_is_query_only(sqlite3 *host, bool if_forbidden) {
   answer on;
-  return ask(host, "main", "query_only", &on) != SQLITE_OK || strcmp(on.text, "1") == 0;
+  return ask(host, "main", "query_only", &on) != SQLITE_OK ||
+         (on.text[0] ? on.text[0] == '1' : if_forbidden);
 }

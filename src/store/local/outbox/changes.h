@@ -13,7 +13,7 @@ int msg_local_schema_changed(sqlite3 *host, const char *schema, bool *out);
  *  be asked. The result is as above. */
 int msg_local_schema_syncs(sqlite3 *host, const char *schema, bool *out);
 
-/** Tells whether PRAGMA query_only is on. */
-bool msg_local_is_query_only(sqlite3 *host);
+/** Tells whether PRAGMA query_only is on. An authorizer may forbid the question. */
+bool msg_local_is_query_only(sqlite3 *host, bool if_forbidden);
 
 #endif

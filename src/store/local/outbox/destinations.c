@@ -157,16 +157,12 @@ static int recall_record(void *arg, const char *name, int64_t queue_id) {
   struct recall *r = arg;
   const unsigned same = r->name ? msg_destination_compare(name, r->name) : 0;
   const int rank = 2 * (queue_id != 0) + ((same & MSG_SAME_HOSTS) != 0);
-  const char *end = strrchr(name, '#'), *layout = end;
   r->memory->is_remote = true;
   sqlite3_snprintf((int)sizeof r->memory->cluster, r->memory->cluster, "%.*s",
                    (int)strcspn(name, "#"), name);
-  if (!same || !end || rank < r->rank)
+  if (!same || rank < r->rank)
     return SQLITE_OK;
-  while (layout > name && layout[-1] != '#')
-    layout--;
-  sqlite3_snprintf((int)sizeof r->memory->layout, r->memory->layout, "%.*s", (int)(end - layout),
-                   layout);
+  msg_destination_layout(name, r->memory->layout, sizeof r->memory->layout);
   r->rank = rank;
   return SQLITE_OK;
 }

@@ -384,7 +384,7 @@ static bool record_beside(msg_outbox_table *t, sqlite3 *host, const char *schema
   enum { BUSY_MS = 20 };
   if (use_own_to_peek(t, NULL) == MSG_OK && has_record(t))
     return true;
-  if (sqlite3_txn_state(host, schema) != SQLITE_TXN_NONE || msg_local_is_query_only(host) ||
+  if (sqlite3_txn_state(host, schema) != SQLITE_TXN_NONE || msg_local_is_query_only(host, false) ||
       use_own(t, false, NULL) != MSG_OK)
     return false;
   /* If the host has not opened the WAL, nobody else would remove it. */

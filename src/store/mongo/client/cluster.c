@@ -185,9 +185,10 @@ int msg_mongo_cluster_remember(const msg_mongo_store *store, const char *queue,
 }
 
 /* The monotonic clock would not count the time for which a machine was suspended. */
-bool msg_mongo_identity_is_recent(const msg_mongo_identity *identity) {
+bool msg_mongo_identity_holds(const msg_mongo_identity *known, bool expires) {
   enum { RECENT_MS = 5000 };
-  return llabs(msg_clock_now_ms() - identity->read_ms) < RECENT_MS;
+  return (!expires && known->id > 0 && !known->next) ||
+         llabs(msg_clock_now_ms() - known->read_ms) < RECENT_MS;
 }
 
 /* ---- the process ---- */

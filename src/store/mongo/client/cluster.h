@@ -47,8 +47,9 @@ msg_mongo_identity msg_mongo_cluster_recall(const msg_mongo_store *store, const 
 /** The store must be connected. Errors: MSG_NOMEM. */
 int msg_mongo_cluster_remember(const msg_mongo_store *store, const char *queue,
                                const msg_mongo_identity *identity, msg_err *err);
-/** Tells whether the document was read within the last few seconds. */
-bool msg_mongo_identity_is_recent(const msg_mongo_identity *identity);
+/** Tells whether the document need not be read again. What is known lasts only a few seconds if it
+ *  `expires`, during a move, and if there is no document. */
+bool msg_mongo_identity_holds(const msg_mongo_identity *known, bool expires);
 
 /** Initialise libmongoc and register the exit handler. Later calls do nothing. */
 void msg_mongo_driver_start(void);

@@ -192,7 +192,7 @@ static bool is_current(const msg_mongo_session *s, const msg_mongo_identity *kno
     return false;
   if (known->layout != s->queue->layout && (is_strict(s) || !s->queue->has_other_layout))
     return false;
-  return (!s->read_only && !s->offline && !known->next) || msg_mongo_identity_is_recent(known) ||
+  return msg_mongo_identity_holds(known, s->read_only || s->offline) ||
          msg_health_get(s->base.store) != MSG_HEALTH_UP;
 }
 
