@@ -2,7 +2,7 @@
 "use strict";
 const path = require("node:path");
 const threads = require("node:worker_threads");
-const { evaluate, filesOf, layouts, query, storeOf, targets } = require("./connection.js");
+const { evaluate, filesOf, query, storeOf, targets } = require("./connection.js");
 const { sourceOf } = require("./drivers/index.js");
 /** @typedef {import("./index.js").Connection} Connection */
 /** @typedef {(rows: any[], ageMs: number) => void} OnRows The rows have waited this long for the event loop. */
@@ -56,14 +56,13 @@ function errorOf({ message, fields }) {
 }
 
 /**
- * Returns the settings for a second connection. Those that are null keep MSG_OPTIONS out. The layout in force may be
- * an offline node's guess, and naming that one could replace the layout of the queue.
+ * Returns the settings for a second connection. Those that are null keep MSG_OPTIONS out.
  * @param {Connection} db
  */
 function settingsOf(db) {
   const rows = query(db, "SELECT name, value FROM msg_settings");
   const inForce = Object.fromEntries(rows.map((row) => [row.name, row.value]));
-  return { ...inForce, journal_mode: null, layout: layouts.get(db) };
+  return { ...inForce, journal_mode: null };
 }
 
 /**

@@ -11,8 +11,6 @@ const { explainMissingLibrary, LIBRARY } = require("./library.js");
  * @type {WeakMap<Connection, string | null>}
  */
 const targets = new WeakMap();
-/** @type {WeakMap<Connection, unknown>} The setting layout as it was given to load(). */
-const layouts = new WeakMap();
 /** @type {WeakMap<Connection, Map<string, (parameters: unknown[]) => any[]>>} */
 const statements = new WeakMap();
 /** @type {Connection | undefined} */
@@ -30,7 +28,6 @@ function load(db, target, settings) {
   if (target || settings) {
     query(db, "SELECT msg_open(?, ?)", target ?? null, encodeOptions(settings));
     targets.set(db, target ?? null);
-    layouts.set(db, settings?.layout);
   }
 }
 
@@ -209,7 +206,6 @@ module.exports = {
   isOpen,
   isOutage,
   isTemporary,
-  layouts,
   load,
   milliseconds,
   query,

@@ -134,6 +134,7 @@ static int show_setting(msg_invocation *in, msg_opened *o, const char *key, msg_
   int rc = msg_node_settings(o->node, &settings, err);
   if (rc != MSG_OK)
     return rc;
+  settings.takes_layout = false; /* Unlike msg_settings, this shows the layout in force. */
   if (msg_settings_get(&settings, key, &v)) {
     v.owned = false;
     msg_result_value(in->ctx, &v);

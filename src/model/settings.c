@@ -475,9 +475,11 @@ int msg_settings_set(msg_settings *s, const char *name, const msg_value *v, bool
   return set_auto(s, i, v, is_bool, err);
 }
 
-/* What is in force, or NULL where nothing is unless it is set. */
+/* What is in force, or NULL where nothing is unless it is set. A layout that was not named stays
+ * 'auto': it may be a guess, with which a copy of the settings would replace the queue's layout. */
 static const char *shown_text(const msg_settings *s, size_t i) {
-  const char *set = *(char *const *)field_of(s, i);
+  char *const *at = field_of(s, i);
+  const char *set = at == &s->layout && s->takes_layout ? NULL : *at;
   return set || strcmp(INFO[i].dflt, "null") == 0 ? set : INFO[i].dflt;
 }
 

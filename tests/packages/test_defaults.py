@@ -102,6 +102,14 @@ class Options(Defaults):
 class OptionsOnMongoDB(Options):
     target = MONGODB
 
+    def test_a_second_connection_takes_a_layout_that_was_named_in_sql(self) -> None:
+        with environment(queue=self.queue), mock.patch.dict(os.environ, MSG_TARGET=self.target):
+            msg.load(self.plain(), layout="standard")
+            msg.load(db := self.plain())
+            column(db, """SELECT msg_open(NULL, '{"layout": "multi", "implementation_check": "warn"}')""")
+            with closing(SecondConnection(db).open()) as second:
+                self.assertEqual(column(second, "SELECT msg_config('layout')"), ["multi"])
+
     def test_a_command_without_a_file_is_not_offline(self) -> None:
         with environment(queue=self.queue, offline=True):
             self.run_program(sys.executable, "-m", "sqlite_msg", "enqueue", self.target, "mail", "welcome")

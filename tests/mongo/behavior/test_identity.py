@@ -45,6 +45,11 @@ class Layouts(Case):
                 self.assertEqual(worker.column("SELECT value FROM msg_claim('t') WHERE msg_ack(id, token)"), [layout])
                 worker.close()
 
+    def test_the_settings_show_only_a_layout_that_was_named(self):
+        shown = "SELECT value, msg_config('layout') FROM msg_settings WHERE name = 'layout'"
+        self.assertEqual(self.node("multi").rows(shown), [("multi", "multi")])
+        self.assertEqual(self.node().rows(shown), [("auto", "multi")])
+
     def test_a_change_of_layout_keeps_the_id(self):
         self.node("multi").close()
         (before,) = self.find({"_id": "queue"}, "msg_keys")

@@ -10,7 +10,7 @@ import threading
 from collections.abc import Iterator, Mapping
 from contextlib import closing, contextmanager, nullcontext, suppress
 from contextvars import ContextVar
-from dataclasses import dataclass, field
+from dataclasses import dataclass
 from functools import cache
 from operator import methodcaller
 from pathlib import Path
@@ -42,7 +42,6 @@ class _Opened:
     """The target that load() opened. SQL cannot tell it, because it may hold a password."""
 
     target: str | None = None
-    layout_setting: dict[str, object] = field(default_factory=dict)  # It is empty if load() was given no layout.
     connection_serial: int = 0
     serial: int | None = None  # This is the node whose store and queue are in `place`.
     place: tuple[str, str] = ("", "")
@@ -151,7 +150,7 @@ def _load(db: sqlite3.Connection, target: str | None, settings: dict[str, object
         query(db, "SELECT msg_open(?, ?, ?)", target, encode_options(settings), announce)
     elif id(db) in _opened:
         return
-    opened = _opened[id(db)] = _Opened(target, {"layout": settings["layout"]} if "layout" in settings else {})
+    opened = _opened[id(db)] = _Opened(target)
     with suppress(sqlite3.DatabaseError):  # An authorizer may forbid this.
         opened.connection_serial = json.loads(query(db, "SELECT msg_connection_state()")[0][0])["serial"]
         if (loaded := loaded_by_job.get()) is not None:
@@ -183,11 +182,6 @@ def wake_connection(db: sqlite3.Connection | None) -> None:
 def target_of(db: sqlite3.Connection) -> str | None:
     """Return the target that load() opened on `db`."""
     return _opened.get(id(db), _Opened()).target
-
-
-def layout_setting_of(db: sqlite3.Connection) -> dict[str, object]:
-    """Return the setting layout as it was given to load()."""
-    return _opened.get(id(db), _Opened()).layout_setting
 
 
 def store_and_queue(db: sqlite3.Connection) -> tuple[str, str]:

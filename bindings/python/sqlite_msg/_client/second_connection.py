@@ -4,10 +4,10 @@ import json
 import os
 import sqlite3
 
-from .connection import layout_setting_of, load, query, quoted, target_of
+from .connection import load, query, quoted, target_of
 
 _STORE = "SELECT store_id, store FROM msg_cursors WHERE is_current"
-_SETTINGS = "SELECT json_group_object(name, value) FROM msg_settings WHERE name <> 'layout'"
+_SETTINGS = "SELECT json_group_object(name, value) FROM msg_settings"
 _OPENED_IN_SQL = (
     "This connection's store was opened in SQL, so a second connection cannot "
     "find it. Open it with sqlite_msg.load(db, target) instead of msg_open."
@@ -62,9 +62,8 @@ class SecondConnection:
             if path == place:
                 self._target = f"local:{name}"
                 self.is_local, self.refusal = True, file.get("refusal", self.refusal)
-        # The settings that are null keep MSG_OPTIONS out. The layout in force may be an offline node's guess, and
-        # naming that one could replace the layout of the queue.
-        self._settings = json.loads(query(db, _SETTINGS)[0][0]) | {"journal_mode": None} | layout_setting_of(db)
+        # The settings that are null keep MSG_OPTIONS out.
+        self._settings = json.loads(query(db, _SETTINGS)[0][0]) | {"journal_mode": None}
         if "main" not in self._files:
             self._settings["offline"] = False  # That setting needs the outbox in the main file.
 
