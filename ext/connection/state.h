@@ -50,7 +50,8 @@ struct msg_connection {
   char *closed[MSG_CLOSED_NAMES];
   unsigned closed_next;
   bool has_safe_updates;
-  bool is_intake; /* The extension has opened this connection to move intake rows. */
+  bool is_intake;  /* The extension has opened this connection to move intake rows. */
+  int64_t changes; /* This counts the calls that may have changed a message. */
   msg_statement statement;
   msg_nested nested;
   msg_undo_journal undo;

@@ -220,6 +220,7 @@ int msg_connection_call(msg_connection *c, msg_opened *o, enum msg_call_kind kin
                         msg_err *err) {
   msg_call_plan plan;
   int rc;
+  c->changes += kind != MSG_CALL_READ && kind != MSG_CALL_PEEK && kind != MSG_CALL_POLL;
   if ((rc = admit(c, o, kind, err)) != MSG_OK ||
       (rc = make_plan(c, o, kind, &plan, err)) != MSG_OK ||
       (rc = follow_plan(c, o, plan, out, err)) != MSG_OK)
@@ -270,6 +271,7 @@ int msg_connection_send_call(msg_connection *c, msg_opened *o, msg_call *out, ms
   if (!msg_connection_is_new_sender(c, o))
     return msg_connection_call(c, o, MSG_CALL_SEND, out, err);
   o->used = true;
+  c->changes++;
   int rc = o->adapter->defer_rights(o->session, err);
   if (rc == MSG_BUSY) /* The schema is locked, and a full call knows how to wait for it. */
     return msg_connection_call(c, o, MSG_CALL_SEND, out, err);

@@ -2,7 +2,6 @@
 
 #include "base/mem.h"
 #include "engine/outbox/barrier.h"
-#include "engine/outbox/overlay.h"
 #include "ext/connection/state.h"
 
 int msg_browse_disconnect(sqlite3_vtab *table) {
@@ -23,24 +22,22 @@ int msg_browse_open(sqlite3_vtab *table, sqlite3_vtab_cursor **out) {
     t->has_read = t->mixed = false;
     msg_rowids_clear(&t->rowids);
   }
+  t->newest = b;
   *out = &b->base;
   return SQLITE_OK;
 }
 
-static void drop_row(msg_browse *b) {
-  if (!b->eof)
-    msg_message_clear(&b->m);
-  b->eof = true;
-}
-
-static void stop(msg_browse *b) {
-  drop_row(b);
-  if (b->find)
-    b->find->ops->find_close(b->find);
-  b->find = NULL;
-  if (b->opened)
-    b->opened->readers--;
-  b->opened = NULL;
+/* SQLite may reopen a cursor for each run of a subquery, and opens the new one just before it closes
+ * the old one. The newest cursor can also be another statement's, which then drops the cache because
+ * its plan has another address. A cursor passes on only a cache that it has checked in that way, so
+ * the cache cannot return to a later run of its statement. */
+static void hand_over_cache(msg_browse *b, msg_browse *newest) {
+  if (!newest || !b->has_scanned)
+    return;
+  msg_scan_cache_stop(&b->cache);
+  newest->cache = b->cache;
+  newest->cached_plan = b->cached_plan;
+  b->cache = (msg_scan_cache){0};
 }
 
 int msg_browse_close(sqlite3_vtab_cursor *cursor) {
@@ -49,14 +46,15 @@ int msg_browse_close(sqlite3_vtab_cursor *cursor) {
   t->cursors--;
   if (b->is_writer)
     msg_statement_leave(t->table.c);
-  stop(b);
+  hand_over_cache(b, t->newest);
+  t->newest = NULL;
+  msg_scan_cache_clear(&b->cache);
   msg_free(b);
   return SQLITE_OK;
 }
 
 static int advance(msg_browse *b, msg_err *err) {
-  drop_row(b);
-  int rc = b->find ? b->find->ops->find_next(b->find, &b->m, err) : MSG_NOTFOUND;
+  int rc = msg_scan_cache_next(&b->cache, &b->m, err);
   b->eof = rc != MSG_OK;
   return rc == MSG_NOTFOUND ? MSG_OK : rc;
 }
@@ -163,12 +161,13 @@ static int start(msg_browse *b, msg_opened *o, msg_call *call, msg_filter *f, ms
     return msg_err_nomem(err);
   if (f->none)
     return MSG_OK;
-  int rc = await_outbox(b, o, call, err);
-  if (rc != MSG_OK || (rc = msg_overlay_find(call, f, &b->find, err)) != MSG_OK)
-    return rc;
   b->opened = o;
-  o->readers++;
-  return advance(b, err);
+  if (msg_scan_cache_rewind(&b->cache, t->table.c, o, f))
+    return advance(b, err);
+  int rc = await_outbox(b, o, call, err);
+  if (rc == MSG_OK)
+    rc = msg_scan_cache_find(&b->cache, t->table.c, o, call, f, err);
+  return rc == MSG_OK ? advance(b, err) : rc;
 }
 
 int msg_browse_filter(sqlite3_vtab_cursor *cursor, int number, const char *plan, int argc,
@@ -180,7 +179,12 @@ int msg_browse_filter(sqlite3_vtab_cursor *cursor, int number, const char *plan,
   msg_call call;
   msg_browse *b = (msg_browse *)cursor;
   (void)argc;
-  stop(b);
+  if (b->cached_plan != plan)
+    msg_scan_cache_clear(&b->cache);
+  msg_scan_cache_stop(&b->cache);
+  t->newest = NULL;
+  b->cached_plan = plan;
+  b->has_scanned = b->eof = true;
   b->plan = (msg_plan_facts){0};
   msg_frame frame = msg_frame_enter(t->table.c);
   msg_filter_init(&f);

@@ -7,6 +7,7 @@
 #include "engine/write/edit.h"
 #include "ext/vtab/plan.h"
 #include "ext/vtab/rowids.h"
+#include "ext/vtab/scan_cache.h"
 #include "ext/vtab/tables.h"
 
 /* First member of such a table. A write gets a row number only, which means something in the queue
@@ -15,6 +16,7 @@ typedef struct msg_browse_table {
   msg_table table;
   bool jobs; /* The table shows only unfinished jobs and dead letters. */
   unsigned cursors;
+  struct msg_browse *newest; /* No cursor has started a scan or closed since this one opened. */
   msg_opened *through; /* of the latest cursor; NULL before the first. It may have been closed */
   bool has_read;       /* An open cursor has set `through`. */
   bool mixed;          /* cursors open at the same time read through different nodes */
@@ -32,10 +34,11 @@ typedef struct msg_browse_table {
 /* Its cursor. */
 typedef struct msg_browse {
   sqlite3_vtab_cursor base;
-  msg_opened *opened; /* pinned by its `readers`; NULL: nothing is being read */
-  msg_find *find;
-  msg_message m; /* the current row, unless eof */
-  bool eof;
+  msg_scan_cache cache;
+  const char *cached_plan; /* This address identifies the statement that has filled the cache. */
+  msg_opened *opened;      /* Unless `eof` is set, this is the node of the current row. */
+  msg_message m;           /* The cache lends the current row. */
+  bool eof, has_scanned;
   bool is_writer;          /* It has joined a writing statement. */
   bool has_waited;         /* It has waited for the outbox. */
   unsigned states, unused; /* These are from the filter of its scan. */

@@ -87,8 +87,10 @@ bool msg_table_compares_with(sqlite3_index_info *info, int i, const char *text) 
 int msg_table_set_plan(sqlite3_index_info *info, sqlite3_str *plan) {
   int rc = sqlite3_str_errcode(plan);
   info->idxStr = sqlite3_str_finish(plan);
+  if (!info->idxStr)
+    info->idxStr = sqlite3_mprintf("");
   info->needToFreeIdxStr = 1;
-  return rc;
+  return info->idxStr ? rc : SQLITE_NOMEM;
 }
 
 /* --- acting -------------------------------------------------------------------------------- */

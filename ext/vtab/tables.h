@@ -79,7 +79,8 @@ int msg_table_no_arguments(int argc, const char *const *argv, msg_err *err);
 void msg_table_estimate(sqlite3_index_info *info, double examined, double returned);
 /** Tells whether constraint `i` compares its column with this literal text. */
 bool msg_table_compares_with(sqlite3_index_info *info, int i, const char *text);
-/** Ends `plan`, and makes it the text that EXPLAIN QUERY PLAN shows. Returns an SQLite code. */
+/** Ends `plan`, and makes it the text that EXPLAIN QUERY PLAN shows. Even an empty plan gets an
+ *  address of its own. Returns an SQLite code. */
 int msg_table_set_plan(sqlite3_index_info *info, sqlite3_str *plan);
 
 /** Leaves a method's frame, and returns its SQLite code. Unless rc is MSG_OK, it reports err. */

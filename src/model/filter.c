@@ -87,6 +87,40 @@ int msg_filter_copy(msg_filter *out, const msg_filter *f) {
   return rc;
 }
 
+static bool same_text(const char *a, const char *b) {
+  return a && b ? strcmp(a, b) == 0 : a == b;
+}
+
+static bool same_lists(const msg_filter *a, const msg_filter *b) {
+  bool same = a->topic_count == b->topic_count && a->id_count == b->id_count &&
+              a->term_count == b->term_count && a->search.n == b->search.n;
+  for (size_t i = 0; same && i < a->topic_count; i++)
+    same = same_text(a->topics[i], b->topics[i]);
+  for (size_t i = 0; same && i < a->id_count; i++)
+    same = msg_oid_cmp(&a->ids[i], &b->ids[i]) == 0;
+  for (size_t i = 0; same && i < a->term_count; i++)
+    same = msg_term_equals(&a->terms[i], &b->terms[i]);
+  for (size_t i = 0; same && i < a->search.n; i++)
+    same = a->search.at[i].kind == b->search.at[i].kind &&
+           same_text(a->search.at[i].text, b->search.at[i].text);
+  return same;
+}
+
+static bool same_ranges(const msg_filter *a, const msg_filter *b) {
+  return a->seq.lo == b->seq.lo && a->seq.hi == b->seq.hi && a->has_id_lo == b->has_id_lo &&
+         a->has_id_hi == b->has_id_hi && msg_oid_cmp(&a->id_lo, &b->id_lo) == 0 &&
+         msg_oid_cmp(&a->id_hi, &b->id_hi) == 0;
+}
+
+bool msg_filter_equals(const msg_filter *a, const msg_filter *b) {
+  return same_lists(a, b) && same_ranges(a, b) && same_text(a->part_of, b->part_of) &&
+         same_text(a->wait_for, b->wait_for) && same_text(a->without_step, b->without_step) &&
+         a->none == b->none && a->states == b->states && a->jobs == b->jobs &&
+         a->order == b->order && a->descending == b->descending && a->limit == b->limit &&
+         a->topic_limit == b->topic_limit && a->unused == b->unused && a->bare == b->bare &&
+         a->ignores_locks == b->ignores_locks && a->durable == b->durable;
+}
+
 void msg_filter_cut_ids(msg_filter *f, const msg_oid *lo, const msg_oid *hi) {
   if (lo && (!f->has_id_lo || msg_oid_cmp(lo, &f->id_lo) > 0))
     f->id_lo = *lo;

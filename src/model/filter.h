@@ -30,6 +30,7 @@ enum msg_order {
 /* A caller gives a store no more terms than this. */
 enum { MSG_FILTER_TERMS_MAX = 32 };
 
+/* A new member must also be compared in msg_filter_equals. */
 typedef struct msg_filter {
   bool none; /* contradiction: no rows */
   char **topics;
@@ -73,6 +74,8 @@ int msg_filter_add_id(msg_filter *f, const msg_oid *id);
 int msg_filter_compare(msg_filter *f, enum msg_field field, enum msg_term_op op, msg_value v);
 /** Makes a deep copy, which the caller clears also after MSG_NOMEM. */
 int msg_filter_copy(msg_filter *out, const msg_filter *f);
+/** Tells whether two filters ask a store for the same, with their lists in the same order. */
+bool msg_filter_equals(const msg_filter *a, const msg_filter *b);
 /** Narrows the closed range on id. A bound may be NULL. */
 void msg_filter_cut_ids(msg_filter *f, const msg_oid *lo, const msg_oid *hi);
 /** Narrow r to its cut with [lo, hi]. */

@@ -155,7 +155,8 @@ static size_t text_bytes(const char *s) {
 size_t msg_message_bytes(const msg_message *m) {
   size_t n = sizeof *m + m->value.n + text_bytes(m->topic) + text_bytes(m->msg) +
              text_bytes(m->map) + text_bytes(m->additional) + text_bytes(m->sender) +
-             text_bytes(m->sender_host);
+             text_bytes(m->sender_host) + text_bytes(m->key) + text_bytes(m->group) +
+             text_bytes(m->reason) + text_bytes(m->processed_by);
   for (size_t i = 0; i < m->recipient_count; i++)
     n += text_bytes(m->recipients[i]) + sizeof(char *);
   return n;
