@@ -229,6 +229,14 @@ class Commands(Case):
         with clock.paused():
             self.assertEqual([reads(), reads(), reads(read_only=True)], [2, 1, 0])
 
+    def test_the_participants_are_read_once_during_a_move(self):
+        for layout in "standard", "multi":
+            self.worker(None, {"layout": layout, "implementation_check": "warn"})
+        link = self.link()
+        with clock.paused():
+            self.db(None, {"layout": "auto", "read_only": True})
+        self.assertEqual([command.collection for command in link.commands].count("msg_participants"), 1)
+
     def test_a_server_without_union_is_refused(self):
         link = self.link()
         for code in 40324, 304, 115, 238:

@@ -124,9 +124,7 @@ static int detect_layout(msg_mongo_session *s, msg_mongo_use *u, msg_mongo_ident
 /* A move ends when only one of its two layouts is still in use. */
 static int follow_move(msg_mongo_session *s, msg_mongo_use *u, msg_mongo_identity *identity,
                        msg_err *err) {
-  int rc = msg_mongo_check_other_layouts(s, u, identity->layout, err);
-  if (rc == MSG_MISUSE && (rc = msg_mongo_check_other_layouts(s, u, identity->next, err)) == MSG_OK)
-    identity->layout = identity->next;
+  int rc = msg_mongo_check_other_layouts(s, u, &identity->layout, identity->next, err);
   if (rc == MSG_OK)
     identity->next = NULL;
   return rc == MSG_MISUSE ? MSG_OK : rc;
@@ -136,13 +134,14 @@ static int follow_move(msg_mongo_session *s, msg_mongo_use *u, msg_mongo_identit
  * If it opens all the same, it may be moving the queue. */
 static int propose_layout(msg_mongo_session *s, msg_mongo_use *u, msg_mongo_identity *identity,
                           msg_err *err) {
-  int rc = msg_mongo_check_other_layouts(s, u, s->queue->layout, err);
+  const msg_mongo_layout *own = s->queue->layout;
+  int rc = msg_mongo_check_other_layouts(s, u, &own, NULL, err);
   const bool mixes = rc == MSG_MISUSE && !is_strict(s);
   if (!s->read_only && rc == MSG_OK) {
-    identity->layout = s->queue->layout;
+    identity->layout = own;
     identity->next = NULL;
   } else if (!s->read_only && mixes) {
-    identity->next = s->queue->layout;
+    identity->next = own;
   }
   return mixes ? MSG_OK : rc;
 }

@@ -185,17 +185,15 @@ int msg_mongo_layout_in_use(msg_mongo_session *s, msg_mongo_use *u, const msg_mo
   return rc;
 }
 
-int msg_mongo_check_other_layouts(msg_mongo_session *s, msg_mongo_use *u,
-                                  const msg_mongo_layout *own, msg_err *err) {
-  evidence java = {0}, found = {0};
+/* `found` starts as the evidence of the live nodes. */
+static int check_others(msg_mongo_session *s, msg_mongo_use *u, const msg_mongo_layout *own,
+                        evidence found, msg_err *err) {
   int other;
-  int rc = find_live_nodes(s, u, &java, &found, err);
   for (int i = 0; i < LAYOUT_COUNT; i++)
     if (strcmp(LAYOUTS[i], own->name) == 0)
       found.of[i].s[0] = '\0';
   const bool has_nodes = count_layouts(&found, &other) > 0;
-  if (rc == MSG_OK && !has_nodes)
-    rc = find_messages(s, u, own, &found, err);
+  int rc = has_nodes ? MSG_OK : find_messages(s, u, own, &found, err);
   if (rc != MSG_OK || count_layouts(&found, &other) == 0)
     return rc;
   return msg_err_set(err, MSG_MISUSE,
@@ -206,4 +204,15 @@ int msg_mongo_check_other_layouts(msg_mongo_session *s, msg_mongo_use *u,
                      own->name, s->queue->name,
                      has_nodes ? "the live node" : "unfinished messages in the collection",
                      found.of[other].s, LAYOUTS[other], LAYOUTS[other]);
+}
+
+int msg_mongo_check_other_layouts(msg_mongo_session *s, msg_mongo_use *u,
+                                  const msg_mongo_layout **own, const msg_mongo_layout *fallback,
+                                  msg_err *err) {
+  evidence java = {0}, nodes = {0};
+  int rc = find_live_nodes(s, u, &java, &nodes, err);
+  if (rc == MSG_OK && (rc = check_others(s, u, *own, nodes, err)) == MSG_MISUSE && fallback &&
+      (rc = check_others(s, u, fallback, nodes, err)) == MSG_OK)
+    *own = fallback;
+  return rc;
 }

@@ -9,10 +9,11 @@
  *  Errors: MSG_MISUSE if they differ. */
 int msg_mongo_layout_in_use(msg_mongo_session *s, msg_mongo_use *u, const msg_mongo_layout **out,
                             msg_err *err);
-/** Fails with MSG_MISUSE if the queue has a live node of another layout than `own`, or an
- *  unfinished message that a node of that layout would not see. */
+/** Fails with MSG_MISUSE if the queue has a live node of another layout than *own, or an unfinished
+ *  message that such a node would not see. If `fallback` passes instead, it replaces *own. */
 int msg_mongo_check_other_layouts(msg_mongo_session *s, msg_mongo_use *u,
-                                  const msg_mongo_layout *own, msg_err *err);
+                                  const msg_mongo_layout **own, const msg_mongo_layout *fallback,
+                                  msg_err *err);
 /** Warns of messages in the collections that only other layouts of the queue use. */
 int msg_mongo_other_layouts_describe(msg_mongo_session *s, msg_mongo_use *u, msg_describe_fn fn,
                                      void *arg, msg_err *err);
