@@ -4,6 +4,7 @@
 
 #include "base/open_files.h"
 #include "engine/outbox/channel.h"
+#include "ext/connection/checked.h"
 #include "ext/connection/connection.h"
 #include "ext/connection/nested.h"
 #include "ext/connection/statement.h"
@@ -52,7 +53,12 @@ struct msg_connection {
   bool has_safe_updates;
   bool is_intake;  /* The extension has opened this connection to move intake rows. */
   int64_t changes; /* This counts the calls that may have changed a message. */
+  struct {         /* These belong to vtab/receive.c. */
+    unsigned cursors;
+    bool has_read; /* One of the open cursors, or one before it, has given out a claim. */
+  } claims;
   msg_statement statement;
+  msg_checked checked;
   msg_nested nested;
   msg_undo_journal undo;
   msg_txn txn;

@@ -1,9 +1,10 @@
 #include "ext/functions/functions.h"
 
-#include <stdio.h>
+#include <string.h>
 
 #include "ext/connection/frame.h"
 #include "ext/connection/state.h"
+#include "ext/functions/call_check.h"
 #include "ext/host/values.h"
 
 /* The header may be older than the host: the flag is asked for by number. */
@@ -18,6 +19,7 @@
 enum {
   TAKES_VALUE = SQLITE_SUBTYPE,
   GIVES_JSON = SQLITE_RESULT_SUBTYPE,
+  ACTS = 0x40000000, /* It sends, receives, settles or edits. SQLite does not get this flag. */
   DIRECT = SQLITE_DIRECTONLY /* a hostile schema must not consume, block or reconfigure */
 };
 
@@ -37,45 +39,45 @@ static const msg_function FUNCTIONS[] = {
     {"msg_create_tables", 0, 0, DIRECT | GIVES_JSON, 0, msg_run_create_tables,
      "msg_create_tables()",
      "Creates the node's missing tables in the file, and returns the names of all."},
-    {"msg_send", 2, 3, TAKES_VALUE, MSG_VERB_SEND, msg_run_send,
+    {"msg_send", 2, 3, ACTS | TAKES_VALUE, MSG_VERB_SEND, msg_run_send,
      "msg_send(topic, value [, options])",
      "Broadcasts a message to every listener, and returns its id."},
-    {"msg_enqueue", 2, 3, TAKES_VALUE, MSG_VERB_ENQUEUE, msg_run_send,
+    {"msg_enqueue", 2, 3, ACTS | TAKES_VALUE, MSG_VERB_ENQUEUE, msg_run_send,
      "msg_enqueue(topic, value [, options])", "Adds a job for one worker, and returns its id."},
     {"msg_duplicate_of", 2, 2, 0, MSG_VERB_ENQUEUE, msg_run_duplicate_of,
      "msg_duplicate_of(topic, options)",
      "Returns the id of an earlier job with the key in the options, or NULL."},
-    {"msg_call", 3, 4, DIRECT | TAKES_VALUE | GIVES_JSON, MSG_VERB_CALL, msg_run_call,
+    {"msg_call", 3, 4, ACTS | DIRECT | TAKES_VALUE | GIVES_JSON, MSG_VERB_CALL, msg_run_call,
      "msg_call(topic, value, timeout_ms [, options])",
      "Calls one responder and returns its answer, or fails with REMOTE or NO_ANSWER."},
-    {"msg_request", 3, 4, DIRECT | TAKES_VALUE | GIVES_JSON, MSG_VERB_REQUEST, msg_run_request,
-     "msg_request(topic, value, timeout_ms [, options])",
+    {"msg_request", 3, 4, ACTS | DIRECT | TAKES_VALUE | GIVES_JSON, MSG_VERB_REQUEST,
+     msg_run_request, "msg_request(topic, value, timeout_ms [, options])",
      "Sends a request, and returns the value of the first answer, or NULL."},
-    {"msg_reply", 2, 3, TAKES_VALUE, MSG_VERB_REPLY, msg_run_reply,
+    {"msg_reply", 2, 3, ACTS | TAKES_VALUE, MSG_VERB_REPLY, msg_run_reply,
      "msg_reply(id, value [, options])", "Answers a message, and returns the id of the answer."},
-    {"msg_await", 0, 3, DIRECT | GIVES_JSON, 0, msg_run_await,
+    {"msg_await", 0, 3, ACTS | DIRECT | GIVES_JSON, 0, msg_run_await,
      "msg_await([topic [, timeout_ms [, max]]])",
      "Waits for a broadcast or direct message, and returns it as JSON, or NULL."},
-    {"msg_claim", 1, 4, DIRECT | GIVES_JSON, 0, msg_run_claim,
+    {"msg_claim", 1, 4, ACTS | DIRECT | GIVES_JSON, 0, msg_run_claim,
      "msg_claim(topic [, count [, lease_ms [, wait_ms]]])",
      "Leases a job, and returns it as JSON with its token, or NULL."},
-    {"msg_ack", 1, 2, 0, MSG_SETTLE_ACK, msg_run_ack, "msg_ack(id [, token])",
+    {"msg_ack", 1, 2, ACTS, MSG_SETTLE_ACK, msg_run_ack, "msg_ack(id [, token])",
      "Finishes a claimed job. Returns 0 if the lease was lost."},
-    {"msg_ack_results", -1, -1, TAKES_VALUE, MSG_SETTLE_ACK, msg_run_ack_results,
+    {"msg_ack_results", -1, -1, ACTS | TAKES_VALUE, MSG_SETTLE_ACK, msg_run_ack_results,
      "msg_ack_results(id, token, result, ...)",
      "Finishes one claimed job or an array of them, with one result for each."},
-    {"msg_release", 1, 4, 0, MSG_SETTLE_RELEASE, msg_run_release,
+    {"msg_release", 1, 4, ACTS, MSG_SETTLE_RELEASE, msg_run_release,
      "msg_release(id [, token [, delay_ms [, refund]]])",
      "Gives a claimed job back. If refund is 1, the attempt does not count."},
-    {"msg_extend", 2, 4, 0, MSG_SETTLE_EXTEND, msg_run_extend,
+    {"msg_extend", 2, 4, ACTS, MSG_SETTLE_EXTEND, msg_run_extend,
      "msg_extend(id, lease_ms [, token [, options]])",
      "Lets the lease of a claimed job end lease_ms from now."},
-    {"msg_reject", 2, 4, 0, MSG_SETTLE_REJECT, msg_run_reject,
+    {"msg_reject", 2, 4, ACTS, MSG_SETTLE_REJECT, msg_run_reject,
      "msg_reject(id, reason [, token [, detail]])", "Makes a claimed job a dead letter."},
-    {"msg_retry", 2, 4, 0, MSG_SETTLE_RELEASE, msg_run_retry,
+    {"msg_retry", 2, 4, ACTS, MSG_SETTLE_RELEASE, msg_run_retry,
      "msg_retry(id, error [, token [, detail]])",
      "Fails a claimed job, which returns after a backoff if it has attempts left."},
-    {"msg_snooze", 2, 6, 0, MSG_SETTLE_RELEASE, msg_run_snooze,
+    {"msg_snooze", 2, 6, ACTS, MSG_SETTLE_RELEASE, msg_run_snooze,
      "msg_snooze(id, delay_ms [, token [, unknown_task [, signal [, sleep]]]])",
      "Postpones a claimed job without counting the attempt."},
     {"msg_claim_timeout", 3, 4, DIRECT, 0, msg_run_claim_timeout,
@@ -99,13 +101,13 @@ static const msg_function FUNCTIONS[] = {
      "Waits for a job to end, and returns its status as JSON, or NULL."},
     {"msg_attempt_state", 2, 2, 0, 0, msg_run_attempt_state, "msg_attempt_state(id, attempt)",
      "Returns the state in which an attempt has left its job, such as delayed or dead."},
-    {"msg_cancel", 1, 1, 0, 0, msg_run_cancel, "msg_cancel(id)",
+    {"msg_cancel", 1, 1, ACTS, 0, msg_run_cancel, "msg_cancel(id)",
      "Cancels an unfinished job. Returns 0 if there is none with this id."},
-    {"msg_signal", 2, 3, TAKES_VALUE, 0, msg_run_signal, "msg_signal(id, name [, value])",
+    {"msg_signal", 2, 3, ACTS | TAKES_VALUE, 0, msg_run_signal, "msg_signal(id, name [, value])",
      "Sends a signal to a job. Returns 0 if the job is done, cancelled or unknown."},
-    {"msg_work", 2, 3, DIRECT, 0, msg_run_work, "msg_work(topic, sql [, options])",
+    {"msg_work", 2, 3, ACTS | DIRECT, 0, msg_run_work, "msg_work(topic, sql [, options])",
      "Runs the SQL for each job, with parameters such as :id and :value."},
-    {"msg_serve", 2, 3, DIRECT, 0, msg_run_serve, "msg_serve(topic, sql [, options])",
+    {"msg_serve", 2, 3, ACTS | DIRECT, 0, msg_run_serve, "msg_serve(topic, sql [, options])",
      "Answers each request with the result of the SQL."},
     {"msg_check_locks", 0, 0, DIRECT, 0, msg_run_check_locks, "msg_check_locks()",
      "Fails if it finds that this process has lost its locks on a WAL file."},
@@ -123,24 +125,24 @@ static const msg_function FUNCTIONS[] = {
      "Tells whether the disk of the main file or of the queue's file is full."},
     {"msg_yield_ms", 1, 1, DIRECT, 0, msg_run_yield_ms, "msg_yield_ms(busy_ms)",
      "Returns how long a worker loop should leave the write lock to others."},
-    {"msg_answers", 1, 3, DIRECT | GIVES_JSON, 0, msg_run_answers,
+    {"msg_answers", 1, 3, ACTS | DIRECT | GIVES_JSON, 0, msg_run_answers,
      "msg_answers(id [, timeout_ms [, max]])",
      "Returns the value of the next answer to an earlier send, or NULL."},
-    {"msg_listen", 1, 2, 0, 0, msg_run_listen, "msg_listen(topic [, options])",
+    {"msg_listen", 1, 2, ACTS, 0, msg_run_listen, "msg_listen(topic [, options])",
      "Subscribes this node to the broadcasts of a topic or pattern."},
-    {"msg_unlisten", 1, 1, 0, 0, msg_run_unlisten, "msg_unlisten(topic)",
+    {"msg_unlisten", 1, 1, ACTS, 0, msg_run_unlisten, "msg_unlisten(topic)",
      "Ends a subscription of this node."},
-    {"msg_pause_topic", 1, 1, DIRECT | GIVES_JSON, true, msg_run_pause_topic,
+    {"msg_pause_topic", 1, 1, ACTS | DIRECT | GIVES_JSON, true, msg_run_pause_topic,
      "msg_pause_topic(topic)",
      "Stops all workers from claiming a topic or pattern, and keeps its limits."},
-    {"msg_resume_topic", 1, 1, DIRECT | GIVES_JSON, false, msg_run_pause_topic,
+    {"msg_resume_topic", 1, 1, ACTS | DIRECT | GIVES_JSON, false, msg_run_pause_topic,
      "msg_resume_topic(topic)",
      "Lets all workers claim a topic or pattern again after msg_pause_topic."},
     {"msg_safe_updates", 0, 1, DIRECT, 0, msg_run_safe_updates, "msg_safe_updates([on])",
      "Refuses an UPDATE or DELETE of messages that has no condition."},
-    {"msg_purge", 1, 1, DIRECT, 0, msg_run_purge, "msg_purge(topic)",
+    {"msg_purge", 1, 1, ACTS | DIRECT, 0, msg_run_purge, "msg_purge(topic)",
      "Removes all unclaimed messages of a topic, both waiting jobs and dead letters."},
-    {"msg_redrive", 1, 1, DIRECT, 0, msg_run_redrive, "msg_redrive(topic)",
+    {"msg_redrive", 1, 1, ACTS | DIRECT, 0, msg_run_redrive, "msg_redrive(topic)",
      "Makes the dead letters of a topic ready again, and returns their number."},
     {"msg_policy", 1, 3, 0, 0, msg_run_policy, "msg_policy(topic [, column [, node]])",
      "Returns which policy applies to a topic, or the value of one of its columns."},
@@ -152,7 +154,7 @@ static const msg_function FUNCTIONS[] = {
     {"msg_skip_reason", 3, 3, 0, 0, msg_run_skip_reason,
      "msg_skip_reason(event_topic, patterns, former_patterns)",
      "Returns why a subscriber skips the job of a former pattern, or NULL."},
-    {"msg_cache_invalidate", 1, 2, TAKES_VALUE, 0, msg_run_cache_invalidate,
+    {"msg_cache_invalidate", 1, 2, ACTS | TAKES_VALUE, 0, msg_run_cache_invalidate,
      "msg_cache_invalidate(type [, ids])",
      "Tells other nodes that their cached rows of this type are outdated."},
     {"msg_cache_register", 3, 3, DIRECT, 0, msg_run_cache_register,
@@ -160,20 +162,38 @@ static const msg_function FUNCTIONS[] = {
      "Makes your table a cache, from which msg_cache_sync deletes outdated rows."},
     {"msg_cache_unregister", 1, 1, DIRECT, 0, msg_run_cache_unregister,
      "msg_cache_unregister(type)", "Stops treating the tables of this type as caches."},
-    {"msg_cache_sync", 0, 1, DIRECT, 0, msg_run_cache_sync, "msg_cache_sync([timeout_ms])",
+    {"msg_cache_sync", 0, 1, ACTS | DIRECT, 0, msg_run_cache_sync, "msg_cache_sync([timeout_ms])",
      "Deletes the cached rows that other nodes have invalidated."},
     {"msg_flush", 0, 1, DIRECT, 0, msg_run_flush, "msg_flush([timeout_ms])",
      "Delivers the outbox and the concurrent sends, and returns how many remain."},
     {"msg_ping", 0, 0, DIRECT, 0, msg_run_ping, "msg_ping()",
      "Returns 1 if the server answers or the store is local, and fails otherwise."},
-    {"msg_lock", 2, 3, DIRECT, 0, msg_run_lock, "msg_lock(name, lease_ms [, wait_ms])",
+    {"msg_lock", 2, 3, ACTS | DIRECT, 0, msg_run_lock, "msg_lock(name, lease_ms [, wait_ms])",
      "Takes or renews a named lock, and returns its fencing number, or NULL."},
-    {"msg_unlock", 1, 1, DIRECT, 0, msg_run_unlock, "msg_unlock(name)",
+    {"msg_unlock", 1, 1, ACTS | DIRECT, 0, msg_run_unlock, "msg_unlock(name)",
      "Frees a named lock, and returns whether this connection held it."},
     {"msg_schedule_next", 1, 2, 0, 0, msg_run_schedule_next,
      "msg_schedule_next(schedule [, start_at])",
      "Returns the next tick of a schedule, in milliseconds since 1970."},
 };
+
+const char *msg_function_with_side_effect(const char *call) {
+  const size_t length = strcspn(call, "(");
+  for (const msg_function *f = FUNCTIONS; f < FUNCTIONS + sizeof FUNCTIONS / sizeof *f; f++)
+    if ((f->flags & ACTS) && strncmp(f->name, call, length) == 0 && !f->name[length])
+      return f->name;
+  return NULL;
+}
+
+static int check_and_run(const msg_function *function, msg_invocation *in, msg_err *err) {
+  if (in->c->depth > DEPTH_MAX)
+    return msg_err_set(err, MSG_MISUSE,
+                       "%s: called from within itself %d times: look for a trigger that calls it "
+                       "on a table of the messages",
+                       in->name, DEPTH_MAX);
+  int rc = function->flags & ACTS ? msg_call_check(in->c, NULL, err) : MSG_OK;
+  return rc == MSG_OK ? function->run(in, err) : rc;
+}
 
 static void run(sqlite3_context *ctx, int argc, sqlite3_value **argv) {
   const msg_registration *r = sqlite3_user_data(ctx);
@@ -183,13 +203,8 @@ static void run(sqlite3_context *ctx, int argc, sqlite3_value **argv) {
   msg_invocation in = {ctx, c, argc, argv, function->name, function->verb};
   msg_err err;
   msg_err_init(&err);
-  int rc =
-      ++c->depth <= DEPTH_MAX
-          ? function->run(&in, &err)
-          : msg_err_set(&err, MSG_MISUSE,
-                        "%s: called from within itself %d times: look for a trigger that calls it "
-                        "on a table of the messages",
-                        in.name, DEPTH_MAX);
+  c->depth++;
+  int rc = check_and_run(function, &in, &err);
   c->depth--;
   if (rc != MSG_OK) {
     err.rc = rc;
@@ -202,7 +217,7 @@ static void run(sqlite3_context *ctx, int argc, sqlite3_value **argv) {
 }
 
 static int register_arity(msg_connection *c, const msg_function *f, int argc) {
-  int flags = f->flags;
+  int flags = f->flags & ~ACTS;
   if (sqlite3_libversion_number() < RESULT_SUBTYPE_SINCE)
     flags &= ~SQLITE_RESULT_SUBTYPE;
   msg_registration *r = msg_registration_new(c, f);

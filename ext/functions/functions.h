@@ -26,6 +26,10 @@ typedef struct msg_function {
   const char *usage, *summary; /* The table msg_help shows these. */
 } msg_function;
 
+/** Takes a call as EXPLAIN shows it, such as "msg_send(2)". Returns the function's static name if
+ *  it sends, receives, settles or edits, or else NULL. */
+const char *msg_function_with_side_effect(const char *call);
+
 /* open.c */
 int msg_run_open(msg_invocation *in, msg_err *err);
 int msg_run_close(msg_invocation *in, msg_err *err);

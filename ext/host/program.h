@@ -18,4 +18,17 @@ typedef struct msg_program {
  *  look. */
 bool msg_program_look(sqlite3 *db, sqlite3_stmt *running, msg_program *out);
 
+/* This is one row of EXPLAIN. The programs of triggers follow the main one, each from address 0. */
+typedef struct msg_instruction {
+  int address, p1;
+  const char *opcode, *p4; /* Neither is NULL. */
+} msg_instruction;
+
+/** A visitor returns an SQLite code. Any but SQLITE_OK ends the visit. */
+typedef int (*msg_program_visitor)(void *arg, const msg_instruction *instruction);
+/** Does what msg_program_look does, and shows each instruction to `visit` unless that is NULL.
+ *  Returns an SQLite code. */
+int msg_program_visit(sqlite3 *db, sqlite3_stmt *running, msg_program *out,
+                      msg_program_visitor visit, void *arg);
+
 #endif

@@ -3,13 +3,17 @@
  * What a cursor handed out stays with it: the planner may run it again with the same arguments (an
  * inner loop, a subquery), and gets the same rows. An await marks a message seen when its row is
  * stepped to; all at once only if a LIMIT says how many will be. LIMIT never gives more rows than
- * count or max do without it. */
+ * count or max do without it. A claim keeps only the jobs whose id or token the statement has read,
+ * unless it uses neither column (transaction/unread.h). */
 #include <string.h>
 
 #include "base/mem.h"
+#include "ext/connection/state.h"
 #include "ext/connection/temp.h"
 #include "ext/convert/field.h"
+#include "ext/functions/call_check.h"
 #include "ext/host/values.h"
+#include "ext/transaction/unread.h"
 #include "ext/vtab/conditions.h"
 #include "ext/vtab/receive.h"
 #include "ext/vtab/rowids.h"
@@ -20,8 +24,9 @@
 enum {
   LIMIT_BIT = 1 << MSG_RECEIVE_ARGS_MAX,
   LATE_BIT = LIMIT_BIT << 1,
-  BRIEF_BIT = LATE_BIT << 1,   /* the statement reads none of what a brief claim leaves out */
-  BOUNDS_UNIT = BRIEF_BIT << 1 /* The higher bits count the last arguments, which bound times. */
+  BRIEF_BIT = LATE_BIT << 1, /* the statement reads none of what a brief claim leaves out */
+  KEY_BIT = BRIEF_BIT << 1,  /* The statement uses the id or the token of a claim. */
+  BOUNDS_UNIT = KEY_BIT << 1 /* The higher bits count the last arguments, which bound times. */
 };
 
 typedef struct receive_cursor {
@@ -158,6 +163,17 @@ static bool is_brief(const sqlite3_index_info *info, const msg_receive_form *for
          !(info->colUsed & UINT64_C(1) << (ALL_FIELDS + form->arg_count + CALL_TIMEOUT));
 }
 
+static bool is_claim_key(enum msg_field field) {
+  return field == MSG_FIELD_ID || field == MSG_FIELD_TOKEN;
+}
+
+static bool uses_claim_key(const sqlite3_index_info *info, const msg_receive_form *form) {
+  for (int i = 0; form->claims && i < ALL_FIELDS; i++)
+    if (is_claim_key(FIELDS[i]) && (info->colUsed & UINT64_C(1) << i))
+      return true;
+  return false;
+}
+
 /* Passes a claim's terms on the message's columns to xFilter. Clears *all if any term is left. */
 static int plan_conditions(const msg_receive_table *t, sqlite3_index_info *info, int *argc,
                            bool *all) {
@@ -246,6 +262,8 @@ static int receive_best_index(sqlite3_vtab *table, sqlite3_index_info *info) {
   info->idxNum += BOUNDS_UNIT * msg_time_bounds_plan(info, time_columns(form));
   if (is_brief(info, form))
     info->idxNum |= BRIEF_BIT;
+  if (uses_claim_key(info, form))
+    info->idxNum |= KEY_BIT;
   info->estimatedRows = 10;
   info->estimatedCost = 1000;
   return SQLITE_OK;
@@ -257,6 +275,7 @@ static void run_free(msg_receive_run *r) {
   for (int i = 0; i < MSG_RECEIVE_ARGS_MAX; i++)
     sqlite3_value_free(r->args[i]);
   msg_list_clear(&r->rows);
+  msg_free(r->is_read);
   msg_free(r);
 }
 
@@ -319,23 +338,58 @@ static msg_receive_run *find_run(const receive_cursor *c, const msg_receive_run 
 /* --- cursors ------------------------------------------------------------------------------- */
 
 static int receive_open(sqlite3_vtab *table, sqlite3_vtab_cursor **out) {
-  (void)table;
+  const msg_receive_table *t = (const msg_receive_table *)table;
   receive_cursor *c = msg_zalloc(sizeof *c);
   if (!c)
     return SQLITE_NOMEM;
+  if (t->form->claims && t->table.c->claims.cursors++ == 0)
+    t->table.c->claims.has_read = false;
   *out = &c->base;
   return SQLITE_OK;
 }
 
 static int receive_close(sqlite3_vtab_cursor *cursor) {
   receive_cursor *c = (receive_cursor *)cursor;
+  msg_receive_table *t = (msg_receive_table *)cursor->pVtab;
+  t->table.c->claims.cursors -= t->form->claims;
   while (c->runs) {
     msg_receive_run *r = c->runs;
     c->runs = r->next;
+    if (r->read_count > 0) {
+      msg_frame frame = msg_frame_enter(t->table.c);
+      const msg_list jobs = {.at = r->rows.at, .n = r->read_count};
+      msg_unread_release(t->table.c, &(msg_leased){r->node_serial, &jobs, r->is_read});
+      msg_frame_leave(&frame);
+    }
     run_free(r);
   }
   msg_free(c);
   return SQLITE_OK;
+}
+
+/* Begins to follow which of a claim's new rows the statement reads. If it uses neither id nor
+ * token, we cannot tell, and they all count as read. */
+static int follow_reads(msg_connection *c, msg_receive_run *r, bool uses_key, msg_err *err) {
+  if (msg_grow(&r->is_read, &r->read_cap, r->rows.n, sizeof *r->is_read) != MSG_OK)
+    return msg_err_nomem(err);
+  c->claims.has_read |= !uses_key && r->rows.n > 0;
+  while (r->read_count < r->rows.n)
+    r->is_read[r->read_count++] = !uses_key;
+  return MSG_OK;
+}
+
+/* Drivers discard the rows of a statement that fails, so this must not fail once any cursor has
+ * given out a claim. */
+static int end_claim_scan(msg_receive_table *t) {
+  if (t->table.c->claims.has_read)
+    return SQLITE_OK;
+  msg_err err = MSG_ERR_INIT;
+  msg_err_set(&err, MSG_INVALID,
+              "msg_claim: the statement has rejected all the jobs that it leased, so they were "
+              "given back: use a condition that is tested before leasing, such as "
+              "msg_contains(value, '{\"kind\": \"bill\"}') or id IN (SELECT id FROM msg_jobs WHERE "
+              "...)");
+  return msg_vtab_error(&t->table.base, &err);
 }
 
 /* Fetches the rows of a run, unless it has them already. In a join the values of the conditions
@@ -396,8 +450,12 @@ static int receive_filter(sqlite3_vtab_cursor *cursor, int bits, const char *pla
                            : msg_time_bounds_check(t->table.c, argv + argc, bounds, &err);
   if (rc == MSG_OK)
     rc = msg_temp_tables_make(t->table.c, &created, &err);
+  if (rc == MSG_OK && !created && t->form->claims && !c->runs)
+    rc = msg_call_check(t->table.c, cursor->pVtab, &err);
   if (rc == MSG_OK && !created)
     rc = select_run(c, bits, plan, argc, argv, &err);
+  if (rc == MSG_OK && !created && t->form->claims)
+    rc = follow_reads(t->table.c, c->run, bits & KEY_BIT, &err);
   int code = msg_table_leave(cursor->pVtab, &frame, rc, &err);
   return created ? SQLITE_SCHEMA : code; /* Compiled again, the statement uses the table in temp. */
 }
@@ -408,6 +466,8 @@ static int receive_next(sqlite3_vtab_cursor *cursor) {
   msg_receive_run *r = c->run;
   msg_err err = MSG_ERR_INIT;
   c->at++;
+  if (c->at == r->rows.n && t->form->claims)
+    return end_claim_scan(t);
   if (c->at < r->rows.n || r->left == 0)
     return SQLITE_OK;
   msg_frame frame = msg_frame_enter(t->table.c);
@@ -435,7 +495,10 @@ static int receive_column(sqlite3_vtab_cursor *cursor, sqlite3_context *ctx, int
   const msg_receive_table *t = (const msg_receive_table *)cursor->pVtab;
   int arg = column - field_count(t->form);
   enum msg_field field;
-  if (field_at(t->form, column, &field))
+  const bool is_field = field_at(t->form, column, &field);
+  if (is_field && t->form->claims && is_claim_key(field))
+    t->table.c->claims.has_read = c->run->is_read[c->at] = true;
+  if (is_field)
     msg_result_field(ctx, t->table.c, &c->run->rows.at[c->at], field);
   else if (arg == MSG_RECEIVE_WAS_LOST)
     sqlite3_result_int(ctx, c->run->rows.at[c->at].was_lost);

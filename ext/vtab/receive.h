@@ -29,7 +29,10 @@ typedef struct msg_receive_run {
   msg_selector selector; /* of a claim; valid only during `start` */
   uint64_t conditions;   /* the hash of the conditions of the latest `start` */
   bool started;          /* A further `start` of a claim adds rows, up to its count. */
-  size_t left;           /* rows that an await may still look for, one by one */
+  int64_t node_serial;   /* This node has leased the rows of a claim. */
+  bool *is_read;         /* It is owned, and tells for each row of a claim whether it was read. */
+  size_t read_count, read_cap; /* It has this many elements, and room for this many. */
+  size_t left;                 /* rows that an await may still look for, one by one */
 } msg_receive_run;
 
 struct msg_receive_form {

@@ -176,6 +176,7 @@ static int claim_start(msg_receive_table *t, msg_receive_run *r, msg_err *err) {
   msg_progress_set_waiting(o->renewal, wait_ms > 0 && o->schema &&
                                            sqlite3_txn_state(db, o->schema) == SQLITE_TXN_NONE);
   r->is_local = msg_session_is_local(o->session);
+  r->node_serial = o->serial;
   rc = msg_node_claim(o->node, &call, pattern, missing, lease_ms, wait_ms, &options, &r->rows, err);
   msg_progress_set_waiting(o->renewal, false);
   if (rc != MSG_OK)

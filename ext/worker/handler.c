@@ -6,6 +6,7 @@
 #include "base/mem.h"
 #include "base/str.h"
 #include "ext/connection/nested.h"
+#include "ext/host/sql_text.h"
 #include "ext/host/values.h"
 #include "model/message_field.h"
 
@@ -36,23 +37,6 @@ struct msg_handler_statement {
 };
 
 /* --- compiling ----------------------------------------------------------------------------- */
-
-/* Skips white space, comments, byte order marks and empty statements. */
-static const char *next_statement(const char *sql) {
-  for (;;) {
-    sql += strspn(sql, " \t\n\f\r;");
-    if (strncmp(sql, "\xEF\xBB\xBF", 3) == 0) {
-      sql += 3;
-    } else if (strncmp(sql, "--", 2) == 0) {
-      sql += strcspn(sql, "\n");
-    } else if (strncmp(sql, "/*", 2) == 0) {
-      const char *end = strstr(sql + 2, "*/");
-      sql = end ? end + 2 : sql + strlen(sql);
-    } else {
-      return sql;
-    }
-  }
-}
 
 /* Other statements could end the transaction, and a PRAGMA acts as soon as it is compiled. */
 static bool is_allowed(const char *sql) {
@@ -112,7 +96,7 @@ static int compile_next(msg_connection *c, const char *subject, const char **sql
                        subject);
   if (!compiled)
     return msg_err_nomem(err);
-  *sql = next_statement(*sql + strlen(compiled));
+  *sql = msg_sql_skip_space(*sql + strlen(compiled));
   handler->writes = handler->writes || !sqlite3_stmt_readonly(s->stmt);
   handler->reads_map = handler->reads_map || s->index[MAP];
   if (sqlite3_column_count(s->stmt) > 0)
@@ -126,7 +110,7 @@ static int compile_option(msg_connection *c, const char *function, const char *s
   char subject[SUBJECT_MAX];
   (void)snprintf(subject, sizeof subject, "%s: the option %s", function,
                  handler->is_on_error ? "on_error" : "run");
-  const char *rest = next_statement(select);
+  const char *rest = msg_sql_skip_space(select);
   int rc = is_allowed(rest) ? compile_next(c, subject, &rest, handler, err) : MSG_OK;
   if (rc != MSG_OK)
     return rc;
@@ -145,7 +129,7 @@ int msg_handler_compile_on_error(msg_connection *c, const char *function, const 
 
 static int compile_sql(msg_connection *c, const char *function, const char *sql,
                        msg_handler *handler, msg_err *err) {
-  sql = next_statement(sql);
+  sql = msg_sql_skip_space(sql);
   if (!*sql)
     return msg_err_set(err, MSG_INVALID, "%s: the handler is empty: give it a SQL statement%s",
                        function, handler->has_run ? ", or NULL" : "");

@@ -1,0 +1,154 @@
+#include "ext/functions/call_check.h"
+
+#include <string.h>
+
+#include "base/mem.h"
+#include "ext/connection/state.h"
+#include "ext/functions/functions.h"
+#include "ext/host/program.h"
+#include "ext/host/sql_text.h"
+
+/* Older versions merge even a MATERIALIZED expression into the query, unless it has an OFFSET. */
+#define MATERIALIZED_SINCE 3039000
+
+struct sorter {
+  int cursor;
+  size_t calls_before; /* The program had this many calls when it opened the sorter. */
+  bool has_limit;
+};
+
+struct tally {
+  const char *function;
+  int written, compiled;
+};
+
+typedef struct check {
+  const char *sql;
+  char claims[32]; /* EXPLAIN shows the table of claims like this. */
+  int programs;    /* This is 1 within the main program, and higher in those of triggers. */
+  size_t calls;
+  const char *last_function; /* This is NULL if the last call was a claim. */
+  bool follows_limit;        /* The previous instruction has counted a limit down. */
+  struct sorter *sorters;
+  size_t sorter_count, sorter_cap;
+  struct tally *tallies;
+  size_t tally_count, tally_cap;
+  msg_err refusal;
+} check;
+
+static bool is(const msg_instruction *in, const char *opcode) {
+  return strcmp(in->opcode, opcode) == 0;
+}
+
+/* --- calls under a sort with a limit ------------------------------------------------------- */
+
+static int refuse_sort(check *k) {
+  if (k->last_function)
+    msg_err_set(&k->refusal, MSG_MISUSE,
+                "%s: SQLite would call it for more rows than ORDER BY with LIMIT shows: choose the "
+                "rows first, as in SELECT %s(...) FROM (SELECT ... ORDER BY ... LIMIT ...)",
+                k->last_function, k->last_function);
+  else
+    msg_err_set(
+        &k->refusal, MSG_MISUSE,
+        "msg_claim: it would lease more jobs than ORDER BY with LIMIT shows: give the number "
+        "as the claim's count and drop LIMIT, or choose the jobs first, as in WHERE id IN "
+        "(SELECT id FROM msg_jobs WHERE topic = ... AND state = 'ready' ORDER BY ... LIMIT "
+        "...)");
+  return SQLITE_ABORT;
+}
+
+/* A sorter with a limit is an ephemeral index. Before each insert, IfNotZero counts the limit down,
+ * and Last finds the row to drop. Sort then begins the output. */
+static int check_sorters(check *k, const msg_instruction *in) {
+  const bool sets_limit = k->follows_limit && is(in, "Last");
+  k->follows_limit = is(in, "IfNotZero");
+  if (is(in, "OpenEphemeral")) {
+    if (msg_grow(&k->sorters, &k->sorter_cap, k->sorter_count + 1, sizeof *k->sorters) != MSG_OK)
+      return SQLITE_NOMEM;
+    k->sorters[k->sorter_count++] = (struct sorter){in->p1, k->calls, false};
+  }
+  if (!sets_limit && !is(in, "Sort"))
+    return SQLITE_OK;
+  for (size_t i = k->sorter_count; i-- > 0;) {
+    struct sorter *s = &k->sorters[i];
+    if (s->cursor != in->p1)
+      continue;
+    s->has_limit |= sets_limit;
+    return !sets_limit && s->has_limit && k->calls > s->calls_before ? refuse_sort(k) : SQLITE_OK;
+  }
+  return SQLITE_OK;
+}
+
+/* --- copied calls -------------------------------------------------------------------------- */
+
+/* Each branch of UNION ALL, of an upsert's RETURNING and of a window rightly has its own copy of a
+ * call. These instructions end such a branch. */
+static bool ends_branch(const msg_instruction *in) {
+  return is(in, "ResultRow") || is(in, "Yield") || is(in, "Insert") || is(in, "VUpdate") ||
+         is(in, "AggValue");
+}
+
+static int count_call(check *k, const char *function) {
+  size_t i = 0;
+  while (i < k->tally_count && k->tallies[i].function != function)
+    i++;
+  if (i == k->tally_count) {
+    if (msg_grow(&k->tallies, &k->tally_cap, i + 1, sizeof *k->tallies) != MSG_OK)
+      return SQLITE_NOMEM;
+    k->tallies[k->tally_count++] =
+        (struct tally){function, msg_sql_count_calls(k->sql, function), 0};
+  }
+  /* If the text has no call, they all come from views, whose text we do not see. */
+  if (k->tallies[i].written == 0 || ++k->tallies[i].compiled <= k->tallies[i].written)
+    return SQLITE_OK;
+  msg_err_set(&k->refusal, MSG_MISUSE,
+              "%s: SQLite would call it again wherever the statement uses its result: keep the "
+              "results first, as in WITH calls AS MATERIALIZED (SELECT %s(...) AS result FROM "
+              "...%s) SELECT ... FROM calls",
+              function, function,
+              sqlite3_libversion_number() < MATERIALIZED_SINCE ? " LIMIT -1 OFFSET 0" : "");
+  return SQLITE_ABORT;
+}
+
+/* --- statements ---------------------------------------------------------------------------- */
+
+static int check_instruction(void *arg, const msg_instruction *in) {
+  check *k = arg;
+  k->programs += in->address == 0;
+  const char *function = is(in, "Function") ? msg_function_with_side_effect(in->p4) : NULL;
+  if (function || (is(in, "VOpen") && strcmp(in->p4, k->claims) == 0)) {
+    k->calls++;
+    k->last_function = function;
+    return function && k->programs == 1 ? count_call(k, function) : SQLITE_OK;
+  }
+  for (size_t i = 0; i < k->tally_count && ends_branch(in); i++)
+    k->tallies[i].compiled = 0;
+  return check_sorters(k, in);
+}
+
+static int check_statement(msg_connection *c, sqlite3_stmt *running, const sqlite3_vtab *claims,
+                           msg_err *err) {
+  check k = {.sql = sqlite3_sql(running), .refusal = MSG_ERR_INIT};
+  msg_program program = {0};
+  sqlite3_snprintf(sizeof k.claims, k.claims, "vtab:%p", (const void *)claims);
+  const int code = msg_program_visit(c->db, running, &program, check_instruction, &k);
+  msg_free(k.sorters);
+  msg_free(k.tallies);
+  if (k.refusal.rc != MSG_OK)
+    return msg_err_set(err, k.refusal.rc, "%s", k.refusal.text);
+  if (code == SQLITE_NOMEM)
+    return msg_err_nomem(err);
+  if (code == SQLITE_INTERRUPT)
+    return msg_sqlite_fail(c->db, code, "nested statement", err);
+  return msg_checked_add(c, running, claims, program.schemas & 1, err);
+}
+
+int msg_call_check(msg_connection *c, const sqlite3_vtab *claims, msg_err *err) {
+  int rc = MSG_OK;
+  for (sqlite3_stmt *s = sqlite3_next_stmt(c->db, NULL); s && rc == MSG_OK;
+       s = sqlite3_next_stmt(c->db, s))
+    if (sqlite3_stmt_busy(s) && sqlite3_sql(s) && !msg_checked_has(c, s, claims))
+      rc = check_statement(c, s, claims, err);
+  return rc;
+}

@@ -1,0 +1,16 @@
+/* call_check.h - refuses a statement that would act on other rows than it shows.
+ *
+ * SQLite calls a function before a sort applies its LIMIT, and it copies a call to each place that
+ * names its result. Only the compiled program shows either. SQLite does not say which statement
+ * has made a call, so we check all that are running. */
+#ifndef MSG_EXT_CALL_CHECK_H
+#define MSG_EXT_CALL_CHECK_H
+
+#include "ext/connection/connection.h"
+
+/** Call this before a function with a side effect runs, and before the table `claims` leases jobs.
+ *  For a function, `claims` is NULL. A statement whose program cannot be read passes.
+ *  Errors: MSG_MISUSE, which shows the right spelling; MSG_NOMEM; MSG_INTERRUPTED. */
+int msg_call_check(msg_connection *c, const sqlite3_vtab *claims, msg_err *err);
+
+#endif
