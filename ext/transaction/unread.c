@@ -17,6 +17,7 @@ static void release(msg_connection *c, msg_opened *o, msg_settle_item *items, si
   const msg_settle how = {.verb = MSG_SETTLE_RELEASE, .refund = true};
   msg_call call = {.session = o->session, .interrupted = msg_nested_interrupted, .arg = c};
   msg_err ignored = MSG_ERR_INIT;
+  c->changes++;
   if (!o->schema || msg_connection_call(c, o, MSG_CALL_SETTLE, &call, &ignored) == MSG_OK)
     msg_node_settle(o->node, &call, &how, items, n, &ignored);
 }

@@ -385,7 +385,7 @@ static int end_claim_scan(msg_receive_table *t) {
     return SQLITE_OK;
   msg_err err = MSG_ERR_INIT;
   msg_err_set(&err, MSG_INVALID,
-              "msg_claim: the statement has rejected all the jobs that it leased, so they were "
+              "msg_claim: the statement has read the id or token of none of its jobs, so they were "
               "given back: use a condition that is tested before leasing, such as "
               "msg_contains(value, '{\"kind\": \"bill\"}') or id IN (SELECT id FROM msg_jobs WHERE "
               "...)");

@@ -83,7 +83,7 @@ static void a_veto_stops_what_settles(void **state) {
   assert_int_equal(s.commits, 1);
   host_fails(db, SQLITE_ERROR, "commit hook refuses it",
              "SELECT msg_ack(id) FROM msg_claim('work', 2)");
-  assert_int_equal(s.commits, 2);
+  assert_int_equal(s.commits, 3); /* The release of the unread job was refused too. */
   host_fails(db, SQLITE_ERROR, "commit hook refuses it", "SELECT msg_ack(id) FROM msg_locks");
   host_fails(db, SQLITE_ERROR, "commit hook refuses it", "SELECT msg_enqueue('work', 5)");
   s.veto = 0;

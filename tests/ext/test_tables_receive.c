@@ -237,8 +237,50 @@ static void limit_bounds_a_claim(void **state) {
           "SELECT count(*) FROM (SELECT * FROM msg_claim('work', 2) WHERE priority = 5 LIMIT 1)"),
       0);
   assert_int_equal(claimed(), 4);
-  host_run(db, "SELECT * FROM msg_claim('work', 2) WHERE abs(priority) = 5 LIMIT 1");
+  host_run(db, "SELECT value FROM msg_claim('work', 2) WHERE abs(priority) = 5 LIMIT 1");
   assert_int_equal(claimed(), 6);
+}
+
+static void a_claim_keeps_the_jobs_that_are_read(void **state) {
+  (void)state;
+  enqueue(20);
+  host_run(db, "SELECT id FROM msg_claim('work', 10) WHERE renew = 1 LIMIT 2 OFFSET 3");
+  assert_int_equal(claimed(), 2);
+  host_run(db, "BEGIN IMMEDIATE");
+  host_fails(db, SQLITE_ERROR, "INVALID: msg_claim",
+             "SELECT id FROM msg_claim('work', 10) WHERE abs(priority) = 5");
+  host_run(db, "SELECT id FROM msg_claim('work', 10) LIMIT 1 OFFSET 1");
+  assert_int_equal(claimed(), 3);
+  host_run(db, "ROLLBACK");
+  assert_int_equal(host_int(db, "SELECT sum(attempts) FROM msg_claim('work', 10)"), 11);
+}
+
+static void a_statement_that_acts_on_unshown_rows_is_refused(void **state) {
+  (void)state;
+  enqueue(3);
+  host_fails(db, SQLITE_ERROR, "MISUSE: msg_claim",
+             "SELECT id FROM msg_claim('work', 3) ORDER BY value LIMIT 1");
+  host_fails(db, SQLITE_ERROR, "MISUSE: msg_cancel",
+             "SELECT msg_cancel(id) FROM msg_jobs ORDER BY value LIMIT 1");
+  host_fails(db, SQLITE_ERROR, "MISUSE: msg_cancel",
+             "SELECT \"msg_cancel\"(id) AS n FROM msg_jobs WHERE n /* msg_cancel(");
+  assert_int_equal(host_int(db, "SELECT count(*) FROM msg_jobs WHERE state = 'ready'"), 3);
+}
+
+/* The release cannot run any more, so the leases end by themselves. */
+static void a_claim_may_end_after_its_connection_has_closed(void **state) {
+  (void)state;
+  enqueue(3);
+  sqlite3 *closing = host_open_node(sqlite3_db_filename(db, "main"), "closing");
+  sqlite3_stmt *stmt;
+  assert_int_equal(sqlite3_prepare_v2(closing,
+                                      "SELECT id FROM msg_claim('work', 3) WHERE renew = 1", -1,
+                                      &stmt, NULL),
+                   SQLITE_OK);
+  assert_int_equal(sqlite3_step(stmt), SQLITE_ROW);
+  assert_int_equal(sqlite3_close_v2(closing), SQLITE_OK);
+  assert_int_equal(sqlite3_finalize(stmt), SQLITE_OK);
+  assert_int_equal(claimed(), 3);
 }
 
 static void a_lease_and_a_wait_are_arguments(void **state) {
@@ -420,6 +462,9 @@ int main(void) {
       TEST(a_statement_run_again_claims_again),
       TEST(claim_leases),
       TEST(limit_bounds_a_claim),
+      TEST(a_claim_keeps_the_jobs_that_are_read),
+      TEST(a_statement_that_acts_on_unshown_rows_is_refused),
+      TEST(a_claim_may_end_after_its_connection_has_closed),
       TEST(a_lease_and_a_wait_are_arguments),
       TEST(a_claim_shows_what_is_asked_for),
       TEST(a_rolled_back_claim_comes_back),

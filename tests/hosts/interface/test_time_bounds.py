@@ -60,7 +60,7 @@ class TimeBounds(support.Case):
     def test_equality_with_text_matches_no_row(self):
         for table, columns in TIMES.items():
             for column in columns:
-                self.assertEqual(self.n.rows(f"SELECT * FROM {table} WHERE {column} = '' OR {column} IN ('7d', 1)"), [])
+                self.assertEqual(self.n.rows(f"SELECT 1 FROM {table} WHERE {column} = '' OR {column} IN ('7d', 1)"), [])
                 self.assertEqual(self.n.rows(f"SELECT * FROM {table} WHERE {column} = ?", "7d"), [])
 
     def test_a_delete_changes_nothing_for_any_text(self):
