@@ -222,6 +222,7 @@ static void take_field(msg_options *to, msg_options *from, int field) {
   case MSG_COLUMN_ON_DUPLICATE:
     a->replaces = b->replaces;
     a->keeps = b->keeps;
+    to->has_on_duplicate = true;
     break;
   case MSG_FIELD_GROUP: take_text(&a->group, &b->group); break;
   case MSG_COLUMN_PART_OF: take_text(&a->part_of, &b->part_of); break;

@@ -416,6 +416,7 @@ static int apply_text(msg_options *o, enum key_id id, const char *text, msg_err 
   if (id == KEY_ON_DUPLICATE) {
     o->m.replaces = strcmp(text, "replace") == 0;
     o->m.keeps = strcmp(text, "keep") == 0;
+    o->has_on_duplicate = true;
     return MSG_OK;
   }
   if (id == KEY_ON_FAILURE) {

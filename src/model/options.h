@@ -14,7 +14,7 @@
 typedef struct msg_options {
   msg_message m; /* the fields set so far, on top of msg_message_init */
   bool has_exclusive, has_priority, has_ttl, has_timing_out, has_delay, has_deliver_at,
-      has_on_failure, has_delete_after;
+      has_on_failure, has_on_duplicate, has_delete_after;
   int64_t delay_ms;
   int64_t call_timeout_ms; /* Unless this is 0, the message is a call (rpc.h). */
   int32_t answers;         /* msg_request: answers wanted; 0 unset */
