@@ -29,14 +29,3 @@ void msg_statement_leave(msg_connection *c) {
   if (--c->statement.cursors == 0)
     begin_next(&c->statement);
 }
-
-int msg_statement_write(msg_connection *c, msg_err *err) {
-  c->statement.has_written = true;
-  if (!c->statement.seconds_bound)
-    return MSG_OK;
-  return msg_err_set(
-      err, MSG_INVALID,
-      "a time column is compared with %lld, which looks like seconds, but times are "
-      "milliseconds since 1970: multiply it, as in 1000 * unixepoch('now', '-1 day')",
-      (long long)c->statement.seconds_bound);
-}

@@ -1,4 +1,4 @@
-/* statement.h - what the scans of the host's writing statement have found out for its writes.
+/* statement.h - tells one writing statement of the host from the next.
  *
  * SQLite does not tell a table where a statement begins or ends. But it scans before it writes, and
  * it keeps the statement's cursors open until the last row is written. */
@@ -10,8 +10,7 @@
 typedef struct msg_statement {
   int64_t serial; /* This differs for each statement. */
   unsigned cursors;
-  bool has_written;
-  int64_t seconds_bound; /* Unless this is 0, it is a bound on a time that looks like seconds. */
+  bool has_written; /* xUpdate sets this when it changes or deletes a row. */
 } msg_statement;
 
 /** Tells whether a writing statement of the host is running, of which our writes are a part. */
@@ -21,8 +20,5 @@ bool msg_statement_writes(const msg_connection *c);
  *  xClose must call msg_statement_leave. */
 bool msg_statement_join(msg_connection *c);
 void msg_statement_leave(msg_connection *c);
-/** xUpdate calls this before it changes or deletes a row.
- *  Errors: MSG_INVALID if the statement has compared a time with seconds. */
-int msg_statement_write(msg_connection *c, msg_err *err);
 
 #endif

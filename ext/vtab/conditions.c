@@ -144,7 +144,7 @@ int msg_conditions_compile(msg_connection *c, const char *plan, sqlite3_value **
       return msg_err_nomem(err);
     bool bounds_time =
         t.field < MSG_FIELD_COUNT && (MSG_TERM_TIMES >> t.field & 1) && msg_is_bound(t.op);
-    if (bounds_time && msg_time_bounds_check(c, argv, 1, err) != MSG_OK)
+    if (bounds_time && msg_time_bounds_check(argv, 1, err) != MSG_OK)
       return err->rc;
     const char *search = t.field == MSG_FIELD_VALUE ? msg_search_word(c, t.op, &kinds) : NULL;
     if (search && msg_search_add(c, &out->search, search, *argv, err) != MSG_OK)

@@ -15,8 +15,9 @@ typedef struct msg_or_replace {
   bool runs_trigger, is_inherited;
 } msg_or_replace;
 
-/** xUpdate calls this for an INSERT into a table of `schema`. If one statement runs both an INSERT into the table that says
- *  OR REPLACE and one that inherits it, the answer is false for both.
+/** xUpdate calls this for an INSERT into a table of `schema`. If one statement runs both an
+ *  INSERT into the table that says OR REPLACE and one that inherits it, the answer is false for
+ *  both.
  *  Errors: those of a nested statement. */
 int msg_or_replace_is_said(msg_or_replace *last, msg_table *table, const char *schema, bool *out,
                            msg_err *err);

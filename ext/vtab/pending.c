@@ -11,6 +11,11 @@
 
 enum column { ENTRY, ID, TOPIC, AGE_MS, ATTEMPTS, LAST_ERROR, STATE, OPERATION, VALUE, COLUMNS };
 
+static const char *state_word(int i) {
+  static const char *const STATES[] = {"waiting", "refused", NULL};
+  return STATES[i];
+}
+
 static const char *operation_of(const msg_record *record) {
   static const char *const VERBS[] = {[MSG_SETTLE_ACK] = "ack",
                                       [MSG_SETTLE_RELEASE] = "release",
@@ -37,7 +42,7 @@ static int add_row(void *arg, const msg_pending *entry) {
   row[AGE_MS] = msg_value_int(age_ms > 0 ? age_ms : 0); /* The clock may have gone back. */
   row[ATTEMPTS] = msg_value_int(entry->attempts);
   msg_rows_text(rows, &row[LAST_ERROR], entry->error);
-  msg_rows_text(rows, &row[STATE], entry->refused ? "refused" : "waiting");
+  msg_rows_text(rows, &row[STATE], state_word(entry->refused));
   if (entry->record && entry->record->change.kind) {
     const msg_change *change = &entry->record->change;
     snprintf(text, sizeof text, "%s %s", change->body ? "set" : "delete", change->kind);
@@ -79,6 +84,7 @@ static int discard(msg_table *t, const msg_value *row, msg_err *err) {
 }
 
 int msg_table_pending_register(msg_connection *c) {
+  static const msg_words STATES = {"state", state_word};
   static const msg_snapshot_def DEFINITION = {
       .name = "msg_pending",
       .summary = "Lists the writes that wait in the outbox for MongoDB. DELETE discards one.",
@@ -86,6 +92,8 @@ int msg_table_pending_register(msg_connection *c) {
              " age_ms INTEGER, attempts INTEGER, last_error TEXT, state TEXT, operation TEXT,"
              " value) WITHOUT ROWID",
       .columns = COLUMNS,
+      .words = &STATES,
+      .words_column = STATE,
       .load = load,
       .remove = discard};
   return msg_snapshot_register(c, &DEFINITION);

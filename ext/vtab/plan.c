@@ -1,6 +1,7 @@
 #include "ext/vtab/plan.h"
 
 #include "ext/vtab/search.h"
+#include "ext/vtab/words.h"
 
 const char *const msg_plan_operators[] = {"=", "<>", "<", "<=", ">", ">=", "=null", "<>null"};
 const char *const msg_plan_orders[][2] = {
@@ -263,5 +264,8 @@ int msg_plan_best(sqlite3_vtab *table, sqlite3_index_info *info, const unsigned 
   msg_table_estimate(info, b.examined, b.rows);
   if (!b.finds_one && info->estimatedRows < 10) /* A join with msg_claim must claim first. */
     info->estimatedRows = 10;
-  return msg_table_set_plan(info, b.plan);
+  int state = 0;
+  while (columns[state] != MSG_FIELD_STATE)
+    state++;
+  return msg_words_end_plan(&msg_state_words, table, info, state, b.plan);
 }

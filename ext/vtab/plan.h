@@ -39,7 +39,8 @@ typedef struct msg_plan_facts {
 } msg_plan_facts;
 
 /** xFilter: narrow *f, which is initialised, by the plan's values.
- *  Errors: MSG_NOMEM, MSG_INVALID a node that is not text, MSG_BACKEND. */
+ *  Errors: MSG_NOMEM, MSG_BACKEND, and MSG_INVALID for a node that is not text or a comparison
+ *  that time_bounds.h or words.h refuses. */
 int msg_plan_filter(msg_connection *c, int number, const char *plan, sqlite3_value **argv,
                     msg_filter *f, msg_plan_facts *facts, msg_err *err);
 

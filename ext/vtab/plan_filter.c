@@ -8,6 +8,7 @@
 #include "ext/vtab/plan.h"
 #include "ext/vtab/search.h"
 #include "ext/vtab/time_bounds.h"
+#include "ext/vtab/words.h"
 
 struct scan {
   msg_connection *c;
@@ -60,12 +61,7 @@ static int add_list(msg_term *t, sqlite3_value *list, msg_err *err) {
     if (added != MSG_OK)
       return added;
   }
-  if (rc == SQLITE_NOMEM)
-    return MSG_NOMEM;
-  if (rc == SQLITE_OK || rc == SQLITE_DONE)
-    return MSG_OK;
-  return msg_err_native(err, MSG_BACKEND, MSG_DOMAIN_SQLITE, rc, "cannot read an IN list: %s",
-                        sqlite3_errstr(rc));
+  return msg_table_list_end(rc, err);
 }
 
 /* --- xFilter: narrowing the filter --------------------------------------------------------- */
@@ -235,7 +231,9 @@ static int term(struct scan *s, const char *word, size_t n, sqlite3_value *v, ms
   note_term(s->facts, &t, word[length] == '[');
   bool is_time = t.field < MSG_FIELD_COUNT && (MSG_TERM_TIMES >> t.field & 1);
   bool is_bound = t.op >= MSG_TERM_LT && t.op <= MSG_TERM_GE;
-  int rc = is_time && is_bound ? msg_time_bounds_check(s->c, &v, 1, err) : MSG_OK;
+  int rc = is_time && is_bound ? msg_time_bounds_check(&v, 1, err) : MSG_OK;
+  if (t.field == MSG_FIELD_STATE && (t.op == MSG_TERM_IN || t.op == MSG_TERM_NE))
+    rc = msg_words_check(&msg_state_words, v, word[length] == '[', err);
   if (rc == MSG_OK && t.op < MSG_TERM_IS_NULL)
     rc = word[length] == '[' ? add_list(&t, v, err) : add_value(&t, v);
   if (rc == MSG_OK)
@@ -279,6 +277,9 @@ int msg_plan_filter(msg_connection *c, int number, const char *plan, sqlite3_val
   int rc = MSG_OK;
   for (const char *word = plan ? plan : ""; *word && rc == MSG_OK;) {
     size_t n = strcspn(word, " ");
+    /* These words come last, and a plan that has them has no limit. */
+    if (strncmp(word, MSG_WORDS_CHECK, strlen(MSG_WORDS_CHECK)) == 0)
+      return msg_words_check_plan(&msg_state_words, word, &argv, err);
     if (is_word(word, n, "limit"))
       s.limit = sqlite3_value_int64(*argv++);
     else if (is_word(word, n, "offset"))

@@ -446,8 +446,7 @@ static int receive_filter(sqlite3_vtab_cursor *cursor, int bits, const char *pla
   c->at = 0;
   int bounds = bits / BOUNDS_UNIT;
   argc -= bounds;
-  int rc = bits & LATE_BIT ? too_late(t, &err)
-                           : msg_time_bounds_check(t->table.c, argv + argc, bounds, &err);
+  int rc = bits & LATE_BIT ? too_late(t, &err) : msg_time_bounds_check(argv + argc, bounds, &err);
   if (rc == MSG_OK)
     rc = msg_temp_tables_make(t->table.c, &created, &err);
   if (rc == MSG_OK && !created && t->form->claims && !c->runs)

@@ -6,6 +6,7 @@
 #include "ext/host/values.h"
 #include "ext/vtab/search.h"
 #include "ext/vtab/time_bounds.h"
+#include "ext/vtab/words.h"
 
 enum column {
   ID,
@@ -33,7 +34,12 @@ typedef struct cursor {
   msg_opened *opened; /* Its `readers` keep it open while there is a listing. */
   msg_runs *runs;     /* NULL at the end. */
   msg_run run;
-  bool is_writer; /* It has joined a writing statement. */
+  bool is_writer;        /* It has joined a writing statement. */
+  msg_run_filter filter; /* This borrows from `id` and `arguments`. */
+  msg_oid id;
+  sqlite3_value **arguments; /* These are owned copies of the arguments of xFilter. */
+  int argument_count;
+  unsigned outcomes; /* These bits are still to be listed. MSG_OUTCOME_NONE means all. */
 } cursor;
 
 static int runs_connect(sqlite3 *db, void *aux, int argc, const char *const *argv,
@@ -50,7 +56,11 @@ static int runs_connect(sqlite3 *db, void *aux, int argc, const char *const *arg
  * so the store may return more rows. A plan has one bit for each that it uses. Its highest bits
  * tell which columns the statement reads. */
 enum condition { BY_ID, BY_TOPIC, BY_OUTCOME, FROM, TO, AT, CONDITIONS };
-enum { NEWEST_FIRST = 1 << CONDITIONS, USED_SHIFT = CONDITIONS + 1 };
+enum {
+  NEWEST_FIRST = 1 << CONDITIONS,
+  OUTCOME_LIST = NEWEST_FIRST << 1,
+  USED_SHIFT = CONDITIONS + 2
+};
 
 static enum condition condition_of(sqlite3_index_info *info, int i) {
   const struct sqlite3_index_constraint *c = &info->aConstraint[i];
@@ -86,6 +96,9 @@ static int runs_best_index(sqlite3_vtab *table, sqlite3_index_info *info) {
     if (i == info->nConstraint)
       continue;
     plan |= 1U << wanted;
+    /* The whole list is needed at once, so that a wrong word fails before the first row. */
+    if (wanted == BY_OUTCOME && sqlite3_vtab_in(info, i, 1))
+      plan |= OUTCOME_LIST;
     info->aConstraintUsage[i].argvIndex = ++arguments;
     sqlite3_str_appendf(words, "%s%s", arguments > 1 ? " " : "", TERMS[wanted].word);
     bool admits_most = wanted == BY_OUTCOME && msg_table_compares_with(info, i, "done");
@@ -100,21 +113,38 @@ static int runs_best_index(sqlite3_vtab *table, sqlite3_index_info *info) {
     info->aConstraintUsage[i].argvIndex = ++arguments;
     sqlite3_str_appendf(words, "%s%s", arguments > 1 ? " " : "", search);
   }
-  info->orderByConsumed =
-      info->nOrderBy == 1 && info->aOrderBy[0].iColumn == FINISHED_AT && info->aOrderBy[0].desc;
+  info->orderByConsumed = !(plan & OUTCOME_LIST) && info->nOrderBy == 1 &&
+                          info->aOrderBy[0].iColumn == FINISHED_AT && info->aOrderBy[0].desc;
   if (info->orderByConsumed) {
     plan |= NEWEST_FIRST;
     sqlite3_str_appendall(words, arguments ? " newest" : "newest");
   }
   info->idxNum = (int)(plan | (info->colUsed & ((1U << RUN_KEY) - 1)) << USED_SHIFT);
   msg_table_estimate(info, rows, rows);
+  const int rc = msg_words_end_plan(&msg_outcome_words, table, info, OUTCOME, words);
   msg_time_bounds_plan(info, 1U << SENT_AT | 1U << STARTED_AT | 1U << FINISHED_AT);
-  return msg_table_set_plan(info, words);
+  return rc;
+}
+
+static int read_outcomes(sqlite3_value *arg, bool is_list, unsigned *out, msg_err *err) {
+  *out = 0;
+  if (msg_words_check(&msg_outcome_words, arg, is_list, err) != MSG_OK)
+    return err->rc;
+  sqlite3_value *v = arg;
+  int step = is_list ? sqlite3_vtab_in_first(arg, &v) : SQLITE_OK;
+  for (; step == SQLITE_OK; step = is_list ? sqlite3_vtab_in_next(arg, &v) : SQLITE_DONE) {
+    msg_value word;
+    if (msg_value_read(v, &word, err) != MSG_OK)
+      return err->rc;
+    const enum msg_outcome outcome = msg_outcome_parse(word.type == MSG_TEXT ? word.p : NULL);
+    *out |= outcome == MSG_OUTCOME_NONE ? 0 : 1U << outcome;
+  }
+  return msg_table_list_end(step, err);
 }
 
 /* Errors: MSG_NOTFOUND if no row can meet the condition. */
-static int narrow(msg_connection *c, msg_run_filter *filter, msg_oid *id, enum condition condition,
-                  sqlite3_value *arg, msg_err *err) {
+static int narrow(msg_run_filter *filter, msg_oid *id, enum condition condition, sqlite3_value *arg,
+                  msg_err *err) {
   msg_value v;
   int rc = msg_value_read(arg, &v, err);
   if (rc != MSG_OK)
@@ -129,11 +159,7 @@ static int narrow(msg_connection *c, msg_run_filter *filter, msg_oid *id, enum c
     filter->topic = v.type == MSG_TEXT ? v.p : NULL;
     return filter->topic && msg_topic_check(v.p, NULL) != MSG_OK ? MSG_NOTFOUND : MSG_OK;
   }
-  if (condition == BY_OUTCOME) {
-    filter->outcome = msg_outcome_parse(v.type == MSG_TEXT ? v.p : NULL);
-    return filter->outcome == MSG_OUTCOME_NONE ? MSG_NOTFOUND : MSG_OK;
-  }
-  if (condition != AT && (rc = msg_time_bounds_check(c, &arg, 1, err)) != MSG_OK)
+  if (condition != AT && (rc = msg_time_bounds_check(&arg, 1, err)) != MSG_OK)
     return rc;
   int type = sqlite3_value_numeric_type(arg);
   if (type != SQLITE_INTEGER && type != SQLITE_FLOAT)
@@ -148,12 +174,20 @@ static int narrow(msg_connection *c, msg_run_filter *filter, msg_oid *id, enum c
 
 /* --- reading ------------------------------------------------------------------------------- */
 
-static void stop(cursor *c) {
+static void close_listing(cursor *c) {
   if (!c->runs)
     return;
   c->runs->ops->close(c->runs);
   c->runs = NULL;
   c->opened->readers--;
+}
+
+static void stop(cursor *c) {
+  close_listing(c);
+  while (c->argument_count > 0)
+    sqlite3_value_free(c->arguments[--c->argument_count]);
+  msg_free(c->arguments);
+  c->arguments = NULL;
 }
 
 static int runs_open(sqlite3_vtab *table, sqlite3_vtab_cursor **out) {
@@ -178,42 +212,76 @@ static int end_or_fail(cursor *c, msg_err *err) {
   return err->rc == MSG_NOTFOUND ? SQLITE_OK : msg_vtab_error(c->base.pVtab, err);
 }
 
+/* A store lists one outcome at a time. */
+static int open_listing(cursor *c, msg_err *err) {
+  msg_table *table = (msg_table *)c->base.pVtab;
+  msg_call call;
+  while (!(c->outcomes >> c->filter.outcome & 1))
+    c->filter.outcome++;
+  c->outcomes &= ~(1U << c->filter.outcome);
+  msg_frame frame = msg_frame_enter(table->c);
+  int rc = msg_table_call(table, NULL, MSG_CALL_READ, &c->opened, &call, err);
+  if (rc == MSG_OK &&
+      (rc = call.session->ops->history.find(call.session, &c->filter, &c->runs, err)) == MSG_OK)
+    c->opened->readers++;
+  msg_frame_leave(&frame);
+  return rc;
+}
+
+static int advance(cursor *c, msg_err *err) {
+  int rc = c->runs ? c->runs->ops->next(c->runs, &c->run, err) : MSG_NOTFOUND;
+  while (rc == MSG_NOTFOUND && c->outcomes) {
+    close_listing(c);
+    if ((rc = open_listing(c, err)) == MSG_OK)
+      rc = c->runs->ops->next(c->runs, &c->run, err);
+  }
+  return rc;
+}
+
 static int runs_next(sqlite3_vtab_cursor *base) {
   cursor *c = (cursor *)base;
   msg_err err = MSG_ERR_INIT;
   if (msg_connection_check_fork(((msg_table *)base->pVtab)->c, &err) != MSG_OK)
     return msg_vtab_error(base->pVtab, &err);
-  err.rc = c->runs->ops->next(c->runs, &c->run, &err);
+  err.rc = advance(c, &err);
   return err.rc == MSG_OK ? SQLITE_OK : end_or_fail(c, &err);
 }
 
-static int start(cursor *c, unsigned plan, const char *words, int argc, sqlite3_value **argv,
-                 msg_err *err) {
-  msg_table *table = (msg_table *)c->base.pVtab;
-  msg_run_filter filter = MSG_RUN_FILTER_INIT;
-  msg_oid id;
-  msg_call call;
-  filter.newest_first = plan & NEWEST_FIRST;
+/* The listings of later outcomes need the arguments after xFilter has returned. */
+static int copy_arguments(cursor *c, int argc, sqlite3_value **argv, msg_err *err) {
+  if (!(c->arguments = msg_zalloc(((size_t)argc + 1) * sizeof(sqlite3_value *))))
+    return msg_err_nomem(err);
+  for (; c->argument_count < argc; c->argument_count++)
+    if (!(c->arguments[c->argument_count] = sqlite3_value_dup(argv[c->argument_count])))
+      return msg_err_nomem(err);
+  return MSG_OK;
+}
+
+static int read_filter(cursor *c, unsigned plan, const char *words, int argc, sqlite3_value **argv,
+                       msg_err *err) {
+  msg_run_filter *filter = &c->filter;
+  *filter = (msg_run_filter)MSG_RUN_FILTER_INIT;
+  filter->newest_first = plan & NEWEST_FIRST;
   unsigned unused = ~plan >> USED_SHIFT;
-  filter.omits_value = unused >> VALUE & 1;
-  filter.omits_result = unused >> RESULT & 1;
-  filter.omits_error = unused >> ERROR & 1;
-  filter.omits_detail = unused >> DETAIL & 1;
-  int rc = MSG_OK, used = 0;
+  filter->omits_value = unused >> VALUE & 1;
+  filter->omits_result = unused >> RESULT & 1;
+  filter->omits_error = unused >> ERROR & 1;
+  filter->omits_detail = unused >> DETAIL & 1;
+  c->outcomes = 1U << MSG_OUTCOME_NONE;
+  int rc = copy_arguments(c, argc, argv, err), used = 0;
   for (enum condition condition = BY_ID; rc == MSG_OK && condition < CONDITIONS; condition++)
     if (plan & 1U << condition)
-      rc = narrow(table->c, &filter, &id, condition, argv[used++], err);
-  for (; rc == MSG_OK && words && (words = strstr(words, MSG_SEARCH_WORD)); words++)
-    rc = msg_search_add(table->c, &filter.search, words, argv[used++], err);
-  if (rc != MSG_OK ||
-      (rc = msg_time_bounds_check(table->c, argv + used, argc - used, err)) != MSG_OK)
-    return rc;
-  rc = msg_table_call(table, NULL, MSG_CALL_READ, &c->opened, &call, err);
-  if (rc != MSG_OK)
-    return rc;
-  rc = call.session->ops->history.find(call.session, &filter, &c->runs, err);
-  c->opened->readers += rc == MSG_OK;
-  return rc;
+      rc = condition == BY_OUTCOME
+               ? read_outcomes(argv[used++], plan & OUTCOME_LIST, &c->outcomes, err)
+               : narrow(filter, &c->id, condition, c->arguments[used++], err);
+  for (const char *word = words; rc == MSG_OK && word && (word = strstr(word, MSG_SEARCH_WORD));
+       word++)
+    rc = msg_search_add(((msg_table *)c->base.pVtab)->c, &filter->search, word,
+                        c->arguments[used++], err);
+  sqlite3_value **rest = argv + used;
+  if (rc == MSG_OK)
+    rc = msg_words_check_plan(&msg_outcome_words, words, &rest, err);
+  return rc == MSG_OK ? msg_time_bounds_check(rest, argc - (int)(rest - argv), err) : rc;
 }
 
 static int runs_filter(sqlite3_vtab_cursor *base, int plan, const char *text, int argc,
@@ -222,7 +290,7 @@ static int runs_filter(sqlite3_vtab_cursor *base, int plan, const char *text, in
   msg_err err = MSG_ERR_INIT;
   stop(c);
   msg_frame frame = msg_frame_enter(((msg_table *)base->pVtab)->c);
-  err.rc = start(c, (unsigned)plan, text, argc, argv, &err);
+  err.rc = read_filter(c, (unsigned)plan, text, argc, argv, &err);
   msg_frame_leave(&frame);
   return err.rc == MSG_OK ? runs_next(base) : end_or_fail(c, &err);
 }

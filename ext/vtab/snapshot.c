@@ -10,9 +10,9 @@
 
 typedef msg_snapshot_table snapshot_table;
 
-/* xFilter receives the keys or arguments, then a node, and then the bounds on times. The number of
- * a plan has a bit for each unused column or given argument, then NODE_BIT, and then the count of
- * those bounds. */
+/* xFilter receives the keys, arguments or words to check, then a node, and then the bounds on
+ * times. The number of a plan has a bit for each unused column or given argument, then NODE_BIT,
+ * and then the count of those bounds. */
 enum { NODE_BIT = 1 << 20, BOUNDS_UNIT = NODE_BIT << 1 };
 
 typedef struct snapshot_cursor {
@@ -178,7 +178,10 @@ static int snapshot_best_index(sqlite3_vtab *table, sqlite3_index_info *info) {
   info->idxNum = (int)(~info->colUsed & (NODE_BIT - 1));
   info->estimatedRows = 50;
   info->estimatedCost = 20; /* Running the cursor again costs less than a query of the store. */
-  int rc = def->arguments ? plan_arguments(def, info) : plan_keys(def, info);
+  int rc = def->words       ? msg_words_end_plan(def->words, table, info, def->words_column,
+                                                 sqlite3_str_new(NULL))
+           : def->arguments ? plan_arguments(def, info)
+                            : plan_keys(def, info);
   info->idxNum += BOUNDS_UNIT * msg_time_bounds_plan(info, time_columns(def));
   return rc;
 }
@@ -255,8 +258,7 @@ static int choose_node(snapshot_cursor *c, sqlite3_value *value, const char **na
 static int run(snapshot_cursor *c, int number, int argc, sqlite3_value **argv, msg_err *err) {
   const msg_snapshot_def *def = ((snapshot_table *)c->base.pVtab)->def;
   int bounds = def->can_load_from ? argc : number / BOUNDS_UNIT; /* That key is a bound too. */
-  int rc =
-      msg_time_bounds_check(((msg_table *)c->base.pVtab)->c, argv + argc - bounds, bounds, err);
+  int rc = msg_time_bounds_check(argv + argc - bounds, bounds, err);
   argc -= number / BOUNDS_UNIT;
   const char *node = NULL;
   if (rc == MSG_OK)
@@ -279,10 +281,13 @@ static int snapshot_filter(sqlite3_vtab_cursor *cursor, int number, const char *
                            sqlite3_value **argv) {
   snapshot_cursor *c = (snapshot_cursor *)cursor;
   msg_err err = MSG_ERR_INIT;
-  (void)plan;
+  const msg_words *words = ((snapshot_table *)cursor->pVtab)->def->words;
+  sqlite3_value **rest = argv;
   c->at = 0;
   msg_frame frame = msg_frame_enter(((msg_table *)cursor->pVtab)->c);
-  int rc = run(c, number, argc, argv, &err);
+  int rc = words ? msg_words_check_plan(words, plan, &rest, &err) : MSG_OK;
+  if (rc == MSG_OK)
+    rc = run(c, number, argc - (int)(rest - argv), rest, &err);
   return msg_table_leave(cursor->pVtab, &frame, rc, &err);
 }
 

@@ -7,6 +7,7 @@
 
 #include "ext/vtab/row_numbers.h"
 #include "ext/vtab/tables.h"
+#include "ext/vtab/words.h"
 
 enum { MSG_SNAPSHOT_ARGUMENTS_MAX = 2 };
 
@@ -57,6 +58,10 @@ typedef struct msg_snapshot_def {
   /* This many hidden columns follow the `columns`, and make the table a table-valued function. It
    * is loaded for each run, and `load` observes rows->arguments but not rows->unused. */
   int arguments;
+  /* Unless this is NULL, column `words_column` has only these words. Such a table has neither keys
+   * for `load`, nor a node or arguments. */
+  const msg_words *words;
+  int words_column;
 } msg_snapshot_def;
 
 /** Tells whether the column that is declared at the start of `sql` is a time, by its name. */

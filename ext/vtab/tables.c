@@ -93,6 +93,15 @@ int msg_table_set_plan(sqlite3_index_info *info, sqlite3_str *plan) {
   return info->idxStr ? rc : SQLITE_NOMEM;
 }
 
+int msg_table_list_end(int step, msg_err *err) {
+  if (step == SQLITE_OK || step == SQLITE_DONE)
+    return MSG_OK;
+  if (step == SQLITE_NOMEM)
+    return msg_err_nomem(err);
+  return msg_err_native(err, MSG_BACKEND, MSG_DOMAIN_SQLITE, step, "cannot read an IN list: %s",
+                        sqlite3_errstr(step));
+}
+
 /* --- acting -------------------------------------------------------------------------------- */
 
 int msg_table_leave(sqlite3_vtab *table, const msg_frame *frame, int rc, msg_err *err) {
@@ -149,9 +158,8 @@ int msg_table_update(sqlite3_vtab *table, int argc, sqlite3_value **argv, sqlite
   msg_frame frame = msg_frame_enter(c);
   msg_err err = MSG_ERR_INIT;
   c->table_reports_commit = table->pModule->xCommit == msg_table_commit;
-  int rc = sqlite3_value_type(argv[0]) == SQLITE_NULL ? MSG_OK : msg_statement_write(c, &err);
-  if (rc == MSG_OK)
-    rc = write(table, argc, argv, &err);
+  c->statement.has_written |= sqlite3_value_type(argv[0]) != SQLITE_NULL;
+  const int rc = write(table, argc, argv, &err);
   c->table_reports_commit = false;
   *rowid = frame.last_rowid;
   int code = msg_table_leave(table, &frame, rc == MSG_NOTFOUND ? MSG_OK : rc, &err);

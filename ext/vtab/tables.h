@@ -82,6 +82,8 @@ bool msg_table_compares_with(sqlite3_index_info *info, int i, const char *text);
 /** Ends `plan`, and makes it the text that EXPLAIN QUERY PLAN shows. Even an empty plan gets an
  *  address of its own. Returns an SQLite code. */
 int msg_table_set_plan(sqlite3_index_info *info, sqlite3_str *plan);
+/** Turns the last result of sqlite3_vtab_in_first or sqlite3_vtab_in_next into ours. */
+int msg_table_list_end(int step, msg_err *err);
 
 /** Leaves a method's frame, and returns its SQLite code. Unless rc is MSG_OK, it reports err. */
 int msg_table_leave(sqlite3_vtab *table, const msg_frame *frame, int rc, msg_err *err);

@@ -1,7 +1,6 @@
 #include "ext/vtab/time_bounds.h"
 
 #include "base/str.h"
-#include "ext/connection/state.h"
 
 enum { ADDED_MAX = 255 }; /* Their count has to fit into the number of a plan. */
 
@@ -23,7 +22,7 @@ int msg_time_bounds_plan(sqlite3_index_info *info, uint64_t times) {
   return added;
 }
 
-int msg_time_bounds_check(msg_connection *c, sqlite3_value **bounds, int count, msg_err *err) {
+int msg_time_bounds_check(sqlite3_value **bounds, int count, msg_err *err) {
   for (int i = 0; i < count; i++) {
     const int type = sqlite3_value_numeric_type(bounds[i]);
     if (type == SQLITE_BLOB)
@@ -32,8 +31,12 @@ int msg_time_bounds_check(msg_connection *c, sqlite3_value **bounds, int count, 
                          "1970: give a number");
     if (type != SQLITE_TEXT) {
       const double bound = sqlite3_value_double(bounds[i]);
-      if (c->statement.cursors > 0 && bound >= 1e9 && bound <= 1e11)
-        c->statement.seconds_bound = (int64_t)bound;
+      if (bound >= 1e9 && bound <= 1e11)
+        return msg_err_set(
+            err, MSG_INVALID,
+            "a time column is compared with %lld, which looks like seconds, but times are "
+            "milliseconds since 1970: multiply it, as in 1000 * unixepoch('now', '-1 day')",
+            (long long)bound);
       continue;
     }
     const char *text = (const char *)sqlite3_value_text(bounds[i]);

@@ -91,7 +91,10 @@ class Litestream(ToolCase):
         [claimed] = column(db, "SELECT id FROM msg_claim('ship', 1, '1h')")
         self.shell(recipe("Litestream"))
         self.assertEqual(column(db, "SELECT msg_ack(?)", claimed), [1])
-        db.executescript("INSERT INTO orders VALUES ('late'); INSERT INTO msg_jobs(topic, value) VALUES ('ship', 'late')")
+        db.executescript("""
+            INSERT INTO orders VALUES ('late');
+            INSERT INTO msg_jobs(topic, value) VALUES ('ship', 'late');
+        """)
         db.close()
         self.shell("rm shop.db*")
         self.shell(recipe("Restoring"))

@@ -258,6 +258,8 @@ static void history(void **state) {
   each_allocation(setup, "SELECT msg_retry(id, 'no', token, 7) FROM msg_claim('t')");
   each_allocation(setup, "SELECT msg_purge('*')");
   each_allocation(setup, "SELECT *, msg_status(id) FROM msg_runs WHERE topic = 't'");
+  each_allocation(setup, "SELECT * FROM msg_runs WHERE outcome IN ('dead', 'done') AND topic = 't' "
+                         "AND outcome IS NOT lower('LOST')");
   each_allocation(setup, "DELETE FROM msg_runs");
 }
 

@@ -316,6 +316,24 @@ static void insert_refuses(void **state) {
   assert_int_equal(host_int(db, "SELECT count(*) FROM msg_messages"), 0);
 }
 
+static void or_replace_replaces_unless_a_trigger_inherits_it(void **state) {
+  (void)state;
+  host_run(
+      db,
+      "CREATE TABLE app(x); CREATE TRIGGER job AFTER INSERT ON app BEGIN"
+      " INSERT INTO msg_jobs(topic, value, key) VALUES ('t', new.x, 'k'); END;"
+      "INSERT INTO app VALUES (1); REPLACE INTO msg_jobs(topic, value, key) VALUES ('t', 2, 'k');"
+      "REPLACE INTO app VALUES (3), (4)");
+  assert_string_equal(host_text(db, "SELECT group_concat(value) FROM msg_jobs"), "2");
+}
+
+static void a_word_that_is_no_state_is_refused(void **state) {
+  (void)state;
+  host_fails(db, SQLITE_ERROR, "'running'", "DELETE FROM msg_jobs WHERE state <> 'running'");
+  host_fails(db, SQLITE_ERROR, "'5'",
+             "SELECT * FROM msg_jobs WHERE state COLLATE NOCASE IN ('READY', 5)");
+}
+
 static void an_id_that_is_taken_is_a_constraint(void **state) {
   (void)state;
   host_run(db, "INSERT INTO msg_messages(id, topic) VALUES ('0000000000000000000000aa', 't')");
@@ -585,6 +603,8 @@ int main(void) {
       TEST(delete_at_ends_a_life),
       TEST(numbers_may_come_as_text),
       TEST(insert_refuses),
+      TEST(or_replace_replaces_unless_a_trigger_inherits_it),
+      TEST(a_word_that_is_no_state_is_refused),
       TEST(an_id_that_is_taken_is_a_constraint),
       TEST(insert_select_is_all_or_nothing),
       TEST(the_hosts_last_insert_rowid_stays),

@@ -95,6 +95,7 @@ struct query {
   size_t n;
   int parameters;        /* ?1.. */
   bool ordered;          /* the order of rows is part of the result */
+  bool needs_state;      /* The current term would refuse a value that is no state. */
   char bad_bounds[TEXT]; /* note_bound adds a term for each bound of a time column. */
 };
 
@@ -177,7 +178,16 @@ static const char *const INT_VALUES[] = {"0",
 static const char *const RANGE[] = {"<", "<=", ">", ">="};
 
 static void put_value(struct query *q, bool text) {
-  if (q->parameters < PARAMETERS && chance(3) == 0)
+  static const char *const STATES[] = {"'ready'",
+                                       "'dead'",
+                                       "'claimed'",
+                                       "'expired'",
+                                       "'delayed'",
+                                       "NULL",
+                                       "(SELECT max(state) FROM copy)"};
+  if (text && q->needs_state)
+    put(q, "%s", PICK(STATES));
+  else if (q->parameters < PARAMETERS && chance(3) == 0)
     put(q, "?%d", ++q->parameters);
   else
     put(q, "%s", text ? PICK(TEXT_VALUES) : PICK(INT_VALUES));
@@ -192,7 +202,7 @@ static void put_list(struct query *q, bool text) {
                                         "VALUES ('a'), (5), (NULL)"};
   put(q, " IN (");
   if (chance(4) == 0) {
-    put(q, "%s", PICK(SELECTS));
+    put(q, "%s", q->needs_state ? "SELECT state FROM copy WHERE priority = 1" : PICK(SELECTS));
   } else {
     int n = (int)chance(4);
     for (int i = 0; i <= n; i++) {
@@ -222,10 +232,12 @@ static void put_term(struct query *q, const char *alias, const char *outer) {
   const char *column = text ? PICK(TEXT_COLUMNS) : PICK(INT_COLUMNS);
   bool is_bound = false;
   size_t start;
+  q->needs_state = strcmp(column, "state") == 0;
   switch (chance(16)) {
   case 0: put(q, "%s.%s COLLATE NOCASE = ", alias, column); break;
   case 1: put(q, "%s.%s IS ", alias, column); break;
   case 2:
+    q->needs_state = false;
     put(q, "%s.%s BETWEEN ", alias, column);
     start = q->n;
     put_value(q, text);
@@ -254,6 +266,7 @@ static void put_term(struct query *q, const char *alias, const char *outer) {
   case 9:
   case 10:
   case 11:
+    q->needs_state = false;
     put(q, "%s.%s %s ", alias, column, PICK(RANGE));
     is_bound = true;
     break;

@@ -20,6 +20,7 @@ ORDERS = ["id", "seq", "timestamp, seq", "deliver_at, seq", "attempts, seq", *["
 ODD_VALUES = ["NULL", "''", "5", "'5'", "0.5", "-1", "x'61'", "'$a'", "9223372036854775807", "CAST(x'ff' AS TEXT)"]
 # Times refuse blobs, and text that is not a number.
 ODD_TIMES = ["NULL", "'-0'", "5", "'5'", "0.5", "-1", "1e999", "' 5e20 '", "9223372036854775807", "-1e999"]
+ODD_STATES = ["NULL", "'expired'", "'processed'"]  # A state refuses other words.
 NAMES = ["a", "A", "5", "05", "$a", "\u0100", "it's"]
 TOPICS = ["mail", "mail.eu", "5"]
 
@@ -112,7 +113,7 @@ class Pushdown(support.Case):
     def term(self):
         pick = self.random.choice
         column = pick([*TEXTS, *NUMBERS, "state", "state", "topic", "value"])
-        odd = ODD_TIMES if column in TIMES else ODD_VALUES
+        odd = ODD_TIMES if column in TIMES else ODD_STATES if column == "state" else ODD_VALUES
         values = [pick(self.values[column] if self.random.random() < 0.9 else odd) for _ in range(3)]
         if self.random.random() < 0.3:
             values = [f"(SELECT {value})" for value in values]  # The plan does not know such a value.

@@ -1,5 +1,4 @@
 """The tables: what they push down gives the same rows as a full scan; what they let one write."""
-import itertools
 import json
 import os
 import random
@@ -63,7 +62,9 @@ class Differential(support.Case):
         for state in ("ready", "delayed", "claimed", "blocked", "dead"):
             self.assertGreater(states.get(state, 0), 0, state)
 
-    def literals(self, column):
+    def literals(self, column, operator="="):
+        if column == "state" and operator not in ("<", "<=", ">", ">="):  # Other values are refused.
+            return ["ready", "claimed", "dead", "expired", None]
         return {
             "id": [self.ids[0], self.ids[50], self.ids[5].upper(), self.ids[7][:10], "", 5, None, b"x"],
             "topic": ["a", "A", "b.1", "10", 10, 10.0, "nothing", "", None, b"a", "b"],
@@ -79,9 +80,9 @@ class Differential(support.Case):
 
     def test_each_comparison_with_each_literal(self):
         for column in self.COLUMNS:
-            for operator, literal in itertools.product(("=", "<", "<=", ">", ">=", "<>", "IS", "IS NOT"),
-                                                       self.literals(column)):
-                self.same("SELECT * FROM {t} WHERE %s %s ?" % (column, operator), literal)
+            for operator in "=", "<", "<=", ">", ">=", "<>", "IS", "IS NOT":
+                for literal in self.literals(column, operator):
+                    self.same("SELECT * FROM {t} WHERE %s %s ?" % (column, operator), literal)
 
     def test_inlined_literals(self):
         for where in ("topic = 'a'", "topic = 10", "priority = '1000'", "priority = 1000.0", "topic IS NULL",
@@ -179,8 +180,9 @@ class Differential(support.Case):
                     terms.append("%s IN (?, ?, ?)" % column)
                     args += choice
                 else:
-                    terms.append("%s %s ?" % (column, rng.choice(["=", "<", "<=", ">", ">=", "IS"])))
-                    args.append(rng.choice(self.literals(column)))
+                    operator = rng.choice(["=", "<", "<=", ">", ">=", "IS"])
+                    terms.append("%s %s ?" % (column, operator))
+                    args.append(rng.choice(self.literals(column, operator)))
             self.same("SELECT id FROM {t} WHERE " + " AND ".join(terms), *args)
 
     def test_status_tables(self):

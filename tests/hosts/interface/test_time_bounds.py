@@ -1,4 +1,4 @@
-"""A time column that is compared with text that is not a number fails, instead of matching all rows or none."""
+"""A time column that is compared with seconds or with a date in text fails, instead of matching all rows or none."""
 
 import datetime
 
@@ -51,6 +51,23 @@ class TimeBounds(support.Case):
                     with self.subTest(table=table, column=column, term=term):
                         self.assertFails(REFUSAL, self.n.rows, f"SELECT * FROM {table} WHERE {column} {term}", text)
         self.assertEqual(len(self.n.claims("mail")), 1)
+
+    def test_every_time_column_refuses_seconds(self):
+        for table, columns in TIMES.items():
+            for column in columns:
+                for term in "< unixepoch()", "> 0 AND 1.8e9 <= @", "BETWEEN 0 AND '1800000000'":
+                    with self.subTest(table=table, column=column, term=term):
+                        sql = f"SELECT * FROM {table} WHERE {column} {term.replace('@', column)}"
+                        self.assertFails("looks like seconds", self.n.rows, sql)
+        self.assertEqual(len(self.n.claims("mail")), 1)
+
+    def test_a_function_acts_on_no_job_that_seconds_select(self):
+        self.n.rows("CREATE TABLE orders AS SELECT unixepoch('now', '+1 day') AS due")
+        cancel = "SELECT msg_cancel(id) FROM orders, msg_jobs WHERE deliver_at > "
+        for bound in "due", "unixepoch('now', '+1 day')":
+            self.assertFails("looks like seconds", self.n.rows, cancel + bound)
+            self.assertEqual(self.n.rows(f"{cancel} 1000 * {bound}"), [])
+        self.assertEqual(self.n.one("SELECT count(*) FROM msg_jobs"), 2)
 
     def test_a_blob_is_refused_too(self):
         for table, columns in TIMES.items():

@@ -293,7 +293,7 @@ class Races(EndingsCase):
     def after_the_scan(self, statement, job, action):
         db = self.db()
         db.con.create_function("meanwhile", 0, lambda: bool(action()))
-        db.rows(f"{statement} WHERE id = ? AND state <> '' AND meanwhile()", job)
+        db.rows(f"{statement} WHERE id = ? AND state <> 'expired' AND meanwhile()", job)
 
     def test_a_statement_skips_a_job_that_has_ended_since_its_scan(self):
         for statement in self.STATEMENTS:
