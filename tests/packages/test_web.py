@@ -345,6 +345,8 @@ class Guards(Dashboard):
     def test_bad_addresses_are_explained(self):
         for address in ("jobs?state=x", "jobs?after=x", "runs?since=x", "?span=x", "topic", f"jobs/{'x' * 24}"):
             self.assertIn('id="error"', self.get(f"/{address}", 400))
+        for address in ("jobs?until=1800000000", "runs?until=1800000000"):
+            self.assertIn("looks like seconds", self.get(f"/{address}", 400))
         for address in (
             f"workers?page={10**30}",
             "?page=-1",
