@@ -93,9 +93,13 @@ int msg_run_open(msg_invocation *in, msg_err *err) {
   const char *target = "";
   int rc = msg_in_has(in, 0) ? msg_in_text(in, 0, "target", &target, err) : MSG_OK;
   sqlite3_value *options = in->argc > 1 ? in->argv[1] : NULL;
-  if (rc != MSG_OK ||
-      (rc = msg_settings_read_with_environment(in->c, options, &settings, err)) != MSG_OK ||
-      (rc = open_node(in, target, &settings, err)) != MSG_OK)
+  if (rc == MSG_OK)
+    rc = msg_settings_read_with_environment(in->c, options, &settings, err);
+  /* The process may have remembered an outdated layout, which the refusal has corrected. */
+  if (rc == MSG_OK && (rc = open_node(in, target, &settings, err)) == MSG_MISUSE &&
+      msg_settings_detects_layout(&settings))
+    rc = open_node(in, target, &settings, err);
+  if (rc != MSG_OK)
     msg_connection_open_failed(in->c,
                                in->argc ? (const char *)sqlite3_value_text(in->argv[0]) : NULL);
   msg_settings_clear(&settings);

@@ -184,10 +184,9 @@ class Layouts(Case):
         recorded = self.plain().execute("SELECT queue_id FROM msg_store_destination").fetchall()
         self.assertEqual(recorded, [(document["id"],)])
 
-    def test_a_process_notices_that_the_layout_has_changed_between_its_connections(self):
+    def test_a_process_follows_a_change_of_layout_between_its_connections(self):
         self.node().close()
         self.worker(None, {"layout": "multi"}).kill()
-        self.assertFails("has the layout 'multi', but this node has started with 'standard'", self.node)
         self.assertEqual(self.node().one("SELECT msg_config('layout')"), "multi")
 
     def test_an_offline_node_notices_it_before_a_delivery(self):
