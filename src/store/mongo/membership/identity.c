@@ -137,12 +137,10 @@ static int propose_layout(msg_mongo_session *s, msg_mongo_use *u, msg_mongo_iden
   const msg_mongo_layout *own = s->queue->layout;
   int rc = msg_mongo_check_other_layouts(s, u, &own, NULL, err);
   const bool mixes = rc == MSG_MISUSE && !is_strict(s);
-  if (!s->read_only && rc == MSG_OK) {
+  if (!s->read_only && rc == MSG_OK)
     identity->layout = own;
-    identity->next = NULL;
-  } else if (!s->read_only && mixes) {
+  else if (!s->read_only && mixes)
     identity->next = own;
-  }
   return mixes ? MSG_OK : rc;
 }
 
