@@ -21,13 +21,12 @@ function claimsOf(attempts) {
 }
 
 /**
- * Returns the statements that answer and acknowledge these jobs, each with the count that it must give.
+ * Returns the statements that answer and acknowledge these jobs. They fail if a claim is lost.
  * @param {Finished[]} group
  */
 function acknowledgements(group) {
   const replies = group.filter(({ attempt }) => attempt.answers).map(({ attempt, placeholder, result }) => {
-    const sql = `SELECT count(msg_reply(?, ${placeholder})) AS count`;
-    return { sql, parameters: [attempt.job.id, result], count: 1 };
+    return { sql: `SELECT msg_reply(?, ${placeholder})`, parameters: [attempt.job.id, result] };
   });
   // With one kind of placeholder in each statement, only few statements have to be compiled.
   const acks = ["?", "json(?)"].flatMap((kind) => {
@@ -35,8 +34,8 @@ function acknowledgements(group) {
     for (const rest = group.filter(({ placeholder }) => placeholder === kind); rest.length > 0; ) {
       const part = rest.splice(0, MAX_RESULTS);
       const claims = claimsOf(part.map(({ attempt }) => attempt));
-      const sql = `SELECT msg_ack_results(?, NULL, ${part.map(() => kind)}) AS count`;
-      statements.push({ sql, parameters: [claims, ...part.map(({ result }) => result)], count: part.length });
+      const sql = `SELECT msg_ack_results(?, NULL, ${part.map(() => kind)})`;
+      statements.push({ sql, parameters: [claims, ...part.map(({ result }) => result)] });
     }
     return statements;
   });

@@ -59,9 +59,7 @@ function acknowledge(db, { acks, isLocal, claim, busyMs }) {
   // Without the write lock, a commit goes straight to MongoDB.
   query(db, isLocal ? "BEGIN IMMEDIATE" : "BEGIN");
   try {
-    for (const { sql, parameters, count } of acks) {
-      if (query(db, sql, ...parameters)[0].count !== count) throw new Error("One of the claims has ended.");
-    }
+    for (const { sql, parameters } of acks) query(db, sql, ...parameters);
     const rows = claim ? query(db, claim.sql, ...claim.parameters) : [];
     query(db, "COMMIT");
     return rows;

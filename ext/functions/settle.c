@@ -202,6 +202,7 @@ static int settle(msg_invocation *in, const msg_settle *how, struct batch *b, ms
   msg_call call;
   int done = 0, rc = msg_in_call(in, NULL, MSG_CALL_SETTLE, &o, &call, err);
   link_tokens(b);
+  call.in_statement = how->is_all_or_none && b->n > 1 && msg_statement_writes(in->c);
   /* A lock can already fail the lookup of the node, so that the engine never sees this settlement.
    * A worker must still learn that its handler has tried it. */
   for (msg_opened *any = in->c->nodes; rc != MSG_OK && b->n == 1 && any; any = any->next)
@@ -214,6 +215,8 @@ static int settle(msg_invocation *in, const msg_settle *how, struct batch *b, ms
     rc = msg_renewing_extended(in->c, o, b->items, b->n, how->lease_ms, err);
   if (rc == MSG_OK)
     rc = msg_worker_note_settled(in->c, o, err);
+  if (rc == MSG_OK && how->is_all_or_none)
+    rc = msg_settle_require_done(b->items, b->n, err);
   if (rc != MSG_OK)
     return rc;
   for (size_t i = 0; i < b->n; i++)
@@ -253,8 +256,14 @@ static int run(msg_invocation *in, int rc, int token_at, const msg_settle *how, 
   return rc;
 }
 
+/* If a transaction could commit with a lost claim, two workers would write the job's rows. */
+static msg_settle acknowledgement(const msg_connection *c) {
+  return (msg_settle){.verb = MSG_SETTLE_ACK,
+                      .is_all_or_none = !sqlite3_get_autocommit(c->db) || msg_statement_writes(c)};
+}
+
 int msg_run_ack(msg_invocation *in, msg_err *err) {
-  msg_settle how = {.verb = MSG_SETTLE_ACK};
+  const msg_settle how = acknowledgement(in->c);
   return run(in, MSG_OK, 1, &how, err);
 }
 
@@ -280,8 +289,9 @@ int msg_run_ack_results(msg_invocation *in, msg_err *err) {
     if (rc == MSG_OK)
       rc = msg_run_truncate(&results[i], MSG_RUN_FIELD_MAX, err);
   }
+  const msg_settle how = acknowledgement(in->c);
   if (rc == MSG_OK)
-    rc = settle(in, &(msg_settle){.verb = MSG_SETTLE_ACK}, &b, err);
+    rc = settle(in, &how, &b, err);
   for (size_t i = 0; i < n; i++)
     msg_value_clear(&results[i]);
   msg_free(results);

@@ -1,7 +1,7 @@
 /* msg_acks: an INSERT settles a claim. The table has no rows.
  *
  * Unlike msg_ack(), an INSERT makes drivers open their implicit transaction, and it reports a lost
- * lease as a constraint error, which makes the worker roll back. */
+ * lease as a constraint error, which OR IGNORE can skip. */
 #include <string.h>
 
 #include "base/mem.h"
@@ -107,7 +107,7 @@ static int read_action(sqlite3_value **columns, msg_settle *how, bool *completes
 
 static int settle(msg_table *t, sqlite3_value **columns, msg_err *err) {
   msg_settle how = {0};
-  char id[MSG_OID_HEX + 1], token[MSG_OID_HEX + 1];
+  char token[MSG_OID_HEX + 1];
   msg_value result = {0}, error = {0}, detail = {0};
   msg_settle_item item = {.token = is_given(columns[TOKEN]) ? token : NULL, .result = &result};
   const char *node = NULL;
@@ -139,13 +139,7 @@ done:
   msg_value_clear(&result);
   msg_value_clear(&error);
   msg_value_clear(&detail);
-  if (rc != MSG_OK || item.done)
-    return rc;
-  msg_oid_hex(&item.id, id);
-  return msg_err_set(err, MSG_LOCKED,
-                     "the lease on message '%s' has ended or is not yours: roll back, because "
-                     "another worker may do this job",
-                     id);
+  return rc == MSG_OK ? msg_settle_require_done(&item, 1, err) : rc;
 }
 
 /* Every call is an INSERT, because there are no rows to update or delete. */

@@ -141,6 +141,11 @@ typedef struct msg_settle {
   /* RELEASE with a delay: at most one of these names what the job waits for. The signal ends the
    * delay, also if the job has it already. The name of a sleep is only shown. */
   const char *signal, *sleep;
+  /* ACK of several items in a transaction of the host: if one claim is lost, the engine settles
+   * none and fails with MSG_LOCKED. Stores ignore this. */
+  bool is_all_or_none;
+  /* EXTEND on a store with MSG_CAP_HOST_TXN: this only sets `done`, and changes no lease. */
+  bool only_checks;
 } msg_settle;
 
 /** Tells whether the settlement also applies to a claim whose lease has ended.

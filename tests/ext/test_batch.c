@@ -314,13 +314,26 @@ static void at_commit_as_one(void **state) {
   host_run(db, "BEGIN; SELECT msg_send('t', 1); INSERT INTO app VALUES (1)");
   assert_int_equal(host_int(db, "SELECT length(msg_enqueue('t', 2))"), 24);
   assert_int_equal(host_int(db, "SELECT msg_ack('" CLAIMED "')"), 1);
-  assert_int_equal(host_int(db, "SELECT msg_ack('" CLAIMED "')"), 0);
-  assert_int_equal(host_int(db, "SELECT msg_ack('cccccccccccccccccccccccc')"), 0);
-  assert_int_equal(host_int(db, "SELECT msg_ack('" CLAIMED "', 'cccccccccccccccccccccccc')"), 0);
+  host_fails(db, SQLITE_ERROR, "LOCKED", "SELECT msg_ack('" CLAIMED "')");
+  host_fails(db, SQLITE_ERROR, "LOCKED", "SELECT msg_ack('cccccccccccccccccccccccc')");
+  host_fails(db, SQLITE_ERROR, "LOCKED",
+             "SELECT msg_ack('" CLAIMED "', 'cccccccccccccccccccccccc')");
   expect("settle(extend*1 ) "); /* The unknown id may have been that of a lapsed claim. */
   host_run(db, "COMMIT");
   expect("apply(ack*1! +1 +2 ) ");
   assert_int_equal(rows_of(db), 1);
+  host_close(db);
+}
+
+static void an_array_with_a_lost_claim_settles_nothing(void **state) {
+  (void)state;
+  sqlite3 *db = open_host();
+  host_run(db, "BEGIN; SELECT msg_send('t', 1)");
+  host_fails(db, SQLITE_ERROR, "LOCKED",
+             "SELECT msg_ack(json_array('" CLAIMED "', 'cccccccccccccccccccccccc'))");
+  expect("settle(extend*1 ) ");
+  host_run(db, "COMMIT");
+  expect("apply(+1 ) ");
   host_close(db);
 }
 
@@ -509,6 +522,7 @@ int main(void) {
   const struct CMUnitTest tests[] = {
       cmocka_unit_test(outside_a_transaction_at_once),
       cmocka_unit_test(at_commit_as_one),
+      cmocka_unit_test(an_array_with_a_lost_claim_settles_nothing),
       cmocka_unit_test(a_rollback_sends_nothing),
       cmocka_unit_test(a_failed_statement_sends_nothing),
       cmocka_unit_test(a_refusal_fails_the_commit),

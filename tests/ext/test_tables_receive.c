@@ -442,7 +442,10 @@ static void a_claim_in_from_is_beside_and_settled_on_the_host(void **state) {
   version = host_int(db, "PRAGMA data_version");
   assert_int_equal(host_int(db, "SELECT msg_ack('%s' ->> 0)", ids), 1);
   assert_int_equal(host_int(peer, "SELECT count(*) FROM msg_locks"), 7);
-  host_run(db, "BEGIN; SELECT msg_ack('%s'); ROLLBACK", ids);
+  host_run(db, "CREATE TEMP TABLE counts(n); BEGIN");
+  host_fails(db, SQLITE_ERROR, "LOCKED", "INSERT INTO counts VALUES (msg_ack('%s'))", ids);
+  assert_int_equal(host_int(db, "SELECT msg_ack(json_remove('%s', '$[0]'))", ids), 7);
+  host_run(db, "ROLLBACK");
   assert_int_equal(claimed(), 7);
   assert_int_equal(host_int(db, "PRAGMA data_version"), version);
 }

@@ -70,6 +70,8 @@ typedef struct msg_call {
   bool autocommit;
   /* The host's transaction keeps the background writer out of the store's file. */
   bool holds_file;
+  /* An all-or-none settlement is part of a writing statement of the host. */
+  bool in_statement;
   /* This send may return before it is stored. */
   bool may_defer;
   /* Unless NULL, the call sends an answer that may join this batch: see write/answer_batch.h. */
@@ -226,6 +228,8 @@ int msg_node_claim(msg_node *node, msg_call *call, const char *pattern, size_t c
  *  the first that holds the claim is done. */
 int msg_node_settle(msg_node *node, msg_call *call, const msg_settle *how, msg_settle_item *items,
                     size_t n, msg_err *err);
+/** Fails with MSG_LOCKED, and names the job, if msg_node_settle has left an item undone. */
+int msg_settle_require_done(const msg_settle_item *items, size_t n, msg_err *err);
 /** Release claims whose transaction rolled back, on a store without MSG_CAP_HOST_TXN. A failure is
  *  not reported, because the leases end by themselves. */
 void msg_node_give_back(msg_node *node, msg_session *session, const msg_oid *ids, size_t n);

@@ -3,6 +3,7 @@
 
 #include "base/mem.h"
 #include "base/sort.h"
+#include "engine/dispatch/handoff.h"
 #include "engine/write/failed_calls.h"
 #include "engine/write/keep.h"
 #include "engine/write/retry.h"
@@ -259,6 +260,70 @@ static int settle_distinct(msg_use *u, msg_call *call, const msg_settle *how,
   return rc;
 }
 
+int msg_settle_require_done(const msg_settle_item *items, size_t n, msg_err *err) {
+  for (size_t i = 0; i < n; i++) {
+    if (items[i].done)
+      continue;
+    char id[MSG_OID_HEX + 1];
+    msg_oid_hex(&items[i].id, id);
+    return msg_err_set(err, MSG_LOCKED,
+                       "the lease on message '%s' has ended or is not yours: roll back, because "
+                       "another worker may do this job",
+                       id);
+  }
+  return MSG_OK;
+}
+
+typedef struct settlement {
+  msg_use *use;
+  msg_call call;
+  const msg_settle *how;
+  msg_settle_item *items;
+  size_t n;
+} settlement;
+
+static int settle_every_item(msg_session *session, void *arg, msg_err *err) {
+  settlement *s = arg;
+  s->call.session = session;
+  int rc = settle_distinct(s->use, &s->call, s->how, s->items, s->n, err);
+  if (rc == MSG_OK && (rc = msg_settle_require_done(s->items, s->n, err)) != MSG_OK)
+    msg_node_count(s->use->node, MSG_STAT_LATE, 1);
+  return rc;
+}
+
+/* A savepoint undoes the other settlements if a claim is lost. A writing statement allows no
+ * savepoint, so the claims are then checked first. */
+static int settle_every_item_locally(settlement *s, msg_err *err) {
+  /* The writer of concurrent sends cannot store the jobs once this call has the write lock. */
+  int rc = msg_handoff_settle(s->use, &s->call, s->items, s->n, NULL, err);
+  s->call.holds_file = true;
+  if (rc == MSG_OK && s->call.in_statement) {
+    settlement check = *s;
+    check.how = &(msg_settle){.verb = MSG_SETTLE_EXTEND, .only_checks = true};
+    rc = settle_every_item(s->call.session, &check, err);
+  }
+  return rc == MSG_OK ? msg_session_run(s->call.session, settle_every_item, s, err) : rc;
+}
+
+static int buffer_every_item(settlement *s, msg_err *err) {
+  msg_buffer *buffer = &s->call.channel->txn->buffer;
+  const size_t first = buffer->n;
+  int rc = settle_every_item(s->call.session, s, err);
+  if (rc != MSG_OK)
+    msg_buffer_truncate(buffer, first);
+  return rc;
+}
+
+static int settle_all_or_none(msg_use *u, const msg_call *call, const msg_settle *how,
+                              msg_settle_item *items, size_t n, msg_err *err) {
+  settlement s = {u, *call, how, items, n};
+  s.call.running = NULL; /* A running job must not learn of a settlement that is undone. */
+  int rc = call->channel ? buffer_every_item(&s, err) : settle_every_item_locally(&s, err);
+  for (size_t i = 0; rc == MSG_OK && i < n; i++)
+    rc = msg_running_job_note(call->running, how, &items[i], rc, err);
+  return rc;
+}
+
 int msg_node_settle(msg_node *node, msg_call *call, const msg_settle *how, msg_settle_item *items,
                     size_t n, msg_err *err) {
   msg_use u;
@@ -269,7 +334,9 @@ int msg_node_settle(msg_node *node, msg_call *call, const msg_settle *how, msg_s
     rc = msg_use_begin(&u, node, err);
   if (rc != MSG_OK)
     return rc;
-  if (n > 0)
+  if (n > 1 && how->is_all_or_none)
+    rc = settle_all_or_none(&u, call, how, items, n, err);
+  else if (n > 0)
     rc = settle_distinct(&u, call, how, items, n, err);
   if (rc == MSG_OK)
     count_settled(node, how->verb, items, n);

@@ -82,7 +82,11 @@ class Lapsed(support.Case):
             self.assertEqual(self.me.one("SELECT msg_extend(?, '1h')", jobs[3]["id"]), 1)
             taken = self.other.claim("t", 9 * HOUR_MS)["id"]
             self.me.rows(begin)
-            self.assertEqual(self.me.one("SELECT msg_ack(?)", json.dumps([job["id"] for job in jobs])), 4)
+            ids = [job["id"] for job in jobs]
+            if self.me.con.in_transaction:
+                self.assertFails(f"message '{taken}'", self.me.one, "SELECT msg_ack(?)", json.dumps(ids))
+                ids.remove(taken)
+            self.assertEqual(self.me.one("SELECT msg_ack(?)", json.dumps(ids)), 4)
             self.me.con.commit()
             self.assertEqual(self.me.rows("SELECT id, owner FROM msg_jobs"), [(taken, "other")])
             self.other.one("SELECT msg_ack(?)", taken)

@@ -27,7 +27,10 @@ class SharedName(support.Case):
             with self.subTest(call):
                 self.assertEqual(self.first.one(f"SELECT {call}", self.job), 0)
                 self.first.rows("BEGIN")
-                self.assertEqual(self.first.one(f"SELECT {call}", self.job), 0)
+                if call == "msg_ack(?)":
+                    self.assertFails("msg: LOCKED", self.first.one, f"SELECT {call}", self.job)
+                else:
+                    self.assertEqual(self.first.one(f"SELECT {call}", self.job), 0)
                 self.first.rows("COMMIT")
         self.assertEqual(self.twin.one("SELECT msg_ack(?)", self.job), 1)
 
@@ -66,6 +69,11 @@ class SharedName(support.Case):
         self.first.rows("BEGIN")
         self.first.rows("SELECT msg_release(?)", self.job)
         self.assertEqual(self.first.claim("t")["attempts"], 2)
+        self.first.rows("ROLLBACK")
+        both = json.dumps([self.job, self.first.enqueue("t")])
+        self.first.claim("t")
+        self.first.rows("BEGIN")
+        self.assertEqual(self.first.one("SELECT msg_ack(?)", both), 2)
         self.first.rows("ROLLBACK")
         self.assertEqual(self.first.one("SELECT msg_ack(?)", self.job), 1)
 

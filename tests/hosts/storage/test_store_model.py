@@ -272,7 +272,7 @@ class Store(support.Case):
         """`effect` for each that is theirs, once."""
         ids = self.some()
         text, tokens = self.spell(ids)
-        got = self.one.one(sql, text, *args)
+        before = copy.deepcopy(self.model), list(self.gone)
         done = []
         for id, token in zip(ids, tokens):
             m = self.model.messages.get(id)
@@ -283,7 +283,11 @@ class Store(support.Case):
                     (token or m.owner == self.node):
                 done.append(id)
                 effect(id, m)
-        self.assertEqual(got, len(done), "%s: %s" % (self.at, text))
+        if "msg_ack" in sql and self.one.con.in_transaction and len(done) < len(ids):
+            self.assertFails("msg: LOCKED", self.one.one, sql, text)
+            self.model, self.gone = before
+            return []
+        self.assertEqual(self.one.one(sql, text, *args), len(done), "%s: %s" % (self.at, text))
         return done
 
     # Steps.

@@ -74,7 +74,7 @@ class Commit(support.Case):
         self.a.rows("BEGIN")
         self.a.rows("INSERT INTO app(note) VALUES ('done')")
         self.assertEqual(self.a.one("SELECT msg_ack(?)", id), 1)
-        self.assertEqual(self.a.one("SELECT msg_ack(?)", id), 0)
+        self.assertFails("msg: LOCKED", self.a.one, "SELECT msg_ack(?)", id)
         self.a.rows("ROLLBACK")
         self.assertEqual(self.a.state(id), "claimed")
         self.assertEqual(self.a.one("SELECT msg_ack(?)", id), 1)

@@ -150,7 +150,13 @@ class Batch(Consumer):
         if self.turn:
             return self.rows("SELECT msg_ack(?)", items)[0][0]
         self.rows("BEGIN")
-        done = self.rows("SELECT msg_ack(?)", items)[0][0]
+        try:
+            done = self.rows("SELECT msg_ack(?)", items)[0][0]
+        except support.sqlite3.Error as error:
+            self.rows("ROLLBACK")
+            if "msg: LOCKED" not in str(error):
+                raise
+            return self.rows("SELECT msg_ack(?)", items)[0][0]
         try:
             self.rows("COMMIT")
         except support.sqlite3.Error:

@@ -28,10 +28,12 @@ def work(db):
     db.rows("BEGIN IMMEDIATE")
     db.rows("INSERT INTO done VALUES (?, ?, msg_enqueue('out', 0))", job["id"], visible)
     try:
-        db.rows("COMMIT" if db.one("SELECT msg_ack(?)", job["id"]) else "ROLLBACK")
+        db.rows("SELECT msg_ack(?)", job["id"])
+        db.rows("COMMIT")
     except support.sqlite3.Error as error:
         if "msg: LOCKED" not in str(error):
             raise
+        db.con.rollback()
 
 
 def loop(role, path, options):

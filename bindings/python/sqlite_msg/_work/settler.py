@@ -10,6 +10,7 @@ from collections.abc import Callable
 from contextlib import suppress
 
 from .._client.connection import is_outage, is_temporary, query
+from .._client.errors import engine_code
 from .attempt import Attempt
 from .endings import DONE, Ending, NotStarted, ending_of
 from .scopes import Scope
@@ -84,6 +85,8 @@ class Settler:
             try:
                 self._acknowledge_together(group)
             except sqlite3.Error as error:
+                if engine_code(error) == "LOCKED":
+                    continue  # A claim is lost, so the jobs of this group are settled singly.
                 now = time.monotonic()
                 if is_outage(error) and len(group) > 1 and self._is_timeout(now - began):
                     self._group_limit, self._timeout_s, self._timed_out_at = (len(group) + 1) // 2, now - began, now
@@ -91,7 +94,7 @@ class Settler:
             now = time.monotonic()
             if now - self._timed_out_at >= _REMEMBER_S:
                 self._group_limit = sys.maxsize
-            elif len(group) == self._group_limit and group[0].ending is DONE and now - began < self._timeout_s / 2:
+            elif len(group) == self._group_limit and now - began < self._timeout_s / 2:
                 self._group_limit *= 2
 
     def _is_timeout(self, seconds: float) -> bool:
@@ -103,11 +106,11 @@ class Settler:
         """Acknowledge all these jobs in one commit, or none of them."""
         db = self._begin()
         try:
-            parts = (attempts[start : start + _MOST_RESULTS] for start in range(0, len(attempts), _MOST_RESULTS))
-            if all(_acknowledge_all(db, part) for part in parts):
-                self._claimer.commit(db, attempts)
-                for attempt in attempts:
-                    attempt.end(DONE)
+            for start in range(0, len(attempts), _MOST_RESULTS):
+                _acknowledge_all(db, attempts[start : start + _MOST_RESULTS])
+            self._claimer.commit(db, attempts)
+            for attempt in attempts:
+                attempt.end(DONE)
         finally:
             rollback(db)
 
@@ -193,8 +196,8 @@ def _needs_own_commit(attempt: Attempt) -> bool:
     return attempt.ending is not None and attempt.ending is not DONE
 
 
-def _acknowledge_all(db: sqlite3.Connection, attempts: list[Attempt]) -> bool:
-    """Acknowledge jobs in the open transaction. Return False if one of them is lost."""
+def _acknowledge_all(db: sqlite3.Connection, attempts: list[Attempt]) -> None:
+    """Acknowledge jobs in the open transaction. This fails with LOCKED if one of them is lost."""
     for attempt in attempts:
         if attempt.is_answering:
             attempt.send_answer(db)
@@ -205,4 +208,4 @@ def _acknowledge_all(db: sqlite3.Connection, attempts: list[Attempt]) -> bool:
         bound = [attempt.kept_result or ("?", None) for attempt in attempts]
         sql = f"SELECT msg_ack_results(?, ?, {', '.join(placeholder for placeholder, _ in bound)})"
         results = [result for _, result in bound]
-    return query(db, sql, json.dumps(claims, separators=(",", ":")), token, *results) == [(len(attempts),)]
+    query(db, sql, json.dumps(claims, separators=(",", ":")), token, *results)

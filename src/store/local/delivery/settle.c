@@ -156,11 +156,12 @@ static int settle_item(msg_local_session *s, struct settling *w, msg_settle_item
   item->done = false;
   int rc = owned(s, w, item, &found, err);
   if (rc == MSG_OK)
-    rc = settle_owned(s, w, item, &found, err);
+    rc = w->how->only_checks ? MSG_OK : settle_owned(s, w, item, &found, err);
   else if (rc == MSG_NOTFOUND && w->how->verb == MSG_SETTLE_EXTEND &&
            msg_settle_may_be_late(w->how))
-    rc = msg_local_lapsed_restore(s, w->actor, item, w->now_ms,
-                                  msg_clock_add(w->now_ms, w->how->lease_ms), err);
+    rc = msg_local_lapsed_restore(
+        s, w->actor, item, w->now_ms,
+        w->how->only_checks ? 0 : msg_clock_add(w->now_ms, w->how->lease_ms), err);
   else if (rc == MSG_NOTFOUND && w->how->verb == MSG_SETTLE_RELEASE && w->how->reason &&
            !w->how->refund)
     return msg_local_runs_amend(s, item, w->how, err);
@@ -417,7 +418,7 @@ static int ack_found(msg_local_session *s, struct settling *w, struct batch *b, 
   b->wanted_n = w->n;
   msg_sort(b->wanted, w->n, sizeof *b->wanted, by_id);
   int rc = find_rows(s, w, b, err);
-  if (rc != MSG_OK)
+  if (rc != MSG_OK || w->how->only_checks)
     return rc;
   msg_sort(b->at, b->n, sizeof *b->at, by_seq);
   rc = record_rows(s, w, b, err);
@@ -441,7 +442,7 @@ static int settle_work(msg_local_session *s, void *arg, msg_err *err) {
   w->lease = w->extended = 0;
   for (size_t i = 0; i < w->n; i++)
     w->items[i].done = false;
-  if (w->how->verb == MSG_SETTLE_ACK && w->n > 0)
+  if ((w->how->verb == MSG_SETTLE_ACK || w->how->only_checks) && w->n > 0)
     rc = ack_batch(s, w, err);
   for (size_t i = 0; rc == MSG_OK && i < w->n; i++)
     if (!w->items[i].done)

@@ -80,7 +80,7 @@ static int lease_again(msg_local_session *s, const msg_actor *actor, const msg_s
   msg_actor owner = *actor;
   int rc =
       msg_local_bound(s, sql, &stmt, err, "iitt", lease->first, now_ms, named->token, actor->node);
-  if (rc != MSG_OK || (rc = msg_local_row(s, stmt, err)) != MSG_OK)
+  if (rc != MSG_OK || (rc = msg_local_row(s, stmt, err)) != MSG_OK || end_ms == 0)
     goto done;
   const char *token = (const char *)sqlite3_column_text(stmt, 1);
   owner.node = (const char *)sqlite3_column_text(stmt, 0);
@@ -111,7 +111,8 @@ int msg_local_lapsed_restore(msg_local_session *s, const msg_actor *actor,
     return MSG_NOTFOUND;
   msg_local_lease lease = {.messages = 1, .first = item.seq, .last = item.seq};
   rc = lease_again(s, actor, named, now_ms, end_ms, &lease, err);
-  if (rc != MSG_OK || (rc = msg_local_exec(s, sql_delete, NULL, err, "i", item.seq)) != MSG_OK)
+  if (rc != MSG_OK || end_ms == 0 ||
+      (rc = msg_local_exec(s, sql_delete, NULL, err, "i", item.seq)) != MSG_OK)
     return rc;
   rc = msg_local_exec(s, sql_claim, NULL, err, "iii", item.seq, lease.number,
                       (int64_t)item.attempts);

@@ -22,7 +22,8 @@ int msg_local_lapsed_last(msg_local_session *s, const msg_message *job, bool *ou
 /** Keep the lapsed claim of a job, if there is one, from being restored. */
 int msg_local_lapsed_forget(msg_local_session *s, int64_t seq, msg_err *err);
 
-/** Restore the remembered claim that `named` refers to, with a lease until end_ms.
+/** Restore the remembered claim that `named` refers to, with a lease until end_ms. If end_ms is 0,
+ *  this only tells whether the claim could be restored.
  *  Errors: MSG_NOTFOUND if there is none, or its job is no longer ready. */
 int msg_local_lapsed_restore(msg_local_session *s, const msg_actor *actor,
                              const msg_settle_item *named, int64_t now_ms, int64_t end_ms,
