@@ -95,7 +95,10 @@ class Messages(Case):
             self.insert(*messages)
             self.lock(*messages[:2])
             n.rows(begin)
-            self.assertEqual(n.one("SELECT msg_ack(?)", json.dumps(ids)), 0)
+            if begin:
+                self.assertFails("msg: LOCKED", n.one, "SELECT msg_ack(?)", json.dumps(ids))
+            else:
+                self.assertEqual(n.one("SELECT msg_ack(?)", json.dumps(ids)), 0)
             n.rows("DELETE FROM msg_locks WHERE owner = 'Java_1'")
             n.rows(end)
             self.assertEqual(self.find({}, "msg_lck"), [])
