@@ -131,6 +131,8 @@ static int check_statement(msg_connection *c, sqlite3_stmt *running, const sqlit
                            msg_err *err) {
   check k = {.sql = sqlite3_sql(running), .refusal = MSG_ERR_INIT};
   msg_program program = {0};
+  if (msg_sql_selects_only_values(k.sql)) /* This spares each send of a script an EXPLAIN. */
+    return msg_checked_add(c, running, claims, false, err);
   sqlite3_snprintf(sizeof k.claims, k.claims, "vtab:%p", (const void *)claims);
   const int code = msg_program_visit(c->db, running, &program, check_instruction, &k);
   msg_free(k.sorters);

@@ -33,7 +33,6 @@ int msg_program_visit(sqlite3 *db, sqlite3_stmt *running, msg_program *out,
   while (rc == SQLITE_OK && (rc = sqlite3_step(stmt)) == SQLITE_ROW &&
          (rc = read_instruction(stmt, &in)) == SQLITE_OK) {
     out->opens = out->opens || is_opening(in.opcode);
-    out->runs_trigger = out->runs_trigger || strcmp(in.opcode, "Program") == 0;
     out->results += strcmp(in.opcode, "ResultRow") == 0;
     if (strcmp(in.opcode, "Transaction") == 0)
       out->schemas |= UINT64_C(1) << (in.p1 & 63);

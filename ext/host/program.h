@@ -9,7 +9,6 @@
 
 typedef struct msg_program {
   bool opens; /* it may open a table, which fails once DDL has expired it */
-  bool runs_trigger;
   int results;
   uint64_t schemas; /* one bit a schema that it reads, by number */
 } msg_program;

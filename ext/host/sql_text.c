@@ -1,6 +1,5 @@
 #include "ext/host/sql_text.h"
 
-#include <stdbool.h>
 #include <string.h>
 
 #include "base/str.h"
@@ -37,15 +36,30 @@ static size_t token_length(const char *sql) {
   return n > 0 ? n : 1;
 }
 
+static bool is_word(const char *token, size_t length, const char *word) {
+  return length == strlen(word) && msg_strncasecmp(token, word, length) == 0;
+}
+
 int msg_sql_count_calls(const char *sql, const char *function) {
-  const size_t length = strlen(function);
   int count = 0;
   for (sql = msg_sql_skip_space(sql); *sql;) {
     const size_t n = token_length(sql), quotes = is_in_name(*sql) ? 0 : 1;
-    const bool is_name =
-        n == length + 2 * quotes && msg_strncasecmp(sql + quotes, function, length) == 0;
+    const bool is_name = n > 1 && is_word(sql + quotes, n - 2 * quotes, function);
     sql = msg_sql_skip_space(sql + n);
     count += is_name && *sql == '(';
   }
   return count;
+}
+
+bool msg_sql_selects_only_values(const char *sql) {
+  static const char *const CLAUSES[] = {"FROM", "IN", "WHERE", "GROUP", "HAVING", "ORDER"};
+  sql = msg_sql_skip_space(sql);
+  bool is_plain = *sql && is_word(sql, token_length(sql), "SELECT");
+  while (is_plain && *sql) {
+    const size_t n = token_length(sql);
+    for (size_t i = 0; n > 1 && i < sizeof CLAUSES / sizeof *CLAUSES; i++)
+      is_plain = is_plain && !is_word(sql, n, CLAUSES[i]);
+    sql = msg_sql_skip_space(sql + n);
+  }
+  return is_plain;
 }

@@ -2,7 +2,6 @@
 # test-labels: one-layout
 
 import random
-import re
 import sqlite3
 
 from support import Case, connect, local_only, main
@@ -57,6 +56,7 @@ class SortedLimit(Shop):
         self.shop.rows(f"CREATE VIEW cheapest AS {bad}")
         self.shop.rows(f"CREATE TRIGGER announce AFTER INSERT ON sent BEGIN INSERT INTO orders(total) {bad}; END")
         self.assertRefused("SELECT * FROM cheapest", "ORDER BY")
+        self.assertRefused("SELECT 1 IN cheapest", "ORDER BY")
         self.assertRefused("INSERT INTO sent VALUES (1, 1)", "ORDER BY")
 
     def test_a_trigger_sorts_in_a_subquery(self):
@@ -113,6 +113,7 @@ class CopiedCalls(Shop):
         jobs = "(SELECT id, msg_enqueue('t', id) AS job FROM orders)"
         for sql in (
             "SELECT msg_enqueue('t', id) AS job FROM orders WHERE job IS NOT NULL",
+            "SELECT msg_enqueue('t', 1) job WHERE job NOTNULL",
             "SELECT MSG_ENQUEUE /* a comment */ ('t', id) AS job FROM orders WHERE job <> 'msg_enqueue()'",
             "SELECT \"msg_enqueue\"('t', id) AS msg_enqueue FROM orders WHERE msg_enqueue > '' -- msg_enqueue()",
             f"SELECT job, msg_status(job) FROM {jobs}",
@@ -199,12 +200,18 @@ class Verdicts(Shop):
     def test_a_statement_is_read_once(self):
         self.shop.enqueue("t")
         compiled = self.count_compilations()
-        for sql in "SELECT msg_enqueue('t', 1)", "SELECT msg_enqueue('t', id) FROM orders":
+        for sql in "VALUES (msg_enqueue('t', 1))", "SELECT msg_enqueue('t', id) FROM orders":
             self.shop.rows(sql)
             compiled.clear()
             for _ in range(3):
                 self.shop.rows(sql)
             self.assertEqual(len(compiled), 3, sql)
+
+    def test_a_plain_send_is_not_read(self):
+        self.shop.enqueue("t")
+        compiled = self.count_compilations()
+        self.shop.rows("SELECT msg_enqueue('t', 'from where')")
+        self.assertEqual(len(compiled), 1)
 
     def test_a_long_statement_is_read_once_for_all_its_calls(self):
         self.shop.enqueue("t")
@@ -239,7 +246,7 @@ class Verdicts(Shop):
                 next(answers, sqlite3.SQLITE_DENY) if name == "msg_enqueue" else sqlite3.SQLITE_OK
             )
         )
-        self.assertTrue(re.fullmatch("[0-9a-f]{24}", self.shop.one("SELECT msg_enqueue('t', 1)")))
+        self.shop.rows("VALUES (msg_enqueue('t', 1))")
         self.assertEqual(self.take_values(), [0, 1])
 
     def test_an_open_pragma_does_not_act_again(self):
