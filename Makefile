@@ -69,13 +69,13 @@ test-packages: deps-test # the Python and Node.js tests on the local store; TEST
 
 shell: deps-run # sqlite3 on FILE with the extension loaded
 	@$(COMPILE_EXTENSION)
-	@printf '%s\n' 'sqlite-msg is loaded, and safe updates are on. Try these lines, or read docs/languages/shell.md.' \
+	@printf '%s\n' 'sqlite-msg is loaded. Try these lines, or read docs/languages/shell.md.' \
 	  "  .mode box --wrap 36 --ww" \
 	  "  SELECT name, summary FROM msg_help WHERE core;" \
 	  "  INSERT INTO msg_jobs(topic, value) VALUES ('mail', 'hello');" \
 	  "  SELECT id, topic, state, value, reason FROM msg_jobs;" \
 	  "  SELECT * FROM msg_backlogs;" >&2
-	@"$(SQLITE3)" -cmd '.load "$(MSG_SO)"' -cmd 'SELECT 1 WHERE msg_safe_updates(1) IS NULL' "$(FILE)"
+	@"$(SQLITE3)" -cmd '.load "$(MSG_SO)"' "$(FILE)"
 
 bench: deps-bench # the figures of docs/operations/speed.md; MSG_BENCH: all, python, node, local, mongo, sharded, or names of benches
 	@$(CONFIGURE) -DMSG_TESTS=ON -DCMAKE_BUILD_TYPE=RelWithDebInfo

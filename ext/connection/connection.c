@@ -165,7 +165,7 @@ static void connection_free(msg_connection *c) {
   }
   for (size_t i = 0; i < MSG_CLOSED_NAMES; i++)
     msg_free(c->closed[i]);
-  msg_checked_clear(&c->checked);
+  msg_verdicts_clear(&c->verdicts);
   msg_free(c->help);
   msg_free(c);
 }

@@ -18,7 +18,8 @@
 static const char *const SQL[MSG_NESTED_COUNT] = {
     [MSG_NESTED_PROBE] = "SELECT 1",
     [MSG_NESTED_TEMP] = "SELECT 1 FROM temp.sqlite_schema LIMIT 1",
-    [MSG_NESTED_SCHEMA_VERSION] = "PRAGMA main.schema_version",
+    [MSG_NESTED_MAIN_VERSION] = "PRAGMA main.schema_version",
+    [MSG_NESTED_TEMP_VERSION] = "PRAGMA temp.schema_version",
     [MSG_NESTED_EACH] = "SELECT key, type, value FROM json_each(?1)",
     [MSG_NESTED_INNER] = "SELECT key, type, value FROM json_each(?1)",
     [MSG_NESTED_NUL] = OWN_NULS,

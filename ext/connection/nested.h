@@ -15,7 +15,8 @@ enum msg_nested_sql {
   /* on the host */
   MSG_NESTED_PROBE, /* SELECT 1 */
   MSG_NESTED_TEMP,  /* reads temp */
-  MSG_NESTED_SCHEMA_VERSION,
+  MSG_NESTED_MAIN_VERSION,
+  MSG_NESTED_TEMP_VERSION,
   /* on the scratch connection */
   MSG_NESTED_EACH,   /* key, type, value of json_each(?1) */
   MSG_NESTED_INNER,  /* The same for an element, while MSG_NESTED_EACH walks its container. */

@@ -4,11 +4,11 @@
 
 #include "base/open_files.h"
 #include "engine/outbox/channel.h"
-#include "ext/connection/checked.h"
 #include "ext/connection/connection.h"
 #include "ext/connection/nested.h"
 #include "ext/connection/statement.h"
 #include "ext/connection/undo.h"
+#include "ext/connection/verdicts.h"
 
 /* Closed nodes remembered for the text of an error. */
 enum { MSG_CLOSED_NAMES = 8 };
@@ -58,7 +58,7 @@ struct msg_connection {
     bool has_read; /* One of the open cursors, or one before it, has given out a claim. */
   } claims;
   msg_statement statement;
-  msg_checked checked;
+  msg_verdicts verdicts;
   msg_nested nested;
   msg_undo_journal undo;
   msg_txn txn;

@@ -1,7 +1,5 @@
 #include "ext/functions/call_check.h"
 
-#include <string.h>
-
 #include "base/mem.h"
 #include "ext/connection/state.h"
 #include "ext/functions/functions.h"
@@ -24,8 +22,7 @@ struct tally {
 
 typedef struct check {
   const char *sql;
-  char claims[32]; /* EXPLAIN shows the table of claims like this. */
-  int programs;    /* This is 1 within the main program, and higher in those of triggers. */
+  const sqlite3_vtab *claims;
   size_t calls;
   const char *last_function; /* This is NULL if the last call was a claim. */
   bool follows_limit;        /* The previous instruction has counted a limit down. */
@@ -35,10 +32,6 @@ typedef struct check {
   size_t tally_count, tally_cap;
   msg_err refusal;
 } check;
-
-static bool is(const msg_instruction *in, const char *opcode) {
-  return strcmp(in->opcode, opcode) == 0;
-}
 
 /* --- calls under a sort with a limit ------------------------------------------------------- */
 
@@ -61,14 +54,14 @@ static int refuse_sort(check *k) {
 /* A sorter with a limit is an ephemeral index. Before each insert, IfNotZero counts the limit down,
  * and Last finds the row to drop. Sort then begins the output. */
 static int check_sorters(check *k, const msg_instruction *in) {
-  const bool sets_limit = k->follows_limit && is(in, "Last");
-  k->follows_limit = is(in, "IfNotZero");
-  if (is(in, "OpenEphemeral")) {
+  const bool sets_limit = k->follows_limit && msg_instruction_is(in, "Last");
+  k->follows_limit = msg_instruction_is(in, "IfNotZero");
+  if (msg_instruction_is(in, "OpenEphemeral")) {
     if (msg_grow(&k->sorters, &k->sorter_cap, k->sorter_count + 1, sizeof *k->sorters) != MSG_OK)
       return SQLITE_NOMEM;
     k->sorters[k->sorter_count++] = (struct sorter){in->p1, k->calls, false};
   }
-  if (!sets_limit && !is(in, "Sort"))
+  if (!sets_limit && !msg_instruction_is(in, "Sort"))
     return SQLITE_OK;
   for (size_t i = k->sorter_count; i-- > 0;) {
     struct sorter *s = &k->sorters[i];
@@ -85,8 +78,9 @@ static int check_sorters(check *k, const msg_instruction *in) {
 /* Each branch of UNION ALL, of an upsert's RETURNING and of a window rightly has its own copy of a
  * call. These instructions end such a branch. */
 static bool ends_branch(const msg_instruction *in) {
-  return is(in, "ResultRow") || is(in, "Yield") || is(in, "Insert") || is(in, "VUpdate") ||
-         is(in, "AggValue");
+  return msg_instruction_is(in, "ResultRow") || msg_instruction_is(in, "Yield") ||
+         msg_instruction_is(in, "Insert") || msg_instruction_is(in, "VUpdate") ||
+         msg_instruction_is(in, "AggValue");
 }
 
 static int count_call(check *k, const char *function) {
@@ -115,12 +109,12 @@ static int count_call(check *k, const char *function) {
 
 static int check_instruction(void *arg, const msg_instruction *in) {
   check *k = arg;
-  k->programs += in->address == 0;
-  const char *function = is(in, "Function") ? msg_function_with_side_effect(in->p4) : NULL;
-  if (function || (is(in, "VOpen") && strcmp(in->p4, k->claims) == 0)) {
+  const char *function =
+      msg_instruction_is(in, "Function") ? msg_function_with_side_effect(in->p4) : NULL;
+  if (function || msg_instruction_is_on(in, "VOpen", k->claims)) {
     k->calls++;
     k->last_function = function;
-    return function && k->programs == 1 ? count_call(k, function) : SQLITE_OK;
+    return function && !in->is_in_trigger ? count_call(k, function) : SQLITE_OK;
   }
   for (size_t i = 0; i < k->tally_count && ends_branch(in); i++)
     k->tallies[i].compiled = 0;
@@ -129,11 +123,10 @@ static int check_instruction(void *arg, const msg_instruction *in) {
 
 static int check_statement(msg_connection *c, sqlite3_stmt *running, const sqlite3_vtab *claims,
                            msg_err *err) {
-  check k = {.sql = sqlite3_sql(running), .refusal = MSG_ERR_INIT};
+  check k = {.sql = sqlite3_sql(running), .claims = claims, .refusal = MSG_ERR_INIT};
   msg_program program = {0};
   if (msg_sql_selects_only_values(k.sql)) /* This spares each send of a script an EXPLAIN. */
-    return msg_checked_add(c, running, claims, false, err);
-  sqlite3_snprintf(sizeof k.claims, k.claims, "vtab:%p", (const void *)claims);
+    return msg_verdict_add(c, running, claims, 0, true, err);
   const int code = msg_program_visit(c->db, running, &program, check_instruction, &k);
   msg_free(k.sorters);
   msg_free(k.tallies);
@@ -143,14 +136,14 @@ static int check_statement(msg_connection *c, sqlite3_stmt *running, const sqlit
     return msg_err_nomem(err);
   if (code == SQLITE_INTERRUPT)
     return msg_sqlite_fail(c->db, code, "nested statement", err);
-  return msg_checked_add(c, running, claims, program.schemas & 1, err);
+  return msg_verdict_add(c, running, claims, program.schemas, true, err);
 }
 
 int msg_call_check(msg_connection *c, const sqlite3_vtab *claims, msg_err *err) {
   int rc = MSG_OK;
   for (sqlite3_stmt *s = sqlite3_next_stmt(c->db, NULL); s && rc == MSG_OK;
        s = sqlite3_next_stmt(c->db, s))
-    if (sqlite3_stmt_busy(s) && sqlite3_sql(s) && !msg_checked_has(c, s, claims))
+    if (sqlite3_stmt_busy(s) && sqlite3_sql(s) && !msg_verdict_find(c, s, claims))
       rc = check_statement(c, s, claims, err);
   return rc;
 }

@@ -12,13 +12,28 @@ static bool is_opening(const char *opcode) {
   return false;
 }
 
-static int read_instruction(sqlite3_stmt *explain, msg_instruction *out) {
-  enum { ADDRESS, OPCODE, P1, P4 = 5 };
+bool msg_instruction_is(const msg_instruction *in, const char *opcode) {
+  return strcmp(in->opcode, opcode) == 0;
+}
+
+bool msg_instruction_is_on(const msg_instruction *in, const char *opcode,
+                           const sqlite3_vtab *table) {
+  char name[32];
+  return msg_instruction_is(in, opcode) &&
+         strcmp(in->p4, sqlite3_snprintf(sizeof name, name, "vtab:%p", (const void *)table)) == 0;
+}
+
+/* Replaces the previous instruction in *in by the next one. */
+static int read_instruction(sqlite3_stmt *explain, msg_instruction *in) {
+  enum { ADDRESS, OPCODE, P1, P4 = 5, P5 };
   const bool has_p4 = sqlite3_column_type(explain, P4) != SQLITE_NULL;
-  *out = (msg_instruction){sqlite3_column_int(explain, ADDRESS), sqlite3_column_int(explain, P1),
-                           (const char *)sqlite3_column_text(explain, OPCODE),
-                           has_p4 ? (const char *)sqlite3_column_text(explain, P4) : ""};
-  return out->opcode && out->p4 ? SQLITE_OK : SQLITE_NOMEM;
+  in->address = sqlite3_column_int(explain, ADDRESS);
+  in->is_in_trigger |= in->opcode && in->address == 0;
+  in->opcode = (const char *)sqlite3_column_text(explain, OPCODE);
+  in->p1 = sqlite3_column_int(explain, P1);
+  in->p4 = has_p4 ? (const char *)sqlite3_column_text(explain, P4) : "";
+  in->p5 = sqlite3_column_int(explain, P5);
+  return in->opcode && in->p4 ? SQLITE_OK : SQLITE_NOMEM;
 }
 
 int msg_program_visit(sqlite3 *db, sqlite3_stmt *running, msg_program *out,
@@ -28,13 +43,13 @@ int msg_program_visit(sqlite3 *db, sqlite3_stmt *running, msg_program *out,
     return SQLITE_ERROR;
   char *sql = sqlite3_mprintf("EXPLAIN %s", sqlite3_sql(running));
   sqlite3_stmt *stmt = NULL;
-  msg_instruction in;
+  msg_instruction in = {0};
   int rc = sql ? sqlite3_prepare_v2(db, sql, -1, &stmt, NULL) : SQLITE_NOMEM;
   while (rc == SQLITE_OK && (rc = sqlite3_step(stmt)) == SQLITE_ROW &&
          (rc = read_instruction(stmt, &in)) == SQLITE_OK) {
     out->opens = out->opens || is_opening(in.opcode);
-    out->results += strcmp(in.opcode, "ResultRow") == 0;
-    if (strcmp(in.opcode, "Transaction") == 0)
+    out->results += msg_instruction_is(&in, "ResultRow");
+    if (msg_instruction_is(&in, "Transaction"))
       out->schemas |= UINT64_C(1) << (in.p1 & 63);
     if (visit)
       rc = visit(arg, &in);

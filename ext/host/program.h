@@ -19,9 +19,15 @@ bool msg_program_look(sqlite3 *db, sqlite3_stmt *running, msg_program *out);
 
 /* This is one row of EXPLAIN. The programs of triggers follow the main one, each from address 0. */
 typedef struct msg_instruction {
-  int address, p1;
+  bool is_in_trigger;
+  int address, p1, p5;
   const char *opcode, *p4; /* Neither is NULL. */
 } msg_instruction;
+
+bool msg_instruction_is(const msg_instruction *in, const char *opcode);
+/** Tells whether the instruction has this opcode, and works on this virtual table. */
+bool msg_instruction_is_on(const msg_instruction *in, const char *opcode,
+                           const sqlite3_vtab *table);
 
 /** A visitor returns an SQLite code. Any but SQLITE_OK ends the visit. */
 typedef int (*msg_program_visitor)(void *arg, const msg_instruction *instruction);

@@ -4,8 +4,6 @@
  *
  * msg_jobs has the same columns, of which JOB_COLUMNS are visible unless its declaration lists
  * others. It shows only the unfinished messages that have one owner, and its INSERT enqueues. */
-#include <string.h>
-
 #include "base/mem.h"
 #include "ext/convert/field.h"
 #include "ext/host/values.h"
@@ -20,8 +18,6 @@ typedef struct messages_table {
   msg_browse_table browse;
   int visible;                 /* the number of leading columns that are not hidden */
   int order[MSG_COLUMN_COUNT]; /* the field or MSG_COLUMN_* at each declared position */
-  msg_or_replace or_replace;
-  char schema[];
 } messages_table;
 
 static const char *const JOB_COLUMNS[] = {"id",       "topic",     "state",     "attempts",
@@ -84,13 +80,11 @@ static int messages_connect(sqlite3 *db, void *aux, int argc, const char *const 
   char *sql = declaration(&t);
   if (!sql)
     return SQLITE_NOMEM;
-  const size_t schema_size = strlen(argv[1]) + 1;
-  int rc = msg_table_connect(db, aux, sql, sizeof t + schema_size, MSG_TABLE_CONSTRAINT, out);
+  int rc = msg_table_connect(db, aux, sql, sizeof t, MSG_TABLE_CONSTRAINT, out);
   msg_free(sql);
   if (rc == SQLITE_OK) {
     t.browse.table = *(msg_table *)*out;
     *(messages_table *)*out = t;
-    memcpy(((messages_table *)*out)->schema, argv[1], schema_size);
   }
   return rc;
 }
@@ -127,8 +121,7 @@ static int read_node(sqlite3_value *v, const char **out, msg_err *err) {
   return is_unset ? MSG_OK : msg_arg_text(v, "column node", out, err);
 }
 
-static int insert(messages_table *table, sqlite3_value **columns, msg_err *err) {
-  msg_browse_table *t = &table->browse;
+static int insert(msg_browse_table *t, sqlite3_value **columns, msg_err *err) {
   msg_options o;
   const char *node;
   int64_t delete_at_ms;
@@ -142,7 +135,7 @@ static int insert(messages_table *table, sqlite3_value **columns, msg_err *err) 
   if (rc == MSG_OK)
     rc = msg_value_read(columns[MSG_FIELD_VALUE], &o.m.value, err);
   if (rc == MSG_OK && o.m.key && !o.has_on_duplicate)
-    rc = msg_or_replace_is_said(&table->or_replace, &t->table, table->schema, &o.m.replaces, err);
+    rc = msg_or_replace_is_said(&t->table, &o.m.replaces, err);
   if (rc == MSG_OK)
     rc = msg_insert_send(t->table.c, node, &o, delete_at_ms, err);
   msg_options_clear(&o);
@@ -158,7 +151,7 @@ static int write(sqlite3_vtab *table, int argc, sqlite3_value **argv, msg_err *e
     row[2 + ((messages_table *)table)->order[i]] = argv[2 + i];
   if (sqlite3_value_type(argv[0]) != SQLITE_NULL)
     return msg_update_row(t, row, err);
-  return insert((messages_table *)table, row + 2, err);
+  return insert(t, row + 2, err);
 }
 
 static int messages_update(sqlite3_vtab *table, int argc, sqlite3_value **argv,

@@ -8,18 +8,9 @@
 
 #include "ext/vtab/tables.h"
 
-/* A table remembers its last answer here. A zeroed one is empty. */
-typedef struct msg_or_replace {
-  uint64_t statements; /* This is a hash of the running statements. */
-  uint64_t schemas;    /* If they run a trigger, this is a hash of the versions of the schemas. */
-  bool runs_trigger, is_inherited;
-} msg_or_replace;
-
-/** xUpdate calls this for an INSERT into a table of `schema`. If one statement runs both an
- *  INSERT into the table that says OR REPLACE and one that inherits it, the answer is false for
- *  both.
+/** xUpdate calls this for an INSERT. If one statement runs both an INSERT into the table that says
+ *  OR REPLACE and one that inherits it, the answer is false for both.
  *  Errors: those of a nested statement. */
-int msg_or_replace_is_said(msg_or_replace *last, msg_table *table, const char *schema, bool *out,
-                           msg_err *err);
+int msg_or_replace_is_said(msg_table *table, bool *out, msg_err *err);
 
 #endif
