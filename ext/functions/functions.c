@@ -62,7 +62,8 @@ static const msg_function FUNCTIONS[] = {
      "msg_claim(topic [, count [, lease_ms [, wait_ms]]])",
      "Leases a job, and returns it as JSON with its token, or NULL."},
     {"msg_ack", 1, 2, ACTS, MSG_SETTLE_ACK, msg_run_ack, "msg_ack(id [, token])",
-     "Finishes a claimed job. Returns 0 if the lease was lost."},
+     "Finishes a claimed job. A lost lease fails with LOCKED in a transaction, and gives 0 "
+     "elsewhere."},
     {"msg_ack_results", -1, -1, ACTS | TAKES_VALUE, MSG_SETTLE_ACK, msg_run_ack_results,
      "msg_ack_results(id, token, result, ...)",
      "Finishes one claimed job or an array of them, with one result for each."},
