@@ -2,7 +2,6 @@
 
 #include "base/mem.h"
 #include "ext/connection/state.h"
-#include "ext/functions/functions.h"
 #include "ext/host/program.h"
 #include "ext/host/sql_text.h"
 
@@ -22,6 +21,7 @@ struct tally {
 
 typedef struct check {
   const char *sql;
+  msg_side_effect_lookup lookup;
   const sqlite3_vtab *claims;
   size_t calls;
   const char *last_function; /* This is NULL if the last call was a claim. */
@@ -109,8 +109,7 @@ static int count_call(check *k, const char *function) {
 
 static int check_instruction(void *arg, const msg_instruction *in) {
   check *k = arg;
-  const char *function =
-      msg_instruction_is(in, "Function") ? msg_function_with_side_effect(in->p4) : NULL;
+  const char *function = msg_instruction_is(in, "Function") ? k->lookup(in->p4) : NULL;
   if (function || msg_instruction_is_on(in, "VOpen", k->claims)) {
     k->calls++;
     k->last_function = function;
@@ -121,9 +120,10 @@ static int check_instruction(void *arg, const msg_instruction *in) {
   return check_sorters(k, in);
 }
 
-static int check_statement(msg_connection *c, sqlite3_stmt *running, const sqlite3_vtab *claims,
-                           msg_err *err) {
-  check k = {.sql = sqlite3_sql(running), .claims = claims, .refusal = MSG_ERR_INIT};
+static int check_statement(msg_connection *c, sqlite3_stmt *running, msg_side_effect_lookup lookup,
+                           const sqlite3_vtab *claims, msg_err *err) {
+  check k = {
+      .sql = sqlite3_sql(running), .lookup = lookup, .claims = claims, .refusal = MSG_ERR_INIT};
   msg_program program = {0};
   if (msg_sql_selects_only_values(k.sql)) /* This spares each send of a script an EXPLAIN. */
     return msg_verdict_add(c, running, claims, 0, true, err);
@@ -139,11 +139,12 @@ static int check_statement(msg_connection *c, sqlite3_stmt *running, const sqlit
   return msg_verdict_add(c, running, claims, program.schemas, true, err);
 }
 
-int msg_call_check(msg_connection *c, const sqlite3_vtab *claims, msg_err *err) {
+int msg_call_check(msg_connection *c, msg_side_effect_lookup lookup, const sqlite3_vtab *claims,
+                   msg_err *err) {
   int rc = MSG_OK;
   for (sqlite3_stmt *s = sqlite3_next_stmt(c->db, NULL); s && rc == MSG_OK;
        s = sqlite3_next_stmt(c->db, s))
     if (sqlite3_stmt_busy(s) && sqlite3_sql(s) && !msg_verdict_find(c, s, claims))
-      rc = check_statement(c, s, claims, err);
+      rc = check_statement(c, s, lookup, claims, err);
   return rc;
 }

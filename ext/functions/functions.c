@@ -62,8 +62,7 @@ static const msg_function FUNCTIONS[] = {
      "msg_claim(topic [, count [, lease_ms [, wait_ms]]])",
      "Leases a job, and returns it as JSON with its token, or NULL."},
     {"msg_ack", 1, 2, ACTS, MSG_SETTLE_ACK, msg_run_ack, "msg_ack(id [, token])",
-     "Finishes a claimed job. A lost lease fails with LOCKED in a transaction, and gives 0 "
-     "elsewhere."},
+     "Finishes a claimed job. If its lease is lost, returns 0 or fails a transaction."},
     {"msg_ack_results", -1, -1, ACTS | TAKES_VALUE, MSG_SETTLE_ACK, msg_run_ack_results,
      "msg_ack_results(id, token, result, ...)",
      "Finishes one claimed job or an array of them, with one result for each."},
@@ -192,7 +191,8 @@ static int check_and_run(const msg_function *function, msg_invocation *in, msg_e
                        "%s: called from within itself %d times: look for a trigger that calls it "
                        "on a table of the messages",
                        in->name, DEPTH_MAX);
-  int rc = function->flags & ACTS ? msg_call_check(in->c, NULL, err) : MSG_OK;
+  int rc = function->flags & ACTS ? msg_call_check(in->c, msg_function_with_side_effect, NULL, err)
+                                  : MSG_OK;
   return rc == MSG_OK ? function->run(in, err) : rc;
 }
 

@@ -26,8 +26,7 @@ typedef struct msg_function {
   const char *usage, *summary; /* The table msg_help shows these. */
 } msg_function;
 
-/** Takes a call as EXPLAIN shows it, such as "msg_send(2)". Returns the function's static name if
- *  it sends, receives, settles or edits, or else NULL. */
+/** This is the msg_side_effect_lookup of call_check.h. */
 const char *msg_function_with_side_effect(const char *call);
 
 /* open.c */

@@ -12,6 +12,7 @@
 #include "ext/connection/temp.h"
 #include "ext/convert/field.h"
 #include "ext/functions/call_check.h"
+#include "ext/functions/functions.h"
 #include "ext/host/values.h"
 #include "ext/transaction/unread.h"
 #include "ext/vtab/conditions.h"
@@ -450,7 +451,7 @@ static int receive_filter(sqlite3_vtab_cursor *cursor, int bits, const char *pla
   if (rc == MSG_OK)
     rc = msg_temp_tables_make(t->table.c, &created, &err);
   if (rc == MSG_OK && !created && t->form->claims && !c->runs)
-    rc = msg_call_check(t->table.c, cursor->pVtab, &err);
+    rc = msg_call_check(t->table.c, msg_function_with_side_effect, cursor->pVtab, &err);
   if (rc == MSG_OK && !created)
     rc = select_run(c, bits, plan, argc, argv, &err);
   if (rc == MSG_OK && !created && t->form->claims)

@@ -42,7 +42,7 @@ static const msg_setting_info INFO[] = {
      "full", false},
     {"layout", "",
      "How the queue is divided into MongoDB collections: standard, multi or dual. With auto, the "
-     "node takes the queue's layout, or for a new queue the one that its file has recorded, or else standard.",
+     "node takes the queue's layout, or standard for a new queue.",
      "auto", false},
     {"implementation_check", "",
      "What to do if the queue on MongoDB has a different layout than this node names: throw, warn "

@@ -94,7 +94,7 @@ class OrReplace(support.Case):
             compiled.append((action, table))
             return sqlite3.SQLITE_OK
 
-        self.n.enqueue("first", key="k")  # The first key changes the schema, which ends a verdict.
+        self.n.enqueue("first", key="k", on_duplicate="replace")  # This creates an index, which ends a verdict.
         self.n.con.set_authorizer(authorize)
         self.set_trigger("INSERT")
         for into, columns, looks in (
