@@ -112,13 +112,13 @@ CREATE TEMP VIEW IF NOT EXISTS msg_check AS
          'msg_check_dead' FROM total WHERE dead
   UNION ALL
   SELECT 'groups held up', count(*), 'the head of the group must be settled first',
-         'msg_check_blocked' FROM msg_check_blocked HAVING count(*)
+         'msg_check_blocked' FROM msg_check_blocked GROUP BY NULL
   UNION ALL
   SELECT 'nobody listens', count(*), 'listen before sending, or msg_enqueue what must not be missed',
-         'msg_check_deaf' FROM msg_check_deaf HAVING count(*)
+         'msg_check_deaf' FROM msg_check_deaf GROUP BY NULL
   UNION ALL
   SELECT 'participants gone', count(*), 'DELETE FROM msg_participants WHERE NOT alive',
-         'msg_check_participants' FROM msg_check_participants HAVING count(*)
+         'msg_check_participants' FROM msg_check_participants GROUP BY NULL
   UNION ALL
   SELECT 'orphaned lanes', n,
          printf('start the node of the deepest lane again, or discard what was sent to it alone with ' ||

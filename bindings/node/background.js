@@ -11,7 +11,7 @@ const { sourceOf } = require("./drivers/index.js");
 /** @typedef {{sql: string, parameters: unknown[]}} Statement */
 /**
  * @typedef {object} Acknowledgement One transaction of a worker, which fails unless it acknowledges all its jobs.
- * @property {Array<Statement & {count: number}>} acks
+ * @property {Statement[]} acks
  * @property {boolean} isLocal
  * @property {Statement} [claim] Its rows are the reply.
  * @property {number} [busyMs] The worker has had a backlog for this long.

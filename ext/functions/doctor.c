@@ -282,8 +282,9 @@ static int tell_outbox_file(const struct examination *x, msg_err *err) {
   int rc = msg_nested_text(
       x->c,
       "SELECT 'the first that is changed of ' || group_concat(name, ', ') FROM pragma_database_list"
-      " LEFT JOIN pragma_journal_mode ON schema = name WHERE file <> '' HAVING count(*) > 1"
-      " AND total(journal_mode IN ('delete', 'truncate', 'persist')) < count(*)",
+      " LEFT JOIN pragma_journal_mode ON schema = name WHERE file <> '' GROUP BY NULL"
+      " HAVING count(*) > 1 AND total(journal_mode IN ('delete', 'truncate', 'persist')) < "
+      "count(*)",
       names, sizeof names, err);
   if (rc == MSG_AUTH)
     return tell(
