@@ -80,9 +80,11 @@ DELETE FROM migrate_schedule WHERE NOT EXISTS (SELECT 1 FROM msg_policies WHERE 
 DELETE FROM migrate_schedule WHERE EXISTS (SELECT 1 FROM msg_policies WHERE node = 'old' AND topic = 'migrate.probe');
 BEGIN IMMEDIATE;
 DELETE FROM msg_policies WHERE node = 'new' AND topic = 'migrate.probe';
-INSERT OR IGNORE INTO msg_schedules(name, schedule, topic, value, options, next_at, node)
-  SELECT name, schedule, topic, CASE WHEN json THEN json(value) ELSE value END, options, next_at, 'new'
+INSERT OR IGNORE INTO msg_schedules(name, schedule, topic, value, options, next_at, paused, node)
+  SELECT name, schedule, topic, CASE WHEN json THEN json(value) ELSE value END, options, next_at, paused, 'new'
   FROM migrate_schedule WHERE schedule NOT NULL AND topic NOT IN migrate_unpaused;
+-- A program may have declared a paused schedule on the new side already.
+UPDATE msg_schedules SET paused = 1 WHERE node = 'new' AND NOT paused AND name IN (SELECT name FROM migrate_schedule WHERE paused);
 COMMIT;
 DROP TABLE IF EXISTS temp.migrate_arrived;
 CREATE TEMP TABLE migrate_arrived AS SELECT name FROM msg_schedules WHERE node = 'new' INTERSECT SELECT name FROM migrate_schedule;

@@ -66,6 +66,13 @@ COMMIT;
 SELECT id FROM (SELECT 1 FROM migrate_policy LIMIT 1) CROSS JOIN msg_claim('migrate.probe', 1, 1000, 1500, 'new');
 INSERT INTO migrate_declared SELECT name FROM migrate_policy UNION SELECT name_and_topic FROM migrate_subscription;
 
+-- A program that declares a paused schedule on the new side must not start it there.
+DROP TABLE IF EXISTS temp.migrate_paused_schedule;
+CREATE TEMP TABLE migrate_paused_schedule AS SELECT name FROM msg_schedules WHERE node = 'old' AND paused;
+BEGIN IMMEDIATE;
+UPDATE msg_schedules SET paused = 1 WHERE node = 'new' AND NOT paused AND name IN migrate_paused_schedule;
+COMMIT;
+
 -- What a bridge died over would wait for its lease's end, and so would the groups behind it.
 BEGIN IMMEDIATE;
 DELETE FROM msg_locks WHERE owner = 'old';

@@ -7,7 +7,7 @@
 #include "ext/vtab/record_table.h"
 #include "model/coerce.h"
 
-enum { NAME, SCHEDULE, TOPIC, VALUE, OPTIONS, NEXT_AT, NODE, COLUMNS };
+enum { NAME, SCHEDULE, TOPIC, VALUE, OPTIONS, NEXT_AT, PAUSED, NODE, COLUMNS };
 
 /* An unreadable schedule shows only its name, so that it can still be deleted or replaced. */
 static void show(const char *body, msg_rows *rows, msg_value *row) {
@@ -17,21 +17,35 @@ static void show(const char *body, msg_rows *rows, msg_value *row) {
     msg_rows_text(rows, &row[SCHEDULE], s.expression);
     msg_rows_text(rows, &row[TOPIC], s.job.topic);
     msg_rows_text(rows, &row[OPTIONS], s.options[0] ? s.options : NULL);
-    row[NEXT_AT] = msg_value_int(s.next_ms);
+    if (s.next_ms != MSG_NEVER)
+      row[NEXT_AT] = msg_value_int(s.next_ms);
+    row[PAUSED] = msg_value_int(s.paused);
     rc = msg_value_copy(&row[VALUE], &s.job.value);
   }
   rows->nomem |= rc == MSG_NOMEM;
   msg_message_clear(&s.job);
 }
 
+/* A column that is omitted, NULL or empty leaves the tick or the pause as it is. */
+static int check_is_set(const msg_record_row *row, int column, bool *is_set, msg_err *err) {
+  msg_value value = {0};
+  int rc = msg_record_row_gives(row, column) ? msg_value_read(row->columns[column], &value, err)
+                                             : MSG_OK;
+  *is_set = rc == MSG_OK && !msg_coerce_is_unset(&value);
+  return rc;
+}
+
 static int read_timing(const msg_record_row *row, const msg_schedule *old, msg_schedule *s,
                        msg_err *err) {
   const char *expression = old->expression;
   int64_t first_ms = MSG_NEVER;
-  msg_value next = {0};
-  int rc = msg_record_row_gives(row, NEXT_AT) ? msg_value_read(row->columns[NEXT_AT], &next, err)
-                                              : MSG_OK;
-  if (rc == MSG_OK && !msg_coerce_is_unset(&next))
+  bool is_set;
+  int rc = check_is_set(row, PAUSED, &is_set, err);
+  if (is_set)
+    rc = msg_arg_bool(row->columns[PAUSED], "column paused", &s->paused, err);
+  if (rc == MSG_OK)
+    rc = check_is_set(row, NEXT_AT, &is_set, err);
+  if (rc == MSG_OK && is_set)
     rc = msg_arg_int(row->columns[NEXT_AT], "column next_at", 1, MSG_TIME_MAX_MS, &first_ms, err);
   if (rc == MSG_OK && msg_record_row_gives(row, SCHEDULE))
     rc = msg_arg_text(row->columns[SCHEDULE], "column schedule", &expression, err);
@@ -116,7 +130,8 @@ const msg_record_table_def msg_schedules_table = {
                           "* * *', 'mail')",
                  .summary = "Holds the recurring jobs.",
                  .sql = "CREATE TABLE x(name TEXT PRIMARY KEY NOT NULL, schedule TEXT, topic TEXT,"
-                        " value, options TEXT, next_at INTEGER, node TEXT HIDDEN) WITHOUT ROWID",
+                        " value, options TEXT, next_at INTEGER, paused INTEGER,"
+                        " node TEXT HIDDEN) WITHOUT ROWID",
                  .columns = COLUMNS,
                  .load = msg_record_table_load,
                  .can_load_one = true,

@@ -321,6 +321,11 @@ class Local(Case):
         self.sql("UPDATE msg_schedules SET next_at = datetime('now', '-1 minute')")
         self.assertEqual([self.tasks.drain(), self.tasks.drain()], [1, 0])
         self.assertEqual(self.calls, ["night"])
+        self.sql("UPDATE msg_schedules SET paused = 1")
+        deployed = self.new_tasks()
+        deployed.task(name="nightly", schedule="@hourly")(lambda: None)
+        deployed.drain()
+        self.assertEqual(self.sql("SELECT schedule, next_at, paused FROM msg_schedules"), [("@hourly", None, 1)])
         later = self.new_tasks()
         with self.assertLogs("sqlite_msg", "WARNING") as logs:
             later.drain()

@@ -221,6 +221,12 @@ class Local(Dashboard):
         self.press(self.get("/schedules"), "Run now")
         self.assertEqual(until(lambda: column(self.db, "SELECT value FROM msg_claim('report')")), ["sales"])
 
+    def test_pausing_and_resuming_a_schedule(self):
+        sqlite_msg.schedule(self.db, markup("name"), "@every 1000h", "report", "sales")
+        for label, paused in ("Pause", 1), ("Run now", 1), ("Resume", 0):
+            self.press(self.get("/schedules"), label)
+            self.assertEqual(column(self.db, "SELECT paused FROM msg_schedules"), [paused])
+
     def test_lists_are_paged(self):
         self.keep_history()
         rows = "SELECT 'item' || (1000 + key) AS name FROM json_each(?)", str([0] * 60)
@@ -284,7 +290,8 @@ class Guards(Dashboard):
         reader.set_cookie("sqlite_msg_csrf", self.fields["csrf_token"])
         for address in (*PAGES, f"jobs/{self.id}", "topic?topic=t", f"confirm/cancel?id={self.id}"):
             self.assertNotIn("csrf_token", reader.get(f"/{address}").text)
-        for address in (self.retry, f"/cancel?id={self.id}", "/pause?topic=t", "/resume?topic=t", "/run?name=n"):
+        schedules = "/run?name=n", "/pause_schedule?name=n", "/resume_schedule?name=n"
+        for address in (self.retry, f"/cancel?id={self.id}", "/pause?topic=t", "/resume?topic=t", *schedules):
             self.assertEqual(reader.post(address, data=self.fields).status_code, 403)
         self.assertEqual(self.state(self.id), "dead")
 

@@ -389,13 +389,23 @@ class Moves:
                        for name in ("migrate_schedule", "migrate_subscribed"))
         for after in [n + 1 for n in range(first, last) if pieces[n].strip() == "COMMIT;"]:
             db.con.executescript("""INSERT INTO msg_schedules VALUES
-                ('json', '@daily', 't', json('[1]'), '{"priority": 3}', '2100-01-01'), ('text', '@hourly', 't', '[1]', NULL, '2100-01-02')""")
+                ('json', '@daily', 't', json('[1]'), '{"priority": 3}', '2100-01-01', 0), ('paused', '@hourly', 't', 1, NULL, NULL, 1),
+                ('text', '@hourly', 't', '[1]', NULL, '2100-01-02', 0)""")
             wanted = db.rows(schedules)
             self.mover().crash(BIG_BANG, after)
             self.assertEqual(len(self.mover().run(".read '%s'\n" % BIG_BANG)), 1)
             self.assertEqual([there.rows(schedules), there.rows("SELECT * FROM msg_policies")], [wanted, []])
             there.rows("DELETE FROM msg_schedules")
             self.assertEqual(db.rows(schedules), [])
+
+    def test_a_schedule_that_the_new_side_has_declared_gets_its_pause(self):
+        db, there = self.side("old", "shop"), self.side("new", "till")
+        declare = "REPLACE INTO msg_schedules(name, schedule, topic, paused) VALUES ('a', '@yearly', 't', ?), ('b', '@yearly', 't', 0)"
+        for script in BRIDGE, BIG_BANG:
+            there.rows(declare, 0)
+            db.rows(declare, 1)
+            self.mover().run(".read '%s'\n" % script)
+            self.assertEqual(there.rows("SELECT name, paused FROM msg_schedules ORDER BY 1"), [("a", 1), ("b", 0)])
 
     def test_a_moved_job_is_neither_dead_nor_cancelled(self):
         db, there = self.side("old", "shop"), self.side("new", "till")

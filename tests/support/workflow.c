@@ -183,6 +183,25 @@ static void tick_in_a_time_zone(sqlite3 *db) {
          "2030-03-31 01:00:00");
 }
 
+static void run_a_paused_schedule_once(sqlite3 *db) {
+  static const char TIMING[] =
+      "SELECT paused || ' ' || typeof(next_at) FROM msg_schedules WHERE name = 'night'";
+  host_run(db,
+           "UPDATE msg_schedules SET paused = 1 WHERE name = 'night';"
+           "UPDATE msg_schedules SET next_at = datetime('now') WHERE name = 'night';"
+           "REPLACE INTO msg_schedules(name, schedule, topic) VALUES ('night', '@yearly', 'once')");
+  expect(db, "SELECT topic FROM msg_claim('once', 1, '1h', '1m')", "once");
+  expect(db, TIMING, "1 null");
+  assert_int_not_equal(sqlite3_exec(db, "UPDATE msg_schedules SET next_at = date('now', '+2 days')",
+                                    NULL, NULL, NULL),
+                       SQLITE_OK);
+  host_run(db, "UPDATE msg_schedules SET paused = 0 WHERE name = 'night'");
+  assert_int_not_equal(
+      sqlite3_exec(db, "UPDATE msg_schedules SET next_at = '9999-01-01'", NULL, NULL, NULL),
+      SQLITE_OK);
+  expect(db, TIMING, "0 integer");
+}
+
 static void find_a_cycle(sqlite3 *db) {
   host_run(db, "INSERT INTO msg_jobs(topic, part_of, wait_for)"
                " VALUES ('t', 'a', 'b'), ('t', 'b', 'a')");
@@ -307,6 +326,7 @@ void workflow_run(const char *target, const char *layout) {
   acknowledge_a_lapsed_lease(db);
   cancel_a_running_job(db);
   tick_in_a_time_zone(db);
+  run_a_paused_schedule_once(db);
   find_a_cycle(db);
   list_each_state(db);
   list_what_workers_serve(db);

@@ -128,8 +128,7 @@ static int run_tick(msg_session *session, void *arg, msg_err *err) {
     } else {
       rc = send_job(t, session, &schedule, &covered_ms, err);
     }
-    schedule.planned_ms = covered_ms;
-    schedule.next_ms = msg_cron_next(&schedule.cron, zone, schedule.next_ms, covered_ms);
+    msg_schedule_advance(&schedule, zone, schedule.next_ms, covered_ms);
     if (rc == MSG_OK)
       rc = msg_schedule_encode(&schedule, &advanced, err);
     record.body = advanced;

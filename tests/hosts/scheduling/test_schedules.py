@@ -7,7 +7,7 @@ import unittest
 import support
 
 HOUR_MS = 3_600_000
-ADD = "INSERT OR REPLACE INTO msg_schedules VALUES (?, ?, ?, ?, ?, ?)"
+ADD = "INSERT OR REPLACE INTO msg_schedules(name, schedule, topic, value, options, next_at) VALUES (?, ?, ?, ?, ?, ?)"
 IDLE = "SELECT msg_claim('idle', 1, 1000, 120000)"
 
 
@@ -105,6 +105,66 @@ class Schedules(support.Case):
         self.assertIsNone(other.claim("t"))
         self.assertEqual(self.next_at(), first + HOUR_MS)
 
+    def timing(self):
+        return self.node.rows("SELECT next_at, paused FROM msg_schedules")
+
+    def test_a_pause_skips_an_overdue_tick_and_outlasts_other_changes(self):
+        self.node.rows(ADD, "s", "@every 1h", "t", 1, None, hours_ago(2))
+        for sql in (
+            "UPDATE msg_schedules SET paused = true",
+            "REPLACE INTO msg_schedules(name, schedule, topic) VALUES ('s', '@every 1h', 't')",
+            "REPLACE INTO msg_schedules(name, schedule, topic) VALUES ('s', '@every 100ms', 't')",
+            "REPLACE INTO msg_schedules SELECT * FROM msg_schedules",
+            "UPDATE msg_schedules SET name = 'renamed', schedule = '@yearly', paused = NULL, next_at = NULL",
+        ):
+            self.node.rows(sql)
+            self.assertEqual((self.node.claims("t"), self.timing()), ([], [(None, 1)]), sql)
+        self.assertEqual(self.node.rows("SELECT * FROM msg_doctor WHERE item = 'stalled schedule'"), [])
+        self.assertRegex(self.node.one("SELECT msg_metrics()"), r'(?m)^msg_schedule_late_seconds.*"renamed"} 0(\.0*)?$')
+        self.assertFails("set paused to 0", self.node.rows, "UPDATE msg_schedules SET next_at = ?", hours_ago(-1))
+        self.node.rows("UPDATE msg_schedules SET paused = 0")
+        self.assertEqual(self.node.claims("t"), [])
+        self.assertEqual(self.timing(), [(self.node.one("SELECT msg_schedule_next('@yearly')"), 0)])
+
+    def test_a_paused_schedule_runs_once_by_hand_whatever_changes_before_the_claim(self):
+        self.node.rows("INSERT INTO msg_schedules(name, schedule, topic, paused) VALUES ('s', '@every 1h', 't', 1)")
+        for change, paused in ("value = 1", 1), ("schedule = '@every 2h'", 1), ("paused = 1", 1), ("paused = 0", 0):
+            self.node.rows("UPDATE msg_schedules SET next_at = datetime('now')")
+            self.node.rows(f"UPDATE msg_schedules SET {change}")
+            self.assertEqual(len(self.node.claims("t", wait_ms=15000)), 1, change)
+            [(next_at, is_paused)] = self.timing()
+            self.assertEqual((next_at is None, is_paused), (paused, paused), change)
+
+    def test_resuming_can_choose_the_next_tick(self):
+        self.node.rows("INSERT INTO msg_schedules(name, schedule, topic, paused) VALUES ('s', '@every 1h', 't', 1)")
+        chosen = hours_ago(-5)
+        self.node.rows("UPDATE msg_schedules SET paused = 0, next_at = ?", chosen)
+        self.assertEqual(self.timing(), [(chosen, 0)])
+
+    @unittest.skipUnless(support.MONGODB, "the local store lets no tick pass an open transaction")
+    def test_a_tick_during_the_transaction_of_a_pause_does_not_undo_it(self):
+        self.node.rows(ADD, "s", "@every 1h", "t", 1, None, hours_ago(0.5))
+        self.node.rows("BEGIN")
+        self.node.rows("UPDATE msg_schedules SET paused = 1")
+        other = self.db(path=self.path + "2")
+        self.assertEqual(len(other.claims("t")), 1)
+        self.node.rows("COMMIT")
+        self.assertEqual((self.node.claims("t"), self.timing()), ([], [(None, 1)]))
+
+    @support.local_only("it edits the store's table")
+    def test_a_far_tick_of_an_earlier_release_is_a_pause(self):
+        for first_line in ("253370764800000", "253370764800000 0", "9000000000000 0"):
+            self.node.rows(ADD, "s", "@every 1h", "t", 1, None, None)
+            self.node.rows(
+                "UPDATE msg_store_record SET body = ? || substr(body, instr(body, char(10))) WHERE kind = 'schedule'",
+                first_line,
+            )
+            self.assertEqual(self.timing(), [(None, 1)])
+            self.node.rows(ADD, "s", "@yearly", "t", 1, None, None)
+            self.assertEqual(self.timing(), [(None, 1)])
+            self.node.rows("UPDATE msg_schedules SET paused = 0")
+            self.assertEqual(self.timing(), [(self.node.one("SELECT msg_schedule_next('@yearly')"), 0)])
+
     @support.local_only("it edits the store's table")
     def test_a_damaged_schedule_stops_nothing_else(self):
         self.node.rows(ADD, "bad", "@daily", "t", 1, None, None)
@@ -126,13 +186,15 @@ class Schedules(support.Case):
             ("options", '{"priorty": 1}', "did you mean"),
             ("options", '{"deliver_at": "2030-01-01"}', "single send"),
             ("next_at", 1_800_000_000, "seconds"),
+            ("next_at", "9999-01-01", "set paused to 1"),
+            ("paused", "maybe", "column paused"),
         ]:
             self.assertFails(text, self.node.rows, f"UPDATE msg_schedules SET {column} = ?", value)
         self.assertFails("exists already", self.node.rows, ADD.replace("OR REPLACE", ""), *row)
         self.node.con.executescript("BEGIN; DELETE FROM msg_schedules; ROLLBACK")
-        self.assertEqual(self.db().rows("SELECT * FROM msg_schedules"), [row])
+        self.assertEqual(self.db().rows("SELECT * FROM msg_schedules"), [(*row, 0)])
         self.node.rows("UPDATE msg_schedules SET name = 'new', schedule = '@yearly'")
-        expected = ("new", "@yearly", *row[2:5], self.node.one("SELECT msg_schedule_next('@yearly')"))
+        expected = ("new", "@yearly", *row[2:5], self.node.one("SELECT msg_schedule_next('@yearly')"), 0)
         self.assertEqual(self.node.rows("SELECT * FROM msg_schedules"), [expected])
 
 

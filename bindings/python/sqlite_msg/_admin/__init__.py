@@ -4,7 +4,7 @@ Every function takes a Database first, returns plain dicts, and leaves no transa
 milliseconds since 1970. Whatever the operator can put right is an AdminError with a message of one line.
 """
 
-from .actions import Action, Selection, apply, run_schedule, select, signal
+from .actions import Action, Selection, apply, pause_schedule, run_schedule, select, signal
 from .copies import COPY_COLUMNS, job_copies
 from .database import AdminError, Database, Row, redact
 from .editing import edit_and_retry, editable, why_not_editable
@@ -111,6 +111,7 @@ __all__ = [
     "parse_duration",
     "parse_time",
     "pause",
+    "pause_schedule",
     "policies",
     "printable",
     "rates",

@@ -1,4 +1,4 @@
-"""Retrying and cancelling jobs in short transactions, signalling one, and running a schedule now."""
+"""Retrying and cancelling jobs in short transactions, signalling one, and running or pausing a schedule."""
 
 import json
 import sys
@@ -125,7 +125,16 @@ def _members_first(jobs: list[SelectedJob]) -> list[str]:
 
 def run_schedule(db: Database, name: str) -> None:
     """Make a schedule due, so that the next claim enqueues its job."""
-    if not db.change("UPDATE msg_schedules SET next_at = ? WHERE name = ?", now_ms(), name):
+    _change_schedule(db, name, "next_at", now_ms())
+
+
+def pause_schedule(db: Database, name: str, paused: bool) -> None:
+    """Pause a schedule, or resume it at its next regular tick."""
+    _change_schedule(db, name, "paused", paused)
+
+
+def _change_schedule(db: Database, name: str, column: str, value: int) -> None:
+    if not db.change(f"UPDATE msg_schedules SET {column} = ? WHERE name = ?", value, name):
         raise AdminError(f"There is no schedule named {name!r}.")
 
 

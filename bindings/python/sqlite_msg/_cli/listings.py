@@ -224,7 +224,7 @@ def schedules(arguments: argparse.Namespace) -> int:
     cells = [
         {
             **{name: row[name] for name in ("name", "topic", "schedule")},
-            "next": admin.format_time(row["next_at"]),
+            "next": "paused" if row["paused"] else admin.format_time(row["next_at"]),
             "value": admin.format_value(row["value"], _CUT),
         }
         for row in rows

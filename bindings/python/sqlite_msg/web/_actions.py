@@ -26,6 +26,8 @@ _NOTICES = {
     "pause": ("The topic is paused. Running jobs finish, and new ones wait.", "The topic was already paused."),
     "resume": ("The pause has ended.", "The topic was not paused."),
     "run": ("The schedule is due. Its job is enqueued when any worker next looks for work.", ""),
+    "pause_schedule": ("The schedule is paused. The jobs that it has enqueued still run.", ""),
+    "resume_schedule": ("The schedule goes on with its next regular tick.", ""),
 }
 
 
@@ -123,6 +125,13 @@ def resume() -> ResponseReturnValue:
 def run() -> ResponseReturnValue:
     admin.run_schedule(database(), _required("name"))
     return _done("run")
+
+
+@actions.post("/pause_schedule", endpoint="pause_schedule", defaults={"paused": True})
+@actions.post("/resume_schedule", endpoint="resume_schedule", defaults={"paused": False})
+def pause_schedule(paused: bool) -> ResponseReturnValue:
+    admin.pause_schedule(database(), _required("name"), paused)
+    return _done("pause_schedule" if paused else "resume_schedule")
 
 
 @actions.app_template_global()
