@@ -137,7 +137,7 @@ class CopiedCalls(Shop):
             ("SELECT msg_enqueue('t', id) AS job FROM orders ORDER BY job", [1, 2, 3, 4, 5]),
             (f"SELECT msg_enqueue('t', id) FROM {both}", [1, 3]),
             (f"SELECT msg_enqueue('t', id) FROM {both} ORDER BY id", [1, 3]),
-            (f"INSERT INTO msg_jobs(topic, value) SELECT 't', length(msg_enqueue('t', id)) FROM {both}", [1, 3, 24, 24]),
+            (f"INSERT INTO msg_jobs(topic, value) SELECT 't', msg_enqueue('t', id) > '' FROM {both}", [1, 1, 1, 3]),
             ("SELECT json_group_array(msg_enqueue('t', id)) OVER (ORDER BY total) FROM orders", [1, 2, 3, 4, 5]),
             (upsert, [1]),
             (upsert, [2]),
@@ -230,7 +230,8 @@ class Verdicts(Shop):
         insert = "INSERT INTO sent(job) VALUES (msg_enqueue('t', 0))"
         self.shop.rows(insert)
         self.assertEqual(self.take_values(), [0])
-        self.shop.rows(f"CREATE TRIGGER announce AFTER INSERT ON sent BEGIN INSERT INTO orders(total) {self.SORTED}; END")
+        body = f"INSERT INTO orders(total) {self.SORTED}"
+        self.shop.rows(f"CREATE TRIGGER announce AFTER INSERT ON sent BEGIN {body}; END")
         self.assertRefused(insert, "ORDER BY")
 
     def test_many_statements_do_not_hide_a_wrong_one(self):
