@@ -1,7 +1,7 @@
 /* verdicts.h - remembers what a look at the program of a host's statement has found out.
  *
- * A statement is known by its text. Its verdict ends when SQLite compiles it again, or when a schema
- * that it uses changes, because another index, view or trigger gives another program. */
+ * A statement is known by its text. Its verdict ends when SQLite compiles it again, or when a
+ * schema that it uses changes, because another index, view or trigger gives another program. */
 #ifndef MSG_EXT_VERDICTS_H
 #define MSG_EXT_VERDICTS_H
 

@@ -23,6 +23,7 @@ typedef struct check {
   const char *sql;
   msg_side_effect_lookup lookup;
   const sqlite3_vtab *claims;
+  int claim_count;
   size_t calls;
   const char *last_function; /* This is NULL if the last call was a claim. */
   bool follows_limit;        /* The previous instruction has counted a limit down. */
@@ -44,7 +45,7 @@ static int refuse_sort(check *k) {
   else
     msg_err_set(
         &k->refusal, MSG_MISUSE,
-        "msg_claim: it would lease more jobs than ORDER BY with LIMIT shows: give the number "
+        "msg_claim: it could lease more jobs than ORDER BY with LIMIT shows: give the number "
         "as the claim's count and drop LIMIT, or choose the jobs first, as in WHERE id IN "
         "(SELECT id FROM msg_jobs WHERE topic = ... AND state = 'ready' ORDER BY ... LIMIT "
         "...)");
@@ -83,6 +84,23 @@ static bool ends_branch(const msg_instruction *in) {
          msg_instruction_is(in, "AggValue");
 }
 
+static const char *offset_advice(void) {
+  return sqlite3_libversion_number() < MATERIALIZED_SINCE ? " LIMIT -1 OFFSET 0" : "";
+}
+
+/* SQLite may copy a common table expression to each of its uses. No branch needs its own claim. */
+static int count_claim(check *k) {
+  const int written = ++k->claim_count > 1 ? msg_sql_count_calls(k->sql, "msg_claim") : 0;
+  if (written == 0 || k->claim_count <= written)
+    return SQLITE_OK;
+  msg_err_set(&k->refusal, MSG_MISUSE,
+              "msg_claim: SQLite would claim again wherever the statement uses its rows: keep "
+              "them first, as in WITH jobs AS MATERIALIZED (SELECT * FROM msg_claim(...)%s) "
+              "SELECT ... FROM jobs",
+              offset_advice());
+  return SQLITE_ABORT;
+}
+
 static int count_call(check *k, const char *function) {
   size_t i = 0;
   while (i < k->tally_count && k->tallies[i].function != function)
@@ -100,8 +118,7 @@ static int count_call(check *k, const char *function) {
               "%s: SQLite would call it again wherever the statement uses its result: keep the "
               "results first, as in WITH calls AS MATERIALIZED (SELECT %s(...) AS result FROM "
               "...%s) SELECT ... FROM calls",
-              function, function,
-              sqlite3_libversion_number() < MATERIALIZED_SINCE ? " LIMIT -1 OFFSET 0" : "");
+              function, function, offset_advice());
   return SQLITE_ABORT;
 }
 
@@ -113,7 +130,7 @@ static int check_instruction(void *arg, const msg_instruction *in) {
   if (function || msg_instruction_is_on(in, "VOpen", k->claims)) {
     k->calls++;
     k->last_function = function;
-    return function && !in->is_in_trigger ? count_call(k, function) : SQLITE_OK;
+    return in->is_in_trigger ? SQLITE_OK : function ? count_call(k, function) : count_claim(k);
   }
   for (size_t i = 0; i < k->tally_count && ends_branch(in); i++)
     k->tallies[i].compiled = 0;

@@ -95,14 +95,15 @@ static int schema_number(msg_connection *c, const msg_opened *o) {
   return number;
 }
 
-bool msg_aside_would_help(msg_connection *c, msg_opened *o) {
+bool msg_aside_would_help(msg_connection *c, msg_opened *o, bool ignores_reads) {
   char mode[16];
   int number = schema_number(c, o);
   if (number < 0 || number > 63 ||
       msg_aside_pragma(c, o, "journal_mode", mode, sizeof mode, NULL) != MSG_OK ||
       strcmp(mode, "wal") != 0)
     return false;
-  for (sqlite3_stmt *s = sqlite3_next_stmt(c->db, NULL); s; s = sqlite3_next_stmt(c->db, s)) {
+  for (sqlite3_stmt *s = sqlite3_next_stmt(c->db, NULL); s && !ignores_reads;
+       s = sqlite3_next_stmt(c->db, s)) {
     msg_program program = {0};
     if (sqlite3_stmt_busy(s) && (!sqlite3_sql(s) || !msg_program_look(c->db, s, &program) ||
                                  (program.schemas & UINT64_C(1) << number)))

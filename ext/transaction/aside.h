@@ -14,8 +14,8 @@ void msg_aside_yield(msg_connection *c);
  *  MSG_INTERRUPTED. */
 int msg_aside_open(msg_opened *o, msg_err *err);
 /** Would it see more than the host? In WAL mode, where no running statement of the host reads the
- *  schema itself. */
-bool msg_aside_would_help(msg_connection *c, msg_opened *o);
+ *  schema itself. With `ignores_reads`, WAL mode is enough. */
+bool msg_aside_would_help(msg_connection *c, msg_opened *o, bool ignores_reads);
 /** PRAGMA schema.name as text, of the node's schema. */
 int msg_aside_pragma(msg_connection *c, const msg_opened *o, const char *name, char *out,
                      size_t size, msg_err *err);

@@ -16,7 +16,7 @@ static msg_session *target(const msg_session *s) {
 static bool can_step(const beside *b) {
   sqlite3 *db = msg_connection_db(b->c);
   return sqlite3_get_autocommit(db) && sqlite3_txn_state(db, b->o->schema) == SQLITE_TXN_READ &&
-         !msg_statement_writes(b->c) && msg_aside_would_help(b->c, b->o) &&
+         !msg_statement_writes(b->c) && msg_aside_would_help(b->c, b->o, b->ignores_reads) &&
          msg_aside_allowed(b->o) && msg_aside_open(b->o, NULL) == MSG_OK && b->o->aside;
 }
 
@@ -302,9 +302,15 @@ msg_session *msg_beside_session(msg_connection *c, msg_opened *o) {
     o->beside = msg_zalloc(sizeof *o->beside);
     if (!o->beside)
       return NULL;
-    *o->beside = (beside){{.ops = &OPS, .store = o->session->store}, c, o, false};
+    *o->beside = (beside){{.ops = &OPS, .store = o->session->store}, c, o, false, false};
   }
+  o->beside->ignores_reads = false;
   if (sqlite3_txn_state(msg_connection_db(c), o->schema) != SQLITE_TXN_READ)
     o->beside->stepped = false;
   return &o->beside->base;
+}
+
+void msg_beside_ignore_reads(msg_opened *o) {
+  if (o->beside)
+    o->beside->ignores_reads = true;
 }

@@ -17,9 +17,14 @@ struct msg_beside {
   msg_connection *c;
   msg_opened *o;
   bool stepped; /* on the aside until the host's read transaction ends */
+  /* The current call leases jobs or gives them back, which is right whatever the host has read. */
+  bool ignores_reads;
 };
 
 /** The session of `o` with that way out. Owned by o. NULL when memory is out. */
 msg_session *msg_beside_session(msg_connection *c, msg_opened *o);
+/** Lets the call that was just prepared for `o` go on beside the host even if the host's statement
+ *  reads the queue's file, as a claim with a subquery does. */
+void msg_beside_ignore_reads(msg_opened *o);
 
 #endif

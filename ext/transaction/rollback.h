@@ -12,7 +12,7 @@ extern const msg_keep_journal msg_kept_sends;
 bool msg_connection_in_transaction(msg_connection *c, const msg_opened *o);
 /** Makes a rollback give these claims back. */
 int msg_connection_claimed(msg_connection *c, msg_opened *o, const msg_list *list, msg_err *err);
-/** Takes these jobs out of what msg_connection_claimed has recorded last for them. It sorts them. */
+/** Removes the latest record of msg_connection_claimed for each of these jobs, and sorts them. */
 void msg_connection_unclaimed(msg_connection *c, const msg_opened *o, msg_settle_item *items,
                               size_t n);
 /** Does what msg_node_settle does for MSG_SETTLE_EXTEND, and undoes it after a rollback. */

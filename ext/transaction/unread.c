@@ -4,6 +4,7 @@
 
 #include "base/mem.h"
 #include "ext/connection/state.h"
+#include "ext/transaction/beside.h"
 #include "ext/transaction/renewing.h"
 
 static void stop_renewing(const msg_message *job) {
@@ -18,8 +19,10 @@ static void release(msg_connection *c, msg_opened *o, msg_settle_item *items, si
   msg_call call = {.session = o->session, .interrupted = msg_nested_interrupted, .arg = c};
   msg_err ignored = MSG_ERR_INIT;
   c->changes++;
-  if (!o->schema || msg_connection_call(c, o, MSG_CALL_SETTLE, &call, &ignored) == MSG_OK)
-    msg_node_settle(o->node, &call, &how, items, n, &ignored);
+  if (o->schema && msg_connection_call(c, o, MSG_CALL_SETTLE, &call, &ignored) != MSG_OK)
+    return;
+  msg_beside_ignore_reads(o);
+  msg_node_settle(o->node, &call, &how, items, n, &ignored);
 }
 
 void msg_unread_release(msg_connection *c, const msg_leased *leased) {

@@ -27,10 +27,10 @@ int msg_browse_open(sqlite3_vtab *table, sqlite3_vtab_cursor **out) {
   return SQLITE_OK;
 }
 
-/* SQLite may reopen a cursor for each run of a subquery, and opens the new one just before it closes
- * the old one. The newest cursor can also be another statement's, which then drops the cache because
- * its plan has another address. A cursor passes on only a cache that it has checked in that way, so
- * the cache cannot return to a later run of its statement. */
+/* SQLite may reopen a cursor for each run of a subquery, and opens the new one just before it
+ * closes the old one. The newest cursor can also be another statement's, which then drops the cache
+ * because its plan has another address. A cursor passes on only a cache that it has checked in that
+ * way, so the cache cannot return to a later run of its statement. */
 static void hand_over_cache(msg_browse *b, msg_browse *newest) {
   if (!newest || !b->has_scanned)
     return;

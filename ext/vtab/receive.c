@@ -25,9 +25,10 @@
 enum {
   LIMIT_BIT = 1 << MSG_RECEIVE_ARGS_MAX,
   LATE_BIT = LIMIT_BIT << 1,
-  BRIEF_BIT = LATE_BIT << 1, /* the statement reads none of what a brief claim leaves out */
-  KEY_BIT = BRIEF_BIT << 1,  /* The statement uses the id or the token of a claim. */
-  BOUNDS_UNIT = KEY_BIT << 1 /* The higher bits count the last arguments, which bound times. */
+  BRIEF_BIT = LATE_BIT << 1,   /* the statement reads none of what a brief claim leaves out */
+  ID_BIT = BRIEF_BIT << 1,     /* A claim keeps the jobs whose id the statement reads. */
+  TOKEN_BIT = ID_BIT << 1,     /* The same holds for the token. */
+  BOUNDS_UNIT = TOKEN_BIT << 1 /* The higher bits count the last arguments, which bound times. */
 };
 
 typedef struct receive_cursor {
@@ -35,6 +36,7 @@ typedef struct receive_cursor {
   msg_receive_run *runs; /* owned */
   msg_receive_run *run;  /* the current one */
   size_t at;
+  int keys; /* These are ID_BIT and TOKEN_BIT of its plan. */
 } receive_cursor;
 
 static const enum msg_field FIELDS[] = {
@@ -164,15 +166,24 @@ static bool is_brief(const sqlite3_index_info *info, const msg_receive_form *for
          !(info->colUsed & UINT64_C(1) << (ALL_FIELDS + form->arg_count + CALL_TIMEOUT));
 }
 
-static bool is_claim_key(enum msg_field field) {
-  return field == MSG_FIELD_ID || field == MSG_FIELD_TOKEN;
+static int key_bit(enum msg_field field) {
+  return field == MSG_FIELD_ID ? ID_BIT : field == MSG_FIELD_TOKEN ? TOKEN_BIT : 0;
 }
 
-static bool uses_claim_key(const sqlite3_index_info *info, const msg_receive_form *form) {
+/* Returns the bits of the columns whose reading shows that a job has passed the conditions. If one
+ * of those compares the id, as in a join, the token shows that better. */
+static int plan_keys(const sqlite3_index_info *info, const msg_receive_form *form) {
+  int bits = 0;
   for (int i = 0; form->claims && i < ALL_FIELDS; i++)
-    if (is_claim_key(FIELDS[i]) && (info->colUsed & UINT64_C(1) << i))
-      return true;
-  return false;
+    bits |= info->colUsed & UINT64_C(1) << i ? key_bit(FIELDS[i]) : 0;
+  for (int i = 0; (bits & TOKEN_BIT) && i < info->nConstraint; i++) {
+    const struct sqlite3_index_constraint *term = &info->aConstraint[i];
+    enum msg_field field;
+    if (term->op != SQLITE_INDEX_CONSTRAINT_LIMIT && term->op != SQLITE_INDEX_CONSTRAINT_OFFSET &&
+        field_at(form, term->iColumn, &field) && field == MSG_FIELD_ID)
+      return TOKEN_BIT;
+  }
+  return bits;
 }
 
 /* Passes a claim's terms on the message's columns to xFilter. Clears *all if any term is left. */
@@ -263,8 +274,7 @@ static int receive_best_index(sqlite3_vtab *table, sqlite3_index_info *info) {
   info->idxNum += BOUNDS_UNIT * msg_time_bounds_plan(info, time_columns(form));
   if (is_brief(info, form))
     info->idxNum |= BRIEF_BIT;
-  if (uses_claim_key(info, form))
-    info->idxNum |= KEY_BIT;
+  info->idxNum |= plan_keys(info, form);
   info->estimatedRows = 10;
   info->estimatedCost = 1000;
   return SQLITE_OK;
@@ -386,10 +396,10 @@ static int end_claim_scan(msg_receive_table *t) {
     return SQLITE_OK;
   msg_err err = MSG_ERR_INIT;
   msg_err_set(&err, MSG_INVALID,
-              "msg_claim: the statement has read the id or token of none of its jobs, so they were "
-              "given back: use a condition that is tested before leasing, such as "
+              "msg_claim: the statement has rejected all the jobs that it leased, so they were "
+              "given back: use a condition that is tested before leasing, such as a plain "
               "msg_contains(value, '{\"kind\": \"bill\"}') or id IN (SELECT id FROM msg_jobs WHERE "
-              "...)");
+              "... LIMIT 1000)");
   return msg_vtab_error(&t->table.base, &err);
 }
 
@@ -445,6 +455,7 @@ static int receive_filter(sqlite3_vtab_cursor *cursor, int bits, const char *pla
   bool created = false;
   c->run = NULL;
   c->at = 0;
+  c->keys = bits & (ID_BIT | TOKEN_BIT);
   int bounds = bits / BOUNDS_UNIT;
   argc -= bounds;
   int rc = bits & LATE_BIT ? too_late(t, &err) : msg_time_bounds_check(argv + argc, bounds, &err);
@@ -455,7 +466,7 @@ static int receive_filter(sqlite3_vtab_cursor *cursor, int bits, const char *pla
   if (rc == MSG_OK && !created)
     rc = select_run(c, bits, plan, argc, argv, &err);
   if (rc == MSG_OK && !created && t->form->claims)
-    rc = follow_reads(t->table.c, c->run, bits & KEY_BIT, &err);
+    rc = follow_reads(t->table.c, c->run, c->keys != 0, &err);
   int code = msg_table_leave(cursor->pVtab, &frame, rc, &err);
   return created ? SQLITE_SCHEMA : code; /* Compiled again, the statement uses the table in temp. */
 }
@@ -496,7 +507,7 @@ static int receive_column(sqlite3_vtab_cursor *cursor, sqlite3_context *ctx, int
   int arg = column - field_count(t->form);
   enum msg_field field;
   const bool is_field = field_at(t->form, column, &field);
-  if (is_field && t->form->claims && is_claim_key(field))
+  if (is_field && (c->keys & key_bit(field)))
     t->table.c->claims.has_read = c->run->is_read[c->at] = true;
   if (is_field)
     msg_result_field(ctx, t->table.c, &c->run->rows.at[c->at], field);

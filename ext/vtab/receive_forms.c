@@ -6,6 +6,7 @@
 #include "ext/connection/statement.h"
 #include "ext/convert/json.h"
 #include "ext/host/values.h"
+#include "ext/transaction/beside.h"
 #include "ext/transaction/renewing.h"
 #include "ext/vtab/receive.h"
 
@@ -169,6 +170,7 @@ static int claim_start(msg_receive_table *t, msg_receive_run *r, msg_err *err) {
   rc = msg_table_call(&t->table, node, wait_ms ? MSG_CALL_WAIT : MSG_CALL_LOOK, &o, &call, err);
   if (rc != MSG_OK)
     return rc;
+  msg_beside_ignore_reads(o);
   /* Without this, the claim could take a job that the process is still running. */
   if (renew && (rc = msg_renewing_catch_up(t->table.c, o, err)) != MSG_OK)
     return rc;

@@ -31,6 +31,12 @@ int msg_time_bounds_check(sqlite3_value **bounds, int count, msg_err *err) {
                          "1970: give a number");
     if (type != SQLITE_TEXT) {
       const double bound = sqlite3_value_double(bounds[i]);
+      if (bound >= 2.4e6 && bound <= 2.6e6)
+        return msg_err_set(
+            err, MSG_INVALID,
+            "a time column is compared with %lld, which looks like a Julian day, but "
+            "times are milliseconds since 1970: write 1000 * unixepoch('now', '-1 day')",
+            (long long)bound);
       if (bound >= 1e9 && bound <= 1e11)
         return msg_err_set(
             err, MSG_INVALID,

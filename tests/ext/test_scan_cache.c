@@ -8,7 +8,7 @@
 
 enum { JOBS = 6, MEGABYTE = 1 << 20 };
 
-/* The function pause() runs after the cursor for the jobs has opened, and before each of its scans. */
+/* The function pause() runs after the cursor for the jobs has opened, and before each scan. */
 #define JOIN                                                                                       \
   "SELECT o.id FROM orders o CROSS JOIN msg_jobs j WHERE pause(o.id) AND j.value + 0 = o.id"
 #define MISSING                                                                                    \

@@ -48,6 +48,30 @@ class RejectedJobs(Mail):
                     self.release_all()
                     self.assertUntouched()
 
+    def test_the_token_decides_if_a_condition_compares_the_id(self):
+        self.worker.rows("CREATE TABLE orders AS SELECT id AS job, value ->> 'kind' AS kind FROM msg_jobs")
+        for rest in (
+            "JOIN orders ON job = id WHERE kind = 'bill'",
+            "WHERE id IN (SELECT job FROM orders) AND value ->> 'kind' = 'bill'",
+        ):
+            with self.subTest(rest):
+                self.assertEqual(self.worker.column(f"SELECT key, id, token FROM {CLAIM} {rest}"), ["1", "3"])
+                self.assertEqual(self.jobs(), [READY, CLAIMED, READY, CLAIMED])
+                self.release_all()
+
+    def test_a_claim_with_a_subquery_survives_the_commits_of_others(self):
+        other = self.db()
+        self.worker.con.create_function("commit_elsewhere", 0, lambda: len(other.enqueue("other")))
+        bills = "SELECT id FROM msg_jobs WHERE value ->> 'kind' = 'bill' AND commit_elsewhere()"
+        self.assertEqual(self.worker.column(f"SELECT key, token FROM {CLAIM} WHERE id IN ({bills})"), ["1", "3"])
+
+    def test_the_release_survives_the_commits_of_others(self):
+        other = self.db()
+        self.worker.con.create_function("commit_elsewhere", 0, lambda: len(other.enqueue("other", key="z")))
+        sql = f"SELECT key, token, commit_elsewhere() FROM {CLAIM} JOIN kinds ON kind = value ->> 'kind'"
+        self.assertEqual(self.worker.column(sql), ["1", "3"])
+        self.assertEqual(self.jobs()[:4], [READY, CLAIMED, READY, CLAIMED])
+
     def test_a_job_on_its_last_attempt_does_not_die(self):
         self.worker.enqueue("once", "{}", max_attempts=1)
         for _ in range(3):
@@ -134,12 +158,20 @@ class NothingRead(Mail):
         self.assertEqual(self.jobs(), [READY, CLAIMED, READY, READY])
 
 
-class SortedClaims(Mail):
+class RefusedClaims(Mail):
     def test_a_claim_under_a_sort_with_a_limit_is_refused(self):
         for columns in "id, token", "value":
             error = self.assertFails("MISUSE", self.worker.rows, f"SELECT {columns} FROM {CLAIM} ORDER BY key LIMIT 1")
             self.assertIn("WHERE id IN (SELECT id FROM msg_jobs", error)
         self.assertUntouched()
+
+    def test_a_copied_claim_is_refused(self):
+        twice = "WITH j AS {} (SELECT * FROM msg_claim('mail', 2){}) SELECT id, (SELECT count(*) FROM j) FROM j"
+        error = self.assertFails("MISUSE", self.worker.rows, twice.format("NOT MATERIALIZED", ""))
+        self.assertUntouched()
+        offset = " LIMIT -1 OFFSET 0" if "OFFSET" in error else ""
+        self.assertEqual(len(self.worker.rows(twice.format("MATERIALIZED", offset))), 2)
+        self.assertEqual(self.jobs(), [CLAIMED, CLAIMED, READY, READY])
 
     def test_a_subquery_chooses_the_jobs(self):
         last = "SELECT id FROM msg_jobs WHERE topic = 'mail' AND state = 'ready' ORDER BY key DESC LIMIT 2"

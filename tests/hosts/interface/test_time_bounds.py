@@ -69,6 +69,9 @@ class TimeBounds(support.Case):
             self.assertEqual(self.n.rows(f"{cancel} 1000 * {bound}"), [])
         self.assertEqual(self.n.one("SELECT count(*) FROM msg_jobs"), 2)
 
+    def test_a_julian_day_is_refused(self):
+        self.assertFails("Julian day", self.n.rows, "DELETE FROM msg_jobs WHERE timestamp > julianday('now')")
+
     def test_a_blob_is_refused_too(self):
         for table, columns in TIMES.items():
             for column in columns:
