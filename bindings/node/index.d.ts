@@ -295,7 +295,7 @@ export function cancel(db: Connection, id: string): boolean;
 
 /**
  * Sends a value, by default true, to a job's wait(). Of several signals with one name, the first counts.
- * It returns false if the job is done, cancelled or unknown.
+ * It returns false if the job is done, cancelled or unknown, or if it has another value under that name.
  */
 export function signal(db: Connection, id: string, name: string, value?: NonNullable<Payload>): boolean;
 

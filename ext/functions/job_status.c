@@ -131,5 +131,5 @@ int msg_run_signal(msg_invocation *in, msg_err *err) {
     return rc;
   rc = msg_node_signal(o->node, &call, &id, name, &value, err);
   sqlite3_result_int(in->ctx, rc == MSG_OK);
-  return rc == MSG_NOTFOUND ? MSG_OK : rc;
+  return rc == MSG_NOTFOUND || rc == MSG_EXISTS ? MSG_OK : rc;
 }

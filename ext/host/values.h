@@ -8,8 +8,6 @@
 /** Borrow: valid as long as v, and until v is converted. The JSON subtype is carried over.
  *  Errors: MSG_NOMEM. */
 int msg_value_read(sqlite3_value *v, msg_value *out, msg_err *err);
-/** Tells whether two values have the same type and content, whatever their JSON subtypes are. */
-bool msg_value_same(const msg_value *a, const msg_value *b);
 /** Is v what `now` is already? Their JSON subtypes do not matter. Errors: MSG_NOMEM. */
 int msg_value_holds(const msg_value *now, sqlite3_value *v, bool *out, msg_err *err);
 /** Returns SQLite's result code. `lifetime` is SQLITE_STATIC or SQLITE_TRANSIENT. */

@@ -306,7 +306,7 @@ static int snapshot_eof(sqlite3_vtab_cursor *cursor) {
 static int keep_row(const snapshot_cursor *c, const msg_value *row) {
   snapshot_table *t = (snapshot_table *)c->base.pVtab;
   const int64_t statement = t->table.c->statement.serial;
-  const size_t number = (size_t)msg_row_number(&t->scanned_keys, row, row);
+  const size_t number = (size_t)msg_row_number(&t->scanned_keys, row, &row[t->def->second_key]);
   if (number == 0 || t->scanned.nomem || (number > t->scanned.n && !msg_rows_add(&t->scanned)))
     return SQLITE_NOMEM;
   msg_value *copy = &t->scanned.cells[(number - 1) * (size_t)t->scanned.columns];
@@ -332,7 +332,7 @@ static int snapshot_column(sqlite3_vtab_cursor *cursor, sqlite3_context *ctx, in
     return SQLITE_OK;
   msg_result_value(ctx, &row[column]);
   const bool may_change =
-      cursor->pVtab->pModule->xUpdate && !((snapshot_table *)cursor->pVtab)->def->insert;
+      cursor->pVtab->pModule->xUpdate && !((snapshot_table *)cursor->pVtab)->def->second_key;
   return column == 0 && c->is_writer && may_change ? keep_row(c, row) : SQLITE_OK;
 }
 
@@ -344,6 +344,16 @@ static int snapshot_rowid(sqlite3_vtab_cursor *cursor, sqlite3_int64 *out) {
   if (t->def->can_load_one || t->def->can_load_from)
     *out = msg_row_number(&t->numbers, row, &row[t->def->can_load_from ? 1 : t->def->second_key]);
   return *out ? SQLITE_OK : SQLITE_NOMEM;
+}
+
+int msg_snapshot_scanned_rowid(sqlite3_vtab_cursor *cursor, sqlite3_int64 *out) {
+  const snapshot_cursor *c = (snapshot_cursor *)cursor;
+  snapshot_table *t = (snapshot_table *)cursor->pVtab;
+  if (!c->is_writer)
+    return snapshot_rowid(cursor, out);
+  const msg_value *row = &c->rows.cells[c->at * (size_t)c->rows.columns];
+  *out = msg_row_number(&t->scanned_keys, row, &row[t->def->second_key]);
+  return *out ? keep_row(c, row) : SQLITE_NOMEM;
 }
 
 /* --- writing ------------------------------------------------------------------------------- */
@@ -383,13 +393,7 @@ static int update(snapshot_table *t, const msg_value *row, sqlite3_value **colum
 
 static int write(sqlite3_vtab *table, int argc, sqlite3_value **argv, msg_err *err) {
   snapshot_table *t = (snapshot_table *)table;
-  bool inserts = sqlite3_value_type(argv[0]) == SQLITE_NULL;
-  if (t->def->insert)
-    return inserts ? t->def->insert(&t->table, argv + 2, err)
-                   : msg_err_set(err, MSG_MISUSE,
-                                 "%s takes no UPDATE or DELETE: its rows go with their job",
-                                 t->def->name);
-  if (inserts)
+  if (sqlite3_value_type(argv[0]) == SQLITE_NULL)
     return msg_err_set(err, MSG_INVALID, "%s shows what is there: rows cannot be inserted",
                        t->def->name);
   const msg_value *row = NULL;
@@ -408,10 +412,10 @@ static int snapshot_update(sqlite3_vtab *table, int argc, sqlite3_value **argv,
   return msg_table_update(table, argc, argv, rowid, write);
 }
 
-/* Only rows of the store are inserted or removed; what is updated is this process's own. */
+/* Only rows of the store are removed; what is updated is this process's own. */
 static int snapshot_begin(sqlite3_vtab *table) {
   const msg_snapshot_def *def = ((snapshot_table *)table)->def;
-  return def->insert || def->remove ? msg_table_begin(table) : SQLITE_OK;
+  return def->remove ? msg_table_begin(table) : SQLITE_OK;
 }
 
 #define MODULE(update, begin)                                                                      \
@@ -452,7 +456,8 @@ const msg_snapshot_def *msg_snapshot_find(const char *name) {
   return find_or_add(name, NULL);
 }
 
-int msg_snapshot_register(msg_connection *c, const msg_snapshot_def *def) {
+int msg_snapshot_register_module(msg_connection *c, const msg_snapshot_def *def,
+                                 const sqlite3_module *module) {
   if (msg_connection_add_help(c, (msg_help){"table", def->name, def->usage, def->summary}) !=
       SQLITE_OK)
     return SQLITE_NOMEM;
@@ -460,7 +465,10 @@ int msg_snapshot_register(msg_connection *c, const msg_snapshot_def *def) {
   if (!r)
     return SQLITE_NOMEM;
   find_or_add(def->name, def);
-  const sqlite3_module *module = def->insert || def->remove || def->update ? &WRITABLE : &READ_ONLY;
   return sqlite3_create_module_v2(msg_connection_db(c), def->name, module, r,
                                   msg_registration_free);
+}
+
+int msg_snapshot_register(msg_connection *c, const msg_snapshot_def *def) {
+  return msg_snapshot_register_module(c, def, def->remove || def->update ? &WRITABLE : &READ_ONLY);
 }

@@ -41,8 +41,6 @@ typedef struct msg_snapshot_def {
   const char *sql; /* CREATE TABLE x(...); with writes: WITHOUT ROWID, the first column the key */
   int columns;
   int (*load)(msg_table *t, msg_rows *rows, msg_err *err);
-  /** Unless this is NULL, the table takes INSERTs and no other write. OR IGNORE has no effect. */
-  int (*insert)(msg_table *t, sqlite3_value **columns, msg_err *err);
   /** Deletes the row, whose cells are as the statement read them. It returns MSG_NOTFOUND if the
    *  row is gone or has been replaced. If this and `update` are NULL, the table is read only. */
   int (*remove)(msg_table *t, const msg_value *row, msg_err *err);
@@ -89,6 +87,9 @@ typedef struct msg_snapshot_table {
   msg_row_numbers scanned_keys;
 } msg_snapshot_table;
 sqlite3_module msg_snapshot_module(void);
+/** Registers such a table. The module is static, and its xConnect gets a msg_registration. */
+int msg_snapshot_register_module(msg_connection *c, const msg_snapshot_def *def,
+                                 const sqlite3_module *module);
 
 /* The first cell has a bit for each column that the statement does not read. */
 enum { MSG_SCANNED_UNUSED, MSG_SCANNED_STATEMENT, MSG_SCANNED_CELLS };
@@ -96,6 +97,9 @@ enum { MSG_SCANNED_UNUSED, MSG_SCANNED_STATEMENT, MSG_SCANNED_CELLS };
  *  Errors: MSG_NOTFOUND, MSG_NOMEM. */
 int msg_snapshot_scanned(msg_snapshot_table *t, sqlite3_value *key, const msg_value **row,
                          msg_err *err);
+/** This xRowid lets a table with a `second_key` find the rows that a statement deletes: the rowid of
+ *  a writing statement is the row's position in `scanned`, counted from 1. */
+int msg_snapshot_scanned_rowid(sqlite3_vtab_cursor *cursor, sqlite3_int64 *out);
 
 /* ---- the tables, for status.c ---- */
 extern const msg_snapshot_def msg_process_tables[]; /* process.c: this process' own */

@@ -1,8 +1,9 @@
 /* msg_steps: an INSERT records a step of a claimed job, and a SELECT reads the steps of jobs.
- * msg_signals lists their signals in the same way. */
+ * msg_signals lists their signals in the same way. A DELETE removes either from a dead letter. */
 #include <string.h>
 
 #include "base/str.h"
+#include "base/thread.h"
 #include "engine/worker/renewal.h"
 #include "engine/write/signals.h"
 #include "engine/write/steps.h"
@@ -98,7 +99,112 @@ static int insert(msg_table *t, sqlite3_value **columns, msg_err *err) {
   return msg_node_add_step(o->node, &call, &step, err);
 }
 
+/* --- deleting ------------------------------------------------------------------------------ */
+
+typedef struct step_table {
+  msg_snapshot_table snapshot;
+  /* No rollback reaches a server, so the rows of a DELETE wait here until it has succeeded. */
+  msg_step_removal removal;
+} step_table;
+
+static bool has_signals(const step_table *t) {
+  return t->snapshot.def->load == load_signals;
+}
+
+static int delete_row(step_table *t, sqlite3_int64 rowid, msg_err *err) {
+  const msg_rows *scanned = &t->snapshot.scanned;
+  if (rowid < 1 || (size_t)rowid > scanned->n)
+    return MSG_NOTFOUND;
+  const msg_value *row = &scanned->cells[(size_t)(rowid - 1) * (size_t)scanned->columns];
+  msg_step step = {.name = row[t->snapshot.def->second_key].p, .is_signal = has_signals(t)};
+  msg_table *table = &t->snapshot.table;
+  msg_opened *o;
+  msg_call call;
+  int rc = msg_oid_parse(row[ID].p, &step.id)
+               ? msg_table_call(table, NULL, MSG_CALL_WRITE, &o, &call, err)
+               : MSG_NOTFOUND;
+  if (rc != MSG_OK)
+    return rc;
+  if (o->channel && !sqlite3_get_autocommit(msg_connection_db(table->c)))
+    return msg_err_set(err, MSG_MISUSE,
+                       "on MongoDB, ROLLBACK could not undo a DELETE from %s: run it outside a "
+                       "transaction",
+                       t->snapshot.def->name);
+  rc = msg_step_removal_add(&t->removal, o->node, &call, step, err);
+  return rc != MSG_OK || o->channel ? rc : msg_step_removal_apply(&t->removal, call.session, err);
+}
+
+static int table_sync(sqlite3_vtab *table) {
+  step_table *t = (step_table *)table;
+  if (t->removal.n == 0)
+    return SQLITE_OK;
+  msg_connection *c = t->snapshot.table.c;
+  msg_frame frame = msg_frame_enter(c);
+  msg_err err = MSG_ERR_INIT;
+  msg_opened *o;
+  int rc = msg_connection_node(c, NULL, &o, &err);
+  if (rc == MSG_OK)
+    rc = msg_step_removal_apply(&t->removal, o->session, &err);
+  return msg_table_leave(table, &frame, rc, &err);
+}
+
+static int table_rollback(sqlite3_vtab *table) {
+  msg_step_removal_clear(&((step_table *)table)->removal);
+  return SQLITE_OK;
+}
+
+/* --- the module ---------------------------------------------------------------------------- */
+
+static int write_row(sqlite3_vtab *table, int argc, sqlite3_value **argv, msg_err *err) {
+  step_table *t = (step_table *)table;
+  if (argc == 1) {
+    int rc = delete_row(t, sqlite3_value_int64(argv[0]), err);
+    if (rc != MSG_OK && rc != MSG_NOTFOUND)
+      msg_step_removal_clear(&t->removal);
+    return rc;
+  }
+  if (has_signals(t))
+    return msg_err_set(err, MSG_MISUSE,
+                       "msg_signals takes no INSERT or UPDATE: call msg_signal, after a DELETE if "
+                       "a dead letter has a wrong value");
+  if (sqlite3_value_type(argv[0]) != SQLITE_NULL)
+    return msg_err_set(err, MSG_MISUSE,
+                       "msg_steps takes no UPDATE: delete the step of a dead letter, so that it "
+                       "runs again");
+  return insert(&t->snapshot.table, argv + 2, err);
+}
+
+static int table_update(sqlite3_vtab *table, int argc, sqlite3_value **argv, sqlite3_int64 *rowid) {
+  return msg_table_update(table, argc, argv, rowid, write_row);
+}
+
+static int table_connect(sqlite3 *db, void *aux, int argc, const char *const *argv,
+                         sqlite3_vtab **out, char **text) {
+  const msg_registration *r = aux;
+  const msg_snapshot_def *def = r->def;
+  msg_err err = MSG_ERR_INIT;
+  if (msg_table_no_arguments(argc, argv, &err) != MSG_OK)
+    return msg_table_refuse(text, &err);
+  int code = msg_table_connect(db, r->c, def->sql, sizeof(step_table), 0, out);
+  if (code == SQLITE_OK)
+    ((step_table *)*out)->snapshot.def = def;
+  return code;
+}
+
+static sqlite3_module module;
+
+static void init_module(void) {
+  module = msg_snapshot_module();
+  module.xCreate = module.xConnect = table_connect;
+  module.xRowid = msg_snapshot_scanned_rowid;
+  module.xUpdate = table_update;
+  module.xBegin = msg_table_begin;
+  module.xSync = table_sync;
+  module.xRollback = table_rollback;
+}
+
 int msg_table_steps_register(msg_connection *c) {
+  static int once;
   static const msg_snapshot_def DEFINITION = {
       .name = "msg_steps",
       .summary = "Lists the finished steps of each job. A worker records one with INSERT.",
@@ -106,7 +212,6 @@ int msg_table_steps_register(msg_connection *c) {
              " result_type TEXT HIDDEN)",
       .columns = COLUMNS,
       .load = load_steps,
-      .insert = insert,
       .can_load_one = true,
       .second_key = NAME};
   static const msg_snapshot_def SIGNALS = {
@@ -117,6 +222,7 @@ int msg_table_steps_register(msg_connection *c) {
       .load = load_signals,
       .can_load_one = true,
       .second_key = SIGNAL_NAME};
-  int code = msg_snapshot_register(c, &DEFINITION);
-  return code == SQLITE_OK ? msg_snapshot_register(c, &SIGNALS) : code;
+  msg_once(&once, init_module);
+  int code = msg_snapshot_register_module(c, &DEFINITION, &module);
+  return code == SQLITE_OK ? msg_snapshot_register_module(c, &SIGNALS, &module) : code;
 }

@@ -39,3 +39,12 @@ int msg_step_exists(void *unused, const msg_step *step, msg_err *err) {
                      "msg_steps",
                      id, msg_show(step->name).s);
 }
+
+int msg_step_refuse_removal(const msg_step *step, msg_err *err) {
+  char id[MSG_OID_HEX + 1];
+  msg_oid_hex(&step->id, id);
+  return msg_err_set(err, MSG_MISUSE,
+                     "job '%s' is not a dead letter and may rely on its %s '%s', so nothing was "
+                     "deleted: limit the DELETE to the ids of dead letters",
+                     id, step->is_signal ? "signal" : "step", msg_show(step->name).s);
+}

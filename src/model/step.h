@@ -31,5 +31,8 @@ void msg_step_clear(msg_step *step);
 int msg_step_check_name(const char *kind, const char *name, int max_bytes, msg_err *err);
 /** Report that the job has this step already. Returns MSG_EXISTS. */
 int msg_step_exists(void *unused, const msg_step *step, msg_err *err);
+/** Report that the step or signal cannot be deleted, because its job is no dead letter.
+ *  Returns MSG_MISUSE. */
+int msg_step_refuse_removal(const msg_step *step, msg_err *err);
 
 #endif

@@ -42,6 +42,17 @@ msg_value msg_value_int(int64_t i) {
   return (msg_value){.type = MSG_INT, .i = i};
 }
 
+bool msg_value_same(const msg_value *a, const msg_value *b) {
+  if (a->type != b->type)
+    return false;
+  switch (a->type) {
+  case MSG_NULL: return true;
+  case MSG_INT: return a->i == b->i;
+  case MSG_REAL: return memcmp(&a->r, &b->r, sizeof a->r) == 0;
+  default: return a->n == b->n && (a->n == 0 || memcmp(a->p, b->p, a->n) == 0);
+  }
+}
+
 uint64_t msg_value_hash(const msg_value *v) {
   const uint64_t seed = msg_hash_bytes(MSG_HASH_INIT, &v->type, sizeof v->type);
   const uint64_t hash = v->type == MSG_INT ? msg_hash_bytes(seed, &v->i, sizeof v->i)

@@ -27,6 +27,8 @@ int msg_value_copy(msg_value *out, const msg_value *v);
 /** Borrowing constructors: p must outlive the value. */
 msg_value msg_value_text(const char *s); /* NULL gives MSG_NULL */
 msg_value msg_value_int(int64_t i);
+/** Tells whether two values have the same type and content, whatever their JSON subtypes are. */
+bool msg_value_same(const msg_value *a, const msg_value *b);
 /** Returns a hash of the type and the content, which is never 0. It ignores the JSON mark. */
 uint64_t msg_value_hash(const msg_value *v);
 /** "null", "integer", "real", "text", "blob". */

@@ -31,6 +31,10 @@ struct msg_step_ops {
    *  MSG_CAP_HOST_TXN this is NULL, and transaction.apply does so for the jobs that still exist.
    *  Errors: MSG_NOTFOUND if the job has gone. */
   int (*signal)(msg_session *, const msg_step *, msg_err *);
+  /** Remove steps and signals of dead letters, all or none, so that a revival comes wholly before
+   *  or after. One that does not exist is no error. This needs MSG_CAP_WHOLE.
+   *  Errors: MSG_MISUSE if one of the jobs is not a dead letter. */
+  int (*remove)(msg_session *, const msg_step *, size_t n, msg_err *);
 };
 
 #endif

@@ -195,7 +195,54 @@ static void a_signal_without_its_send_goes_only_to_a_job_from_before_its_commit(
   msg_message_clear(&job);
 }
 
+static void only_dead_letters_lose_steps_and_signals(void **state) {
+  contract *k = *state;
+  contract_needs(k, MSG_CAP_WHOLE);
+  msg_list claims = MSG_LIST_INIT;
+  const msg_actor actor = contract_actor(k, "w");
+  char text[TEXT_MAX] = "";
+  PUT(.topic = "t", .exclusive = true);
+  PUT(.topic = "u", .exclusive = true);
+  contract_claim(k, k->s, "w", "t", 1, HOUR_MS, &claims);
+  contract_claim(k, k->s, "w", "u", 1, HOUR_MS, &claims);
+  const msg_oid id = claims.at[0].id, running = claims.at[1].id;
+  const int64_t sent_ms = claims.at[0].timestamp_ms;
+  put_step(k, &id, sent_ms, "b", "step");
+  put_signal(k, claims.at, "a", "wrong");
+  put_signal(k, claims.at, "b", "right");
+  assert_true(contract_settle(k, "w", MSG_SETTLE_REJECT, &id, claims.at->token, 0));
+
+  const msg_step steps[] = {{id, sent_ms, "a", .is_signal = true},
+                            {id, sent_ms, .name = "b"},
+                            {id, sent_ms, .name = "missing"},
+                            {running, claims.at[1].timestamp_ms, .name = "b"},
+                            {id, sent_ms + 1, .name = "b"}};
+  assert_int_equal(k->s->ops->steps.remove(k->s, steps, 4, &k->err), MSG_MISUSE);
+  assert_int_equal(k->s->ops->steps.remove(k->s, &steps[4], 1, &k->err), MSG_MISUSE);
+  assert_non_null(strstr(listed(k, (msg_step_filter){.id = &id}), "/b=step"));
+  OK(k->s->ops->steps.remove(k->s, steps, 3, &k->err));
+  assert_string_equal(listed(k, (msg_step_filter){.id = &id}), "");
+  const msg_step_filter signals = {.id = &id, .signals = true};
+  OK(k->s->ops->steps.list(k->s, &signals, append_signal, text, &k->err));
+  assert_string_equal(text, "b=right ");
+
+  int64_t count = 0;
+  msg_pattern *topic = contract_pattern("t");
+  OK(k->s->ops->admin.redrive(k->s, &actor, topic, &count, &k->err));
+  msg_pattern_free(topic);
+  assert_int_equal(k->s->ops->steps.remove(k->s, steps, 1, &k->err), MSG_MISUSE);
+  contract_claim(k, k->s, "w", "t", 1, HOUR_MS, &claims);
+  wait_for(k, &claims.at[2], "a");
+  assert_wait(k, &id, MSG_STATE_DELAYED, "a");
+  put_signal(k, &claims.at[2], "a", "corrected");
+  contract_claim(k, k->s, "w", "t", 1, HOUR_MS, &claims);
+  wait_for(k, &claims.at[3], "b");
+  assert_wait(k, &id, MSG_STATE_READY, "none");
+  msg_list_clear(&claims);
+}
+
 static const struct CMUnitTest tests[] = {
+    cmocka_unit_test(only_dead_letters_lose_steps_and_signals),
     cmocka_unit_test(steps_are_listed_by_job_and_name),
     cmocka_unit_test(progress_belongs_to_one_claim),
     cmocka_unit_test(a_signal_ends_the_wait_for_it_in_either_order),

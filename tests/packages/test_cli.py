@@ -177,8 +177,20 @@ class Local(CommandCase):
         self.assertRegex(self.call("jobs"), " signal 'go' or 20")
         self.assertIn("not JSON", self.call("signal", id, "go", "yes", status=1))
         self.assertIn("not sent", self.call("signal", "1" * 24, "go", status=1))
-        self.assertEqual([self.listed("signal", id, "go", value)["sent"] for value in ("[7]", "8")], [True, False])
+        self.assertEqual([self.listed("signal", id, "go", value)["sent"] for value in ("[7]", "[ 7 ]")], [True, False])
+        self.assertIn("with another value", self.call("signal", id, "go", "8", status=1))
         self.assertRegex(self.call("show", id), r"(?s)state +ready.*Signals:\nNAME +SENT +VALUE\ngo .* \[7\]")
+
+    def test_the_signal_of_a_dead_letter_is_replaced(self):
+        id, seen = sqlite_msg.enqueue(self.db, "t", "value", max_attempts=1), []
+        self.call("signal", id, "go")
+        sqlite_msg.Worker(self.db, "t", lambda job: job.wait("go")["by"], idle_ms=0).run()
+        self.assertIn("take for a timeout", self.call("signal", id, "go", "null", status=1))
+        self.assertEqual(column(self.db, "SELECT value FROM msg_signals"), ["true"])
+        self.assertEqual(self.listed("signal", id, "go", '{"by": 7}'), {"sent": True, "replaced": True})
+        self.call("retry", id)
+        sqlite_msg.Worker(self.db, "t", lambda job: seen.append(job.wait("go")["by"]), idle_ms=0).run()
+        self.assertEqual(seen, [7])
 
     def test_a_wait_without_a_timeout_shows_no_date(self):
         id = sqlite_msg.enqueue(self.db, "t", "value")
@@ -189,7 +201,7 @@ class Local(CommandCase):
         sqlite_msg.enqueue(self.db, "t", "value", deliver_at="2130-01-01")
         self.assertIn("2130-01-01", self.call("jobs"))
         self.call("signal", id, "go")
-        self.assertIn("keeps its first value", self.call("signal", id, "go", "7"))
+        self.assertIn("with the same value", self.call("signal", id, "go"))
         self.assertNotRegex(self.call("show", id), r"\b2[1-9]\d\d-\d\d-")
 
     def test_values_come_from_arguments_and_standard_input(self):

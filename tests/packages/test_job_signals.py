@@ -66,7 +66,7 @@ class Local(Queue):
         self.make_ready()
         with mock.patch("time.time", return_value=time.time() + 7200):
             self.worker(handler).run()
-        self.assertTrue(msg.signal(self.other, id, "go"))
+        self.assertEqual([msg.signal(self.other, id, "go", value) for value in (1, 2, 1)], [True, False, True])
         self.assertEqual(msg.status(self.other, id)["wait"]["sleep"], "rest")
         self.make_ready()
         self.worker(handler).run()

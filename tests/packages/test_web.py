@@ -149,7 +149,12 @@ class Local(Dashboard):
         self.assertNotIn(name, waiting + listing + page)
         self.assertEqual(self.db.execute("SELECT name, value FROM msg_signals").fetchall(), [(name, "false")])
         self.assertEqual(self.state(id), "ready")
-        self.assertIn("keeps its first value", self.press(waiting, "Send signal", value="true"))
+        self.assertIn("with the same value", self.press(waiting, "Send signal", value="false"))
+        self.assertIn("with another value", self.client.post(address, data={**fields, "value": "true"}).text)
+        self.assertNotIn("Replace signal", page)
+        column(self.db, "SELECT msg_reject(id, 'no', token) FROM msg_claim('long')")
+        self.assertIn("The signal was replaced.", self.press(self.get(f"/jobs/{id}"), "Replace signal", value="[7]"))
+        self.assertEqual((column(self.db, "SELECT value FROM msg_signals"), self.state(id)), (["[7]"], "dead"))
 
     def test_no_page_shows_a_date_for_a_wait_without_a_timeout(self):
         self.keep_history()

@@ -236,6 +236,8 @@ PASS(steps_list, steps.list,
      (msg_session * s, const msg_step_filter *f, msg_step_fn fn, void *arg, msg_err *err), f, fn,
      arg, err)
 PASS(steps_signal, steps.signal, (msg_session * s, const msg_step *step, msg_err *err), step, err)
+PASS(steps_remove, steps.remove, (msg_session * s, const msg_step *steps, size_t n, msg_err *err),
+     steps, n, err)
 PASS(steps_put, steps.put, (msg_session * s, const msg_step *step, msg_err *err), step, err)
 PASS(counters_enable, counters.enable, (msg_session * s, bool on, msg_err *err), on, err)
 PASS(counters_add, counters.add, (msg_session * s, const msg_tally *t, msg_err *err), t, err)
@@ -461,6 +463,7 @@ static const struct msg_session_ops SESSION_OPS = {
     .history.remove = pass_history_remove,
     .steps.list = pass_steps_list,
     .steps.signal = pass_steps_signal,
+    .steps.remove = pass_steps_remove,
     .steps.put = pass_steps_put,
     .counters.enable = pass_counters_enable,
     .counters.add = pass_counters_add,

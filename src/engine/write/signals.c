@@ -52,24 +52,68 @@ static int check_value(const char *name, const msg_value *value, msg_err *err) {
   return MSG_OK;
 }
 
+/* --- the job's earlier signals ------------------------------------------------------------- */
+
 typedef struct tally {
   const msg_step *signal;
   size_t others;
+  bool has_name; /* The job has a signal of this name. */
+  bool differs;  /* The one that counts has another value. */
+  bool unstored; /* The signals that are listed now have not reached the store. */
 } tally;
 
-static int count_other(void *arg, const msg_step *other, msg_err *err) {
+/* A signal that was sent together with its job gets its sent_ms only when it is stored. */
+static bool is_for_job(const tally *t, const msg_step *other) {
+  return other->sent_ms == t->signal->sent_ms || (t->unstored && other->sent_ms == 0);
+}
+
+static int count_signal(void *arg, const msg_step *other, msg_err *err) {
   tally *t = arg;
   (void)err;
-  t->others += other->sent_ms == t->signal->sent_ms && strcmp(other->name, t->signal->name) != 0;
+  if (is_for_job(t, other) && strcmp(other->name, t->signal->name) == 0)
+    t->has_name = true;
+  else
+    t->others += is_for_job(t, other);
   return MSG_OK;
 }
 
-static int check_count(msg_use *u, const msg_call *call, const msg_step *signal, msg_err *err) {
-  const msg_step_filter all = {.id = &signal->id, .omits_results = true, .signals = true};
+/* A stored signal counts. Without one, the first that is on its way does. */
+static int compare_signal(void *arg, const msg_step *other, msg_err *err) {
+  tally *t = arg;
+  const msg_value *value = &t->signal->result;
+  (void)err;
+  if (!is_for_job(t, other) || (t->unstored && t->has_name))
+    return MSG_OK;
+  t->has_name = true;
+  t->differs = value->json != other->result.json || !msg_value_same(value, &other->result);
+  return MSG_OK;
+}
+
+/* A signal moves from the outbox to the store. This looks in that order, so it misses none. Only a
+ * listing by name reads values. */
+static int list_signals(msg_use *u, const msg_call *call, const char *name, msg_step_fn fn,
+                        tally *t, msg_err *err) {
+  msg_step_filter filter = {&t->signal->id, name, MSG_NEVER, .omits_results = !name,
+                            .signals = true};
+  t->unstored = true;
+  int rc = call->channel ? msg_channel_list_steps(call->channel, &filter, fn, t, err) : MSG_OK;
+  t->unstored = false;
+  filter.sent_ms = t->signal->sent_ms;
+  return rc == MSG_OK ? MSG_STORE(u, call->session, steps.list, &filter, fn, t, err) : rc;
+}
+
+/* Errors: MSG_EXISTS, without a text, if the job has another value under the signal's name. */
+static int check_same(msg_use *u, const msg_call *call, const msg_step *signal, msg_err *err) {
   tally t = {.signal = signal};
-  int rc = MSG_STORE(u, call->session, steps.list, &all, count_other, &t, err);
-  if (rc == MSG_OK && call->channel)
-    rc = msg_channel_list_steps(call->channel, &all, count_other, &t, err);
+  int rc = list_signals(u, call, signal->name, compare_signal, &t, err);
+  return rc == MSG_OK && t.differs ? MSG_EXISTS : rc;
+}
+
+static int check_earlier(msg_use *u, const msg_call *call, const msg_step *signal, msg_err *err) {
+  tally t = {.signal = signal};
+  int rc = list_signals(u, call, NULL, count_signal, &t, err);
+  if (rc == MSG_OK && t.has_name)
+    return check_same(u, call, signal, err);
   if (rc != MSG_OK || t.others < MSG_SIGNALS_PER_JOB)
     return rc;
   return msg_err_set(err, MSG_TOOBIG,
@@ -151,11 +195,15 @@ static int send_signal(msg_use *u, const msg_call *call, msg_signal signal, msg_
     signal.step.sent_ms = stored.timestamp_ms;
   }
   if (rc == MSG_OK)
-    rc = signal.job->exclusive ? check_count(u, call, &signal.step, err) : MSG_NOTFOUND;
+    rc = signal.job->exclusive ? check_earlier(u, call, &signal.step, err) : MSG_NOTFOUND;
   signal.step.recorded_ms = call->session->ops->records.now_ms(call->session);
   if (rc == MSG_OK)
     rc = msg_route_write(u, call, call->session, &(msg_unit){.signals = &signal, .signal_count = 1},
                          err);
+  /* Another sender may have come first since the check. The signal has committed, so a failure of
+   * this second look is no failure of the call. */
+  if (rc == MSG_OK && !call->buffered && check_same(u, call, &signal.step, NULL) == MSG_EXISTS)
+    rc = MSG_EXISTS;
   msg_message_clear(&stored);
   return rc;
 }

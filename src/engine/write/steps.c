@@ -1,5 +1,6 @@
 #include "engine/write/steps.h"
 
+#include <stdio.h>
 #include <string.h>
 
 #include "base/mem.h"
@@ -7,6 +8,8 @@
 #include "engine/dispatch/handoff.h"
 #include "engine/outbox/barrier.h"
 #include "engine/write/route.h"
+
+enum { STATES_WITH_STEPS = ((1U << MSG_STATE_COUNT) - 1) & ~(1U << MSG_STATE_PROCESSED) };
 
 /* Reads the job if it is in one of `states`. *out is empty after an error. */
 static int find_job(const msg_use *u, msg_session *session, const msg_oid *id, unsigned states,
@@ -82,9 +85,8 @@ static int gather(const msg_use *u, const msg_call *call, const msg_step_filter 
 /* Sets *sent_ms to the timestamp of the unfinished or dead job, or else to MSG_NEVER. */
 static int read_sent_ms(const msg_use *u, const msg_call *call, const msg_oid *id, int64_t *sent_ms,
                         msg_err *err) {
-  const unsigned states = ((1U << MSG_STATE_COUNT) - 1) & ~(1U << MSG_STATE_PROCESSED);
   msg_message job;
-  int rc = find_job(u, call->session, id, states, &job, err);
+  int rc = find_job(u, call->session, id, STATES_WITH_STEPS, &job, err);
   *sent_ms = rc == MSG_OK ? job.timestamp_ms : MSG_NEVER;
   msg_message_clear(&job);
   return rc == MSG_NOTFOUND ? MSG_OK : rc;
@@ -204,4 +206,79 @@ int msg_node_add_step(msg_node *node, msg_call *call, msg_step *step, msg_err *e
   rc = add_step(&u, call, step, err);
   msg_use_end(&u);
   return rc;
+}
+
+/* --- removing ------------------------------------------------------------------------------ */
+
+/* Sets step->sent_ms. The outbox may hold the job's death, its revival or the step itself. */
+static int check_dead(const msg_use *u, const msg_call *call, msg_step *step, msg_err *err) {
+  const msg_barrier all = {.kind = MSG_BARRIER_ALL};
+  msg_message job;
+  int rc = call->channel ? msg_barrier_wait(call->channel, call, all, err) : MSG_OK;
+  if (rc != MSG_OK ||
+      (rc = find_job(u, call->session, &step->id, STATES_WITH_STEPS, &job, err)) != MSG_OK)
+    return rc;
+  step->sent_ms = job.timestamp_ms;
+  rc = job.state == MSG_STATE_DEAD ? MSG_OK : msg_step_refuse_removal(step, err);
+  msg_message_clear(&job);
+  return rc;
+}
+
+static int refuse_undelivered(void *unused, const msg_step *step, msg_err *err) {
+  (void)unused;
+  return msg_err_set(
+      err, MSG_UNAVAILABLE,
+      "the %s '%s' is still in the outbox, so nothing was deleted: call msg_flush(), "
+      "or delete its row from msg_pending",
+      step->is_signal ? "signal" : "step", msg_show(step->name).s);
+}
+
+static int append(msg_step_removal *removal, const msg_call *call, const msg_step *step,
+                  msg_err *err) {
+  const msg_step_filter same = {&step->id, step->name, MSG_NEVER, .signals = step->is_signal};
+  int rc = call->channel
+               ? msg_channel_list_steps(call->channel, &same, refuse_undelivered, NULL, err)
+               : MSG_OK;
+  if (rc != MSG_OK)
+    return rc;
+  if (msg_grow(&removal->at, &removal->cap, removal->n + 1, sizeof *removal->at) != MSG_OK)
+    return msg_err_nomem(err);
+  return msg_step_copy(&removal->at[removal->n++], step, err);
+}
+
+int msg_step_removal_add(msg_step_removal *removal, msg_node *node, const msg_call *call,
+                         msg_step step, msg_err *err) {
+  if (!msg_store_has(call->session->store, MSG_CAP_WHOLE))
+    return msg_err_set(err, MSG_UNSUPPORTED,
+                       "deleting a step needs a server with transactions: use a replica set, which "
+                       "may have a single member");
+  msg_use u;
+  int rc = msg_use_begin(&u, node, err);
+  if (rc != MSG_OK)
+    return rc;
+  rc = check_dead(&u, call, &step, err);
+  msg_use_end(&u);
+  if (rc != MSG_OK || (rc = append(removal, call, &step, err)) != MSG_OK || !step.is_signal)
+    return rc;
+  char outcome[MSG_STEP_NAME_MAX + 1];
+  (void)snprintf(outcome, sizeof outcome, "signal:%s:outcome", step.name);
+  return append(removal, call, &(msg_step){step.id, step.sent_ms, .name = outcome}, err);
+}
+
+static int remove_steps(msg_session *session, void *arg, msg_err *err) {
+  const msg_step_removal *removal = arg;
+  return session->ops->steps.remove(session, removal->at, removal->n, err);
+}
+
+int msg_step_removal_apply(msg_step_removal *removal, msg_session *session, msg_err *err) {
+  int rc = msg_session_run(session, remove_steps, removal, err);
+  msg_step_removal_clear(removal);
+  return rc;
+}
+
+void msg_step_removal_clear(msg_step_removal *removal) {
+  for (size_t i = 0; i < removal->n; i++)
+    msg_step_clear(&removal->at[i]);
+  msg_free(removal->at);
+  *removal = (msg_step_removal){0};
 }

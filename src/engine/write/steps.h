@@ -12,4 +12,21 @@ int msg_node_add_step(msg_node *node, msg_call *call, msg_step *step, msg_err *e
 int msg_node_list_steps(msg_node *node, const msg_call *call, msg_step_filter filter,
                         msg_step_fn fn, void *arg, msg_err *err);
 
+/* The steps and signals that are to be removed together. This owns their names. */
+typedef struct msg_step_removal {
+  msg_step *at;
+  size_t n, cap;
+} msg_step_removal;
+
+/** Add a step or signal of a dead letter, which its id and name identify. A signal takes along the
+ *  step into which a worker has copied it.
+ *  Errors: MSG_MISUSE unless the job is dead; MSG_NOTFOUND if it has gone; MSG_UNSUPPORTED;
+ *  MSG_UNAVAILABLE. */
+int msg_step_removal_add(msg_step_removal *removal, msg_node *node, const msg_call *call,
+                         msg_step step, msg_err *err);
+/** Remove all of them or none, and clear `removal`. On a server this bypasses the host's
+ *  transaction. Errors: MSG_MISUSE if a job is no longer dead. */
+int msg_step_removal_apply(msg_step_removal *removal, msg_session *session, msg_err *err);
+void msg_step_removal_clear(msg_step_removal *removal);
+
 #endif

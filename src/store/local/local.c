@@ -227,6 +227,7 @@ static const struct msg_session_ops SESSION_OPS = {
     .history.find = msg_local_history_find,
     .history.remove = msg_local_history_remove,
     .steps.list = msg_local_steps_list,
+    .steps.remove = msg_local_steps_remove,
     .steps.signal = msg_local_signal,
     .steps.put = msg_local_steps_put,
     .counters.enable = msg_local_counters_enable,

@@ -182,6 +182,7 @@ static const struct msg_session_ops SESSION_OPS = {
     .history.find = msg_mongo_runs_find,
     .history.remove = msg_mongo_runs_remove,
     .steps.list = msg_mongo_steps_list,
+    .steps.remove = msg_mongo_steps_remove,
     .records.get = msg_mongo_record_get,
     .records.list = msg_mongo_record_list,
     .records.put = msg_mongo_record_put,

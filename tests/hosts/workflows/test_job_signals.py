@@ -126,11 +126,11 @@ class Storing(Case):
         for ending in "ROLLBACK", "COMMIT":
             self.other.rows("BEGIN")
             self.other.rows("INSERT INTO done VALUES (1)")
-            self.assertEqual([self.signal(id, value=ending), self.signal(id, value="second")], [1, 1])
+            self.assertEqual([self.signal(id, value=value) for value in (ending, "second", ending)], [1, 0, 1])
             self.assertEqual(self.signals(id, self.other), [("go", ending)])
             self.assertEqual((self.signals(id), self.state(id)), ([], ("delayed", "go")))
             self.other.rows(ending)
-        self.assertEqual(self.signal(id, value="third"), 1)
+        self.assertEqual([self.signal(id, value=value) for value in ("third", "COMMIT")], [0, 1])
         self.assertEqual((self.signals(id), self.state(id)), ([("go", "COMMIT")], ("ready", None)))
 
     def test_a_trigger_and_a_query_over_a_table_can_signal(self):
@@ -146,7 +146,7 @@ class Storing(Case):
         for begin in "BEGIN", "BEGIN IMMEDIATE":
             self.other.rows(begin)
             ids = [self.other.enqueue("new"), self.other.enqueue("t", key="k")]
-            self.assertEqual([self.signal(id, begin) for id in ids], [1, 1])
+            self.assertEqual([self.signal(id, begin, value) for value in (1, 2) for id in ids], [1, 1, 0, 0])
             self.other.rows("COMMIT")
             self.assertEqual(self.signals(ids[0]), [(begin, 1)])
             self.assertIn((begin, 1), self.signals(first))
@@ -204,6 +204,23 @@ class Storing(Case):
             sql = f"SELECT value_type, value = {value} FROM msg_signals WHERE id = ? AND name = ?"
             self.assertEqual(self.other.rows(sql, id, kind), [(kind, 1)])
 
+    def test_a_repetition_must_have_the_same_type_and_content(self):
+        id = self.me.enqueue("t")
+        values = ["1", "1.0", "0.1", "'1'", "x'31'", "x''", "''", "'true'", "json('true')", "json_object('é', 1.50)"]
+        for first in values:
+            self.me.rows(f"SELECT msg_signal(?, ?, {first})", id, first)
+            accepted = [value for value in values if self.other.one(f"SELECT msg_signal(?, ?, {value})", id, first)]
+            self.assertEqual(accepted, [first])
+
+    def test_only_one_of_two_racing_values_is_accepted(self):
+        id = self.me.enqueue("t")
+        senders = [self.me, self.db(path=self.path + ".sender") if support.MONGODB else self.other]
+        with ThreadPoolExecutor() as pool:
+            for name in "abcdefghij":
+                sent = [pool.submit(senders[i].one, "SELECT msg_signal(?, ?, ?)", id, name, i) for i in (0, 1)]
+                accepted = [i for i in (0, 1) if sent[i].result()]
+                self.assertEqual(accepted, [dict(self.signals(id))[name]])
+
     def test_bad_input_is_refused_and_changes_nothing(self):
         id, token = self.start()
         for arguments, error in {
@@ -238,6 +255,82 @@ class Storing(Case):
         self.signal(job[0])
         self.me.rows("SELECT msg_ack(?, ?)", *self.claim())
         self.assertEqual(self.me.rows("SELECT id FROM msg_store_step UNION SELECT id FROM msg_store_progress"), [])
+
+
+class Deleting(Case):
+    STEPS = ["a", "signal:go:deadline", "signal:go:outcome"]
+
+    def prepare(self, *, dies=True, **options):
+        id, token = self.start(**options)
+        self.assertEqual([self.signal(id), self.signal(id, "other")], [1, 1])
+        for name in self.STEPS:
+            self.me.rows("INSERT INTO msg_steps(id, token, name) VALUES (?, ?, ?)", id, token, name)
+        if dies:
+            self.me.rows("SELECT msg_reject(?, 'no', ?)", id, token)
+        return id
+
+    def steps(self, id):
+        return self.other.column("SELECT name FROM msg_steps WHERE id = ? ORDER BY name", id)
+
+    def test_a_signal_goes_with_its_outcome_and_is_awaited_again(self):
+        id, bystander = self.prepare(), self.prepare()
+        self.me.rows("DELETE FROM msg_signals WHERE id = ? AND name = 'go'", id)
+        self.assertEqual(self.me.one("SELECT changes()"), 1)
+        self.assertEqual((self.signals(id), self.steps(id)), ([("other", 1)], self.STEPS[:2]))
+        self.assertEqual((len(self.signals(bystander)), self.steps(bystander)), (2, self.STEPS))
+        self.me.rows("UPDATE msg_jobs SET state = 'ready' WHERE id = ?", id)
+        self.me.rows(WAIT, *self.claim(), "go")
+        self.assertEqual(self.state(id), ("delayed", "go"))
+        self.assertEqual((self.signal(id, value=2), self.state(id)), (1, ("ready", None)))
+
+    def test_a_deleted_step_can_be_recorded_again(self):
+        id = self.prepare()
+        self.me.rows("DELETE FROM msg_steps WHERE name = 'a' OR (id = ? AND name LIKE '%outcome')", id)
+        self.assertEqual((len(self.signals(id)), self.steps(id)), (2, ["signal:go:deadline"]))
+        self.me.rows("SELECT msg_redrive('t')")
+        self.me.rows("INSERT INTO msg_steps(id, token, name, result) VALUES (?, ?, 'a', 2)", *self.claim())
+        self.assertEqual(self.me.column("SELECT result FROM msg_steps WHERE name = 'a'"), [2])
+
+    def test_one_job_that_is_not_dead_fails_the_whole_statement(self):
+        ids = [self.prepare(), self.prepare(dies=False), self.prepare()]
+        for table in "msg_signals", "msg_steps":
+            self.assertFails(f"job '{ids[1]}' is not a dead letter", self.me.rows, f"DELETE FROM {table}")
+        self.me.rows("DELETE FROM msg_steps WHERE name = 'none'")
+        self.assertEqual([(len(self.signals(id)), self.steps(id)) for id in ids], [(2, self.STEPS)] * 3)
+        for table in "msg_signals", "msg_steps":
+            self.me.rows(f"DELETE FROM {table} WHERE id IN (SELECT id FROM msg_jobs WHERE state = 'dead')")
+        self.assertEqual(self.other.rows("SELECT id FROM msg_steps UNION SELECT id FROM msg_signals"), [(ids[1],)])
+
+    def test_a_statement_that_fails_after_its_delete_keeps_the_rows(self):
+        id = self.prepare()
+        self.me.rows(
+            "CREATE TRIGGER fail AFTER INSERT ON done BEGIN DELETE FROM msg_steps; SELECT RAISE(ABORT, 'stop'); END"
+        )
+        self.assertFails("stop", self.me.rows, "INSERT INTO done VALUES (1)")
+        self.me.rows("DELETE FROM msg_signals WHERE name = 'other'")
+        self.me.rows("DELETE FROM msg_steps WHERE name = 'a'")
+        self.assertEqual(self.steps(id), self.STEPS[1:])
+
+    def test_a_transaction_can_undo_the_delete_or_else_refuses_it(self):
+        id, _ = self.prepare(), self.prepare(dies=False)
+        self.me.rows("BEGIN")
+        for table in "msg_signals", "msg_steps":
+            error = "outside a transaction" if support.MONGODB else "not a dead letter"
+            self.assertFails(error, self.me.rows, f"DELETE FROM {table}")
+        self.me.rows("COMMIT")
+        if not support.MONGODB:
+            self.me.rows("BEGIN")
+            self.me.rows("DELETE FROM msg_signals WHERE id = ?", id)
+            self.assertEqual(self.signals(id), [])
+            self.me.rows("ROLLBACK")
+        self.assertEqual((len(self.signals(id)), self.steps(id)), (2, self.STEPS))
+
+    def test_other_writes_are_refused(self):
+        id = self.prepare()
+        for sql in "UPDATE msg_signals SET value = 2", "INSERT INTO msg_signals(name) VALUES ('a')":
+            self.assertFails("takes no INSERT or UPDATE", self.me.rows, sql)
+        self.assertFails("READONLY", self.db(options={"read_only": True}).rows, "DELETE FROM msg_signals")
+        self.assertEqual(self.signals(id), [("go", 1), ("other", 1)])
 
 
 if __name__ == "__main__":

@@ -138,8 +138,8 @@ class Recording(Case):
         self.assertFails("leave them NULL", self.me.rows, insert.format("'a'", 5), *job)
         self.assertEqual(self.steps(job), [])
         self.record(job, "a")
-        for sql in "DELETE FROM msg_steps", "UPDATE msg_steps SET result = 1":
-            self.assertFails("takes no UPDATE or DELETE", self.me.rows, sql)
+        self.assertFails("not a dead letter", self.me.rows, "DELETE FROM msg_steps")
+        self.assertFails("takes no UPDATE", self.me.rows, "UPDATE msg_steps SET result = 1")
 
 
 class Reading(Case):

@@ -191,6 +191,9 @@ class EitherKey:
         db.rows("SELECT msg_snooze(id, '1h', token, NULL, 'go') FROM msg_claim(?)", RIGHT)
         self.assertEqual(db.one("SELECT msg_signal(?, 'go', 7)", id), 1)
         self.assertEqual((db.state(id), db.column("SELECT value FROM msg_signals")), ("ready", [7]))
+        db.rows("SELECT msg_reject(id, 'no', token) FROM msg_claim(?)", RIGHT)
+        db.rows("DELETE FROM msg_signals WHERE id = ?", id)
+        self.assertEqual(db.column("SELECT value FROM msg_signals"), [])
         self.assertEqual(db.one("SELECT msg_cancel(?)", id), 1)
 
     def test_a_job_waits_for_members_on_both_shards(self):

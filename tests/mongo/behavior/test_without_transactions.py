@@ -56,6 +56,15 @@ class PoppyDb(WithoutTransactions):
         n.rows("SELECT msg_snooze(?, '1h', NULL, NULL, NULL, 'rest')", id)
         self.assertEqual(n.one("SELECT msg_status(?) ->> '$.wait.sleep'", id), "rest")
 
+    def test_a_step_cannot_be_deleted(self):
+        n = self.db("a")
+        n.enqueue("t")
+        [job] = n.rows("SELECT id, token FROM msg_claim('t')")
+        n.rows("INSERT INTO msg_steps(id, token, name) VALUES (?, ?, 'a')", *job)
+        n.rows("SELECT msg_reject(?1, 'no', ?2)", *job)
+        self.assertFails("UNSUPPORTED: deleting a step needs", n.rows, "DELETE FROM msg_steps")
+        self.assertEqual(n.column("SELECT name FROM msg_steps"), ["a"])
+
     def test_claim_ack_reject_redrive(self):
         n = self.db("a")
         n.enqueue("t", "work")

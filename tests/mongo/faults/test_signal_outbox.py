@@ -97,6 +97,33 @@ class Signals(TwoFiles):
         me.rows("COMMIT")
         self.assertEqual((second != first, self.values(second)), (True, []))
 
+    def test_a_revival_during_a_delete_keeps_the_signal(self):
+        job, worker = self.start(), self.worker()
+        self.elsewhere.rows(SIGNAL, *job)
+        self.elsewhere.rows("SELECT msg_reject(?1, 'no', ?2)", *job)
+        worker.rows("SELECT * FROM msg_signals")
+        held = self.hold("update")
+        worker.start("DELETE FROM msg_signals")
+        updates = {"currentOp": 1, "ns": f"{self.database}.msg", "op": "update"}
+        until(lambda: "sq.removed_steps" in str(self.admin.run("admin", updates)["inprog"]))
+        revival = {"findAndModify": "msg", "query": {}, "update": {"$unset": {"sq.state": 1}, "$set": {"processed_by": []}}}
+        self.admin.run(self.database, revival)  # The fail point would hold the update of msg_redrive too.
+        held.release()
+        self.assertRaisesRegex(Exception, "not a dead letter", worker.result)
+        self.assertEqual(self.values(job[0]), [7])
+
+    def test_a_signal_in_the_outbox_counts_and_cannot_be_deleted(self):
+        job, me = self.start(), self.db()
+        self.elsewhere.rows("SELECT msg_signal(?1, 'first'), msg_reject(?1, 'no', ?2)", *job)
+        self.admin.run(self.database, {"collMod": "sq.steps.msg", "validator": {"result": {"$ne": "7"}}})
+        me.rows("BEGIN IMMEDIATE")
+        me.rows("INSERT INTO done VALUES (msg_signal(?, 'go', 7))", job[0])
+        me.rows("COMMIT")
+        until(lambda: me.column("SELECT state FROM msg_pending") == ["refused"])
+        self.assertEqual(me.one("SELECT msg_signal(?, 'go', 8)", job[0]), 0)
+        self.assertFails("'go' is still in the outbox", me.rows, "DELETE FROM msg_signals")
+        self.assertEqual(self.values(job[0]), ["true"])
+
     def test_nodes_that_could_lose_a_signal_or_its_rows_are_refused(self):
         job = self.start()
         self.assertFails("UNSUPPORTED: an offline node", self.db(options={"offline": True}).rows, SIGNAL, *job)

@@ -4,7 +4,7 @@ import json
 import sys
 import time
 from collections.abc import Callable, Sequence, Set
-from contextlib import suppress
+from contextlib import nullcontext, suppress
 from dataclasses import dataclass, replace
 from graphlib import CycleError, TopologicalSorter
 from typing import Literal, NamedTuple
@@ -138,12 +138,22 @@ def _change_schedule(db: Database, name: str, column: str, value: int) -> None:
         raise AdminError(f"There is no schedule named {name!r}.")
 
 
-def signal(db: Database, id: str, name: str, value: str) -> bool:
-    """Send a signal whose value is JSON text. Return False if the job has one of that name already."""
+def signal(db: Database, id: str, name: str, value: str) -> Literal["sent", "repeated", "replaced"]:
+    """Send a signal whose value is JSON text. It replaces another value only if the job is a dead letter."""
     if not db.value("SELECT json_valid(?)", value):
         raise AdminError('The value of the signal is not JSON. Write it as true, 7, "text" or {"by": 7}.')
-    with db.transaction():
-        is_new = not db.value("SELECT 1 FROM msg_signals WHERE id = ? AND name = ?", job_id(id), name)
-        if not db.value("SELECT msg_signal(?, ?, json(?))", job_id(id), name, value):
-            raise AdminError(f"{db.name} has no unfinished or dead job {id}, so the signal was not sent.")
-    return is_new
+    id, send = job_id(id), "SELECT msg_signal(?, ?, json(?))"
+    with db.transaction() if db.is_local else nullcontext():  # MongoDB refuses the DELETE in a transaction.
+        is_new = not db.value("SELECT 1 FROM msg_signals WHERE id = ? AND name = ?", id, name)
+        if db.value(send, id, name, value):
+            return "sent" if is_new else "repeated"
+        if db.value("SELECT state FROM msg_jobs WHERE id = ?", id) == "dead":
+            db.change("DELETE FROM msg_signals WHERE id = ? AND name = ?", id, name)
+            if db.value(send, id, name, value):
+                return "replaced"
+        if db.value("SELECT 1 FROM msg_signals WHERE id = ? AND name = ?", id, name):
+            raise AdminError(
+                f"The job has the signal {name!r} with another value, which it keeps. Only the signal of a dead"
+                " letter can be replaced."
+            )
+        raise AdminError(f"{db.name} has no unfinished or dead job {id}, so the signal was not sent.")

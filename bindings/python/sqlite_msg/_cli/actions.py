@@ -95,9 +95,14 @@ def add_signal_arguments(parser: argparse.ArgumentParser) -> None:
 def signal(arguments: argparse.Namespace) -> int:
     with open_queue(arguments, write=True) as db:
         wait = (admin.job(db, arguments.id) or {}).get("wait") or {}
-        is_new = admin.signal(db, arguments.id, arguments.name, arguments.value)
-    summary = "Sent the signal." if is_new else "The job has this signal already, and keeps its first value."
-    print(output.as_json({"sent": is_new}) if arguments.json else summary, flush=True)
+        outcome = admin.signal(db, arguments.id, arguments.name, arguments.value)
+    summary = {
+        "sent": "Sent the signal.",
+        "repeated": "The job has this signal already, with the same value.",
+        "replaced": "Replaced the signal. Retry the job to run it with the new value.",
+    }[outcome]
+    result = {"sent": outcome != "repeated", "replaced": outcome == "replaced"}
+    print(output.as_json(result) if arguments.json else summary, flush=True)
     if wait.get("signal", arguments.name) != arguments.name:
         output.note(f"The job still waits for the signal {wait['signal']!r}.")
     return 0

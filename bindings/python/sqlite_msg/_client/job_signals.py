@@ -11,7 +11,7 @@ from .results import is_id
 def signal(db: Host, id: str, name: str, value: object = True) -> bool:
     """Send bytes or a JSON value other than None to a job. Like an INSERT, this needs a commit.
 
-    Return False if the job is done, cancelled or unknown. Of several signals with one name, the first counts.
+    Return False if the job is done, cancelled or unknown, or if it has another value under that name.
     """
     if not isinstance(id, str):
         raise TypeError(f"signal() needs the job's id as text, not {type(id).__name__}.")

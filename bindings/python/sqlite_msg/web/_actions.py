@@ -22,7 +22,8 @@ _LISTED = 10
 _NOTICES = {
     "retry": ("{jobs} queued to run again.", "No job was queued to run again."),
     "cancel": ("{jobs} cancelled.", "No job was cancelled."),
-    "signal": ("The signal was sent.", "The job has this signal already, and keeps its first value."),
+    "signal": ("The signal was sent.", "The job has this signal already, with the same value."),
+    "replace": ("The signal was replaced. Retry the job to run it with the new value.", ""),
     "pause": ("The topic is paused. Running jobs finish, and new ones wait.", "The topic was already paused."),
     "resume": ("The pause has ended.", "The topic was not paused."),
     "run": ("The schedule is due. Its job is enqueued when any worker next looks for work.", ""),
@@ -107,8 +108,8 @@ def _editor(text: str, digest: str, problem: str | None = None) -> str:
 
 @actions.post("/signal")
 def signal() -> ResponseReturnValue:
-    is_new = admin.signal(database(), _required("id"), _required("name"), request.form.get("value", "true"))
-    return _done("signal", int(is_new))
+    outcome = admin.signal(database(), _required("id"), _required("name"), request.form.get("value", "true"))
+    return _done("replace") if outcome == "replaced" else _done("signal", int(outcome == "sent"))
 
 
 @actions.post("/pause")

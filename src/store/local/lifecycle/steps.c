@@ -1,6 +1,7 @@
 #include "store/local/lifecycle/steps.h"
 
 #include "store/local/db/reading.h"
+#include "store/local/lifecycle/move.h"
 
 const char msg_local_steps_sql[] =
     "CREATE TABLE IF NOT EXISTS @.msg_store_step(seq INTEGER PRIMARY KEY, id TEXT, sent_at INTEGER,"
@@ -126,6 +127,34 @@ int msg_local_steps_insert(msg_local_session *s, void *arg, msg_err *err) {
 int msg_local_steps_put(msg_session *base, const msg_step *step, msg_err *err) {
   return msg_local_quiet_write((msg_local_session *)base, "msg_steps", true, msg_local_steps_insert,
                                (void *)step, err);
+}
+
+typedef struct removal {
+  const msg_step *steps;
+  size_t n;
+} removal;
+
+static int remove_work(msg_local_session *s, void *arg, msg_err *err) {
+  static const char sql[] = "DELETE" BY_ID " AND sent_at = ?2 AND name = ?3";
+  const removal *r = arg;
+  bool exists = false;
+  int rc = msg_local_has_table(s, "msg_store_step", &exists, err);
+  for (const msg_step *step = r->steps; rc == MSG_OK && step < r->steps + r->n; step++) {
+    msg_local_item job;
+    rc = msg_local_item_find(s, &step->id, &job, err);
+    if (rc == MSG_NOTFOUND ||
+        (rc == MSG_OK && (job.state != MSG_LOCAL_DEAD || job.sent_ms != step->sent_ms)))
+      return msg_step_refuse_removal(step, err);
+    if (rc == MSG_OK && exists)
+      rc = msg_local_exec(s, sql, NULL, err, "dit", &step->id,
+                          convert_sent_at(step->sent_ms, step->is_signal), step->name);
+  }
+  return rc;
+}
+
+int msg_local_steps_remove(msg_session *base, const msg_step *steps, size_t n, msg_err *err) {
+  return msg_local_quiet_write((msg_local_session *)base, "msg_steps", true, remove_work,
+                               &(removal){steps, n}, err);
 }
 
 /* --- progress ------------------------------------------------------------------------------ */

@@ -12,6 +12,7 @@ extern const char msg_local_steps_sql[];
 int msg_local_steps_list(msg_session *base, const msg_step_filter *filter, msg_step_fn fn,
                          void *arg, msg_err *err);
 int msg_local_steps_put(msg_session *base, const msg_step *step, msg_err *err);
+int msg_local_steps_remove(msg_session *base, const msg_step *steps, size_t n, msg_err *err);
 /** Insert the msg_step `arg`, which may be a signal. Call this inside a msg_local_write. */
 int msg_local_steps_insert(msg_local_session *s, void *arg, msg_err *err);
 int msg_local_steps_has_signal(msg_local_session *s, const msg_oid *id, int64_t sent_ms,

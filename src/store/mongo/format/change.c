@@ -144,6 +144,11 @@ bson_t *msg_mongo_change_signal(const char *name) {
     Take(wake_stage(name))]);
 }
 
+bson_t *msg_mongo_change_remove_step(const char *signal) {
+  return MSG_BSON({"$inc": {"sq.removed_steps": 1},
+                   If(signal) "$pull": {"sq.signals": Long(signal ? signal_hash(signal) : 0)}});
+}
+
 /* --- giving a job back ----------------------------------------------------------------------- */
 
 /* This field remembers a claim that ends without its worker, for consumer/lapsed.c. The end of a

@@ -31,6 +31,9 @@ bson_t *msg_mongo_change_release(const char *mark, const msg_settle *how, const 
                                  int64_t max_attempts);
 /** The job notes that it has this signal, and stops waiting for it. */
 bson_t *msg_mongo_change_signal(const char *name);
+/** The job loses a step, or else the named signal. This always alters the document, so that its
+ *  transaction conflicts with a revival. */
+bson_t *msg_mongo_change_remove_step(const char *signal);
 /** The lease ends at until_ms or, if that is 0, lease_ms from now. */
 bson_t *msg_mongo_change_extend(const char *mark, const msg_settle *how);
 bson_t *msg_mongo_change_bury(const char *mark, const char *reason);

@@ -24,6 +24,7 @@
  *   sq.at        when it was done
  *   sq.progress, progress_token   the last progress as JSON text, and the claim that reported it
  *   sq.signals   the hashes of the names of the job's signals
+ *   sq.removed_steps   counts the steps and signals that were deleted; nothing reads it
  *   sq.wait      {signal or sleep, until}: why it is snoozed, while `until` equals `timestamp`
  *   sq.fanout    of a broadcast: true once subscriptions have their jobs; false if it makes none
  *   sq.subscribers   the subscriptions that got their jobs one by one, before sq.fanout was set

@@ -9,8 +9,10 @@
 #include "store/mongo/catalog/place_catalog.h"
 #include "store/mongo/client/read.h"
 #include "store/mongo/client/write.h"
+#include "store/mongo/format/change.h"
 #include "store/mongo/format/document.h"
 #include "store/mongo/format/query.h"
+#include "store/mongo/lifecycle/transaction.h"
 
 #define WHAT "msg_steps"
 
@@ -28,17 +30,21 @@ static char separator(bool is_signal) {
   return is_signal ? ':' : '/';
 }
 
-static bson_t *filter_of(const msg_oid *id, int64_t sent_ms, const char *name, bool is_signal) {
+/* The caller frees the key with bson_free. */
+static char *key_of(const msg_oid *id, int64_t sent_ms, const char *name, bool is_signal) {
   char hex[MSG_OID_HEX + 1];
   msg_oid_hex(id, hex);
-  char *key =
-      bson_strdup_printf("%s%c%lld/%s", hex, separator(is_signal), (long long)sent_ms, name);
+  return bson_strdup_printf("%s%c%lld/%s", hex, separator(is_signal), (long long)sent_ms, name);
+}
+
+static bson_t *filter_of(const msg_oid *id, int64_t sent_ms, const char *name, bool is_signal) {
+  char *key = key_of(id, sent_ms, name, is_signal);
   bson_t *filter = MSG_BSON({"_id": Text(key)});
   bson_free(key);
   return filter;
 }
 
-/* The server builds the same key as filter_of. */
+/* The server builds the same key as key_of. */
 bson_t *msg_mongo_steps_exclude(const msg_mongo_session *s, const char *name) {
   return MSG_BSON([
     {"$addFields": {"step": {"$concat": [
@@ -158,6 +164,92 @@ int msg_mongo_steps_create(msg_mongo_session *s, msg_mongo_use *u, void *unused,
   (void)unused;
   return msg_mongo_steps_add(s, u, &(msg_unit){.steps = &(msg_step){.name = ""}, .step_count = 1},
                              err);
+}
+
+/* --- removing those of dead letters -------------------------------------------------------- */
+
+typedef struct removal {
+  const msg_step *steps;
+  size_t n;
+} removal;
+
+/* Up to PAGE steps of a removal. */
+typedef struct removal_page {
+  removal part;
+  const bson_t *jobs;   /* This filter selects those of their jobs that are dead. */
+  msg_mongo_bulk *bulk; /* This changes the jobs in the collection that is being read. */
+  bool is_dead[PAGE];
+} removal_page;
+
+static int change_dead_job(void *arg, const bson_t *doc, msg_err *err) {
+  removal_page *p = arg;
+  msg_oid id;
+  (void)err;
+  if (!msg_mongo_get_oid(doc, "_id", &id))
+    return MSG_OK;
+  int64_t sent_ms = msg_mongo_get_int(doc, "sq.sent", msg_mongo_get_int(doc, "timestamp", 0));
+  msg_auto_bson *filter = MSG_BSON({"_id": ObjectId(&id)});
+  for (size_t i = 0; i < p->part.n; i++) {
+    const msg_step *step = &p->part.steps[i];
+    if (step->sent_ms != sent_ms || msg_oid_cmp(&step->id, &id) != 0)
+      continue;
+    msg_auto_bson *change = msg_mongo_change_remove_step(step->is_signal ? step->name : NULL);
+    msg_mongo_bulk_add(p->bulk, filter, change, MSG_MONGO_WRITE_MANY);
+    p->is_dead[i] = true;
+  }
+  return MSG_OK;
+}
+
+static int change_dead_jobs(msg_mongo_session *at, msg_mongo_use *u, void *arg, msg_err *err) {
+  removal_page *p = arg;
+  msg_auto_bson *opts = MSG_BSON({"projection": {"timestamp": 1, "sq.sent": 1}});
+  msg_mongo_bulk bulk = msg_mongo_bulk_begin(u, at->names.messages, WHAT);
+  p->bulk = &bulk;
+  int rc = msg_mongo_each(u, at->names.messages, WHAT, p->jobs, opts, change_dead_job, p, err);
+  p->bulk = NULL;
+  if (rc == MSG_OK)
+    return msg_mongo_bulk_finish(&bulk, err);
+  msg_mongo_bulk_discard(&bulk);
+  return rc;
+}
+
+static int remove_page(msg_mongo_session *s, msg_mongo_use *u, removal part, msg_err *err) {
+  msg_oid ids[PAGE];
+  char *keys[PAGE];
+  for (size_t i = 0; i < part.n; i++) {
+    const msg_step *step = &part.steps[i];
+    ids[i] = step->id;
+    keys[i] = key_of(&step->id, step->sent_ms, step->name, step->is_signal);
+  }
+  msg_auto_bson *jobs = MSG_BSON({"_id": {"$in": ObjectIds(ids, part.n)}, "sq.state": "dead"});
+  msg_auto_bson *steps = MSG_BSON({"_id": {"$in": Texts(keys, part.n)}});
+  removal_page p = {.part = part, .jobs = jobs};
+  int rc = msg_mongo_wherever(s, u, jobs, change_dead_jobs, &p, err);
+  for (size_t i = 0; i < part.n; i++) {
+    if (rc == MSG_OK && !p.is_dead[i])
+      rc = msg_step_refuse_removal(&part.steps[i], err);
+    bson_free(keys[i]);
+  }
+  return rc == MSG_OK ? msg_mongo_update(u, s->queue->steps, WHAT, steps, NULL, NULL, err) : rc;
+}
+
+static int remove_work(msg_mongo_session *s, msg_mongo_use *u, void *arg, msg_err *err) {
+  const removal *r = arg;
+  int rc = MSG_OK;
+  for (size_t i = 0; rc == MSG_OK && i < r->n; i += PAGE)
+    rc = remove_page(s, u, (removal){r->steps + i, r->n - i < PAGE ? r->n - i : PAGE}, err);
+  return rc;
+}
+
+int msg_mongo_steps_remove(msg_session *base, const msg_step *steps, size_t n, msg_err *err) {
+  msg_mongo_session *s = (msg_mongo_session *)base;
+  msg_mongo_use u;
+  int rc = msg_mongo_take_for_call(s, WHAT, &u, err);
+  if (rc != MSG_OK)
+    return rc;
+  rc = msg_mongo_transact(s, &u, WHAT, remove_work, &(removal){steps, n}, err);
+  msg_mongo_give(&u);
+  return rc;
 }
 
 /* --- the sweep ----------------------------------------------------------------------------- */

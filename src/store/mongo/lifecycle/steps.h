@@ -7,6 +7,7 @@
 
 int msg_mongo_steps_list(msg_session *base, const msg_step_filter *filter, msg_step_fn fn,
                          void *arg, msg_err *err);
+int msg_mongo_steps_remove(msg_session *base, const msg_step *steps, size_t n, msg_err *err);
 /** Store those of the unit's steps that do not exist yet. The work's argument is a msg_unit. */
 int msg_mongo_steps_add(msg_mongo_session *s, msg_mongo_use *u, void *unit, msg_err *err);
 /** Remove those of the unit's steps that its own claims have recorded. */
