@@ -60,24 +60,23 @@ static void a_failed_allocation_loses_no_wake_up(void **state) {
 
 static void a_failed_allocation_deletes_a_signal_only_with_its_outcome(void **state) {
   (void)state;
-  bool fired = true;
-  for (long nth = 1; fired; nth++) {
-    long before = fail_alloc_live();
-    sqlite3 *db = host_open_static(":memory:");
-    host_run(db, "INSERT INTO msg_jobs(topic) VALUES ('t');"
-                 "CREATE TABLE job AS SELECT id, token FROM msg_claim('t');"
-                 "INSERT INTO msg_steps(id, token, name) SELECT *, 'signal:go:outcome' FROM job;"
-                 "SELECT msg_signal(id, 'go', 'wrong'), msg_reject(id, 'no', token) FROM job");
-    assert_int_equal(host_int(db, "SELECT msg_signal(id, 'go', 'right') FROM job"), 0);
-    fail_alloc_arm(nth, false);
+  long before = fail_alloc_live();
+  sqlite3 *db = host_open_static(":memory:");
+  host_run(db, "INSERT INTO msg_jobs(topic) VALUES ('t');"
+               "CREATE TABLE job AS SELECT id, token FROM msg_claim('t');"
+               "INSERT INTO msg_steps(id, token, name) SELECT *, 'signal:go:outcome' FROM job;"
+               "SELECT msg_signal(id, 'go', 'wrong'), msg_reject(id, 'no', token) FROM job");
+  assert_int_equal(host_int(db, "SELECT msg_signal(id, 'go', 'right') FROM job"), 0);
+  for (int64_t nth = 1, left = 1; left > 0; nth++) {
+    fail_alloc_arm((long)nth, false);
     sqlite3_exec(db, "DELETE FROM msg_signals", NULL, NULL, NULL);
-    fired = fail_alloc_disarm();
-    const int64_t left = host_int(db, "SELECT count(*) FROM msg_signals");
+    const bool fired = fail_alloc_disarm();
+    left = host_int(db, "SELECT count(*) FROM msg_signals");
     assert_int_equal(host_int(db, "SELECT count(*) FROM msg_steps"), left);
     assert_true(fired || left == 0);
-    host_close(db);
-    assert_int_equal(fail_alloc_live(), before);
   }
+  host_close(db);
+  assert_int_equal(fail_alloc_live(), before);
 }
 
 int main(void) {

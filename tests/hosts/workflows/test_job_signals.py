@@ -245,7 +245,7 @@ class Storing(Case):
         id = self.me.enqueue("t")
         self.me.rows("INSERT INTO done SELECT msg_signal(?, 's' || key) FROM json_each(?)", id, str([0] * 1000))
         self.assertFails("limit of 1000", self.signal, id)
-        self.assertEqual(self.signal(id, "s0"), 1)
+        self.assertEqual(self.me.one("SELECT msg_signal(?, 's0')", id), 1)
 
     @local_only("It reads the store's tables.")
     def test_nothing_is_stored_before_the_first_use_or_after_the_job(self):

@@ -4,6 +4,7 @@
 import json
 
 from harness import HOUR_MS, OwnServer, clock, main, until
+from intercept import intercepted
 
 SIGNAL = "SELECT msg_signal(?1, 'go', 7), ?2"
 WAIT = "INSERT INTO msg_acks(id, token, action, signal) VALUES (?, ?, 'snooze', 'go')"
@@ -97,20 +98,25 @@ class Signals(TwoFiles):
         me.rows("COMMIT")
         self.assertEqual((second != first, self.values(second)), (True, []))
 
-    def test_a_revival_during_a_delete_keeps_the_signal(self):
-        job, worker = self.start(), self.worker()
+    def test_a_revival_during_a_delete_keeps_its_rows(self):
+        job, revives, operator = self.start(), [], self.worker(path=self.path + ".operator")
         self.elsewhere.rows(SIGNAL, *job)
-        self.elsewhere.rows("SELECT msg_reject(?1, 'no', ?2)", *job)
-        worker.rows("SELECT * FROM msg_signals")
-        held = self.hold("update")
-        worker.start("DELETE FROM msg_signals")
-        updates = {"currentOp": 1, "ns": f"{self.database}.msg", "op": "update"}
-        until(lambda: "sq.removed_steps" in str(self.admin.run("admin", updates)["inprog"]))
-        revival = {"findAndModify": "msg", "query": {}, "update": {"$unset": {"sq.state": 1}, "$set": {"processed_by": []}}}
-        self.admin.run(self.database, revival)  # The fail point would hold the update of msg_redrive too.
-        held.release()
-        self.assertRaisesRegex(Exception, "not a dead letter", worker.result)
-        self.assertEqual(self.values(job[0]), [7])
+        self.elsewhere.rows("INSERT INTO msg_steps(id, token, name) VALUES (?, ?, 'a')", *job)
+
+        def revive():
+            while revives:
+                revives.pop()
+                operator.rows("SELECT msg_redrive('t')")
+
+        with intercepted(self, "update", "msg", revive):
+            worker = self.worker()
+            worker.rows("SELECT * FROM msg_signals")
+            for table in "msg_signals", "msg_steps":
+                self.elsewhere.rows("SELECT msg_reject(?1, 'no', ?2)", *job)
+                revives.append(True)  # The DELETE has seen the job dead when it sends its update.
+                self.assertFails("not a dead letter", worker.rows, f"DELETE FROM {table}")
+                self.assertEqual(self.elsewhere.column(f"SELECT id FROM {table}"), [job[0]])
+                [job] = self.elsewhere.rows("SELECT id, token FROM msg_claim('t', 1, '1h')")
 
     def test_a_signal_in_the_outbox_counts_and_cannot_be_deleted(self):
         job, me = self.start(), self.db()
