@@ -38,7 +38,7 @@ _COMMANDS: dict[str, tuple[str, Callable[[argparse.ArgumentParser], None], Calla
     "tail": ("print broadcasts as they come", sending.add_tail_arguments, sending.tail),
     "retry": ("make dead or delayed jobs ready", actions.add_job_arguments, actions.retry),
     "cancel": ("remove jobs", actions.add_job_arguments, actions.cancel),
-    "signal": ("send a signal to a job, or replace that of a dead letter", actions.add_signal_arguments, actions.signal),
+    "signal": ("send a signal, or replace that of a dead letter", actions.add_signal_arguments, actions.signal),
     "pause": ("stop all workers from claiming a topic's jobs", actions.add_topic_arguments, actions.pause),
     "resume": ("end a pause", actions.add_topic_arguments, actions.resume),
     "import": ("enqueue all rows of a CSV or JSON Lines file, or none", importing.add_arguments, importing.run),
