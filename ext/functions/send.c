@@ -1,13 +1,11 @@
-#include <string.h>
-
 #include "base/str.h"
 #include "ext/connection/temp.h"
 #include "ext/convert/json.h"
 #include "ext/functions/functions.h"
+#include "ext/functions/request.h"
 #include "ext/host/values.h"
 #include "ext/transaction/completing.h"
 #include "ext/transaction/dispatch.h"
-#include "model/rpc.h"
 
 /* A send being made up: from arguments to a filled message. */
 struct sending {
@@ -90,68 +88,14 @@ int msg_run_request(msg_invocation *in, msg_err *err) {
                      "%s: the scalar form returns one answer: use SELECT * FROM %s(...)", in->name,
                      in->name);
   if (rc == MSG_OK)
-    rc = msg_in_call(in, s.options.node, MSG_CALL_REQUEST, &s.o, &s.call, err);
+    rc = msg_connection_node(in->c, s.options.node, &s.o, err);
   if (rc == MSG_OK)
-    rc = msg_node_fill(s.o->node, &s.options.m, &s.options, err);
+    rc = msg_request_ask(in->c, s.o, &s.options, timeout_ms, 1, &answers, err);
   if (rc == MSG_OK)
-    rc = msg_node_request(s.o->node, &s.call, &s.options.m, timeout_ms, 1, NULL, &answers, err);
-  if (rc == MSG_OK && answers.n > 0)
-    msg_result_value(in->ctx, &answers.at[0].value);
+    rc = msg_result_answer(in->ctx, answers.at, err);
   msg_list_clear(&answers);
   msg_options_clear(&s.options);
   return rc == MSG_TIMEOUT ? MSG_OK : rc;
-}
-
-/* The timeout counts from the call's timestamp, so the caller waits until the call expires. */
-static int send_call(msg_invocation *in, struct sending *s, msg_list *answers, msg_err *err) {
-  msg_message *m = &s->options.m;
-  int rc;
-  if ((rc = msg_options_finish(&s->options, MSG_VERB_CALL, err)) != MSG_OK ||
-      (rc = msg_connection_node(in->c, s->options.node, &s->o, err)) != MSG_OK ||
-      (rc = msg_node_fill(s->o->node, m, &s->options, err)) != MSG_OK)
-    return rc;
-  int64_t left_ms = m->ttl_ms;
-  const int64_t deadline_ms = msg_clock_mono_ms() + left_ms;
-  rc = msg_connection_waiting_call(in->c, s->o, MSG_CALL_REQUEST, &left_ms, &s->call, err);
-  if (rc == MSG_OK) {
-    /* Receiving the answer must not lock the host's transaction, which may make further calls. */
-    if (s->call.aside)
-      s->call.session = s->call.aside;
-    s->call.aside = NULL;
-    left_ms = deadline_ms - msg_clock_mono_ms();
-    rc = left_ms > 0 ? msg_node_request(s->o->node, &s->call, m, left_ms, 1, NULL, answers, err)
-                     : MSG_TIMEOUT;
-  }
-  bool stayed_locked = rc == MSG_BUSY && msg_clock_mono_ms() >= deadline_ms;
-  if (rc != MSG_TIMEOUT && !stayed_locked)
-    return rc;
-  char warning[MSG_WARNING_MAX] = "";
-  if (s->o->channel)
-    s->o->session->ops->membership.layout_warning(s->o->session, warning, sizeof warning);
-  if (warning[0])
-    return msg_err_set(err, MSG_NO_ANSWER,
-                       "the call to '%s' got no answer within %lld ms, but its handler may have "
-                       "run. Warning: %s",
-                       msg_show(m->topic).s, (long long)m->ttl_ms, warning);
-  return msg_err_set(
-      err, MSG_NO_ANSWER, "the call to '%s' got no answer within %lld ms, %s, or raise the timeout",
-      msg_show(m->topic).s, (long long)m->ttl_ms,
-      stayed_locked ? "because the file stayed locked: keep transactions and handlers short"
-                    : "but its handler may have run: check the topic's responders");
-}
-
-static int return_answer(msg_invocation *in, const msg_message *answer, msg_err *err) {
-  static const char PREFIX[] = "msg: ";
-  const char *error = msg_rpc_error(answer);
-  if (!error) {
-    msg_result_value(in->ctx, &answer->value);
-    return MSG_OK;
-  }
-  /* Programs search an error for its code, so the handler's code must not look like the call's. */
-  if (strncmp(error, PREFIX, strlen(PREFIX)) == 0)
-    error += strlen(PREFIX);
-  return msg_err_set(err, MSG_REMOTE, "the handler of '%s' failed: %s", msg_show(answer->topic).s,
-                     error);
 }
 
 int msg_run_call(msg_invocation *in, msg_err *err) {
@@ -162,8 +106,10 @@ int msg_run_call(msg_invocation *in, msg_err *err) {
   msg_options_init(&s.options);
   int rc = msg_in_int(in, 2, "timeout_ms", 1, MSG_DURATION_MAX_MS, &s.options.call_timeout_ms, err);
   if (rc == MSG_OK && (rc = read_arguments(in, 3, &s, err)) == MSG_OK &&
-      (rc = send_call(in, &s, &answers, err)) == MSG_OK)
-    rc = return_answer(in, answers.at, err);
+      (rc = msg_options_finish(&s.options, MSG_VERB_CALL, err)) == MSG_OK &&
+      (rc = msg_connection_node(in->c, s.options.node, &s.o, err)) == MSG_OK &&
+      (rc = msg_request_call(in->c, s.o, &s.options, &answers, err)) == MSG_OK)
+    rc = msg_result_answer(in->ctx, answers.at, err);
   msg_list_clear(&answers);
   msg_options_clear(&s.options);
   return rc;

@@ -1,6 +1,7 @@
 /* msg_await, msg_claim and msg_answers in their scalar forms, which receive one message. */
 #include "ext/convert/json.h"
 #include "ext/functions/functions.h"
+#include "ext/functions/request.h"
 #include "ext/host/values.h"
 
 /* The scalar forms take the table forms' count, where other arguments follow it, but only as 1. */
@@ -101,7 +102,7 @@ int msg_run_answers(msg_invocation *in, msg_err *err) {
   if (rc == MSG_OK)
     rc = msg_node_answers(o->node, &call, &id, timeout_ms, 1, 1, &list, err);
   if (rc == MSG_OK)
-    msg_result_value(in->ctx, &list.at[0].value);
+    rc = msg_result_answer(in->ctx, list.at, err);
   msg_list_clear(&list);
   return rc == MSG_TIMEOUT ? MSG_OK : rc;
 }

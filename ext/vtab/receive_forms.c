@@ -5,6 +5,7 @@
 #include "ext/connection/nested.h"
 #include "ext/connection/statement.h"
 #include "ext/convert/json.h"
+#include "ext/functions/request.h"
 #include "ext/host/values.h"
 #include "ext/transaction/beside.h"
 #include "ext/transaction/renewing.h"
@@ -223,18 +224,12 @@ static int request_args(msg_receive_table *t, const msg_receive_run *r, msg_opti
 static int ask(msg_receive_table *t, msg_receive_run *r, msg_options *options, int64_t timeout_ms,
                int64_t answers, msg_err *err) {
   msg_opened *o;
-  msg_call call;
   int rc = msg_connection_node(t->table.c, options->node, &o, err);
   if (rc != MSG_OK)
     return rc;
   r->is_local = msg_session_is_local(o->session);
-  rc = msg_node_fill(o->node, &options->m, options, err);
-  if (rc == MSG_OK)
-    rc = msg_connection_call(t->table.c, o, MSG_CALL_REQUEST, &call, err);
-  if (rc == MSG_OK)
-    rc = msg_node_request(o->node, &call, &options->m, timeout_ms, at_most(answers, r->limit), NULL,
-                          &r->rows, err);
-  return rc;
+  return msg_request_ask(t->table.c, o, options, timeout_ms, at_most(answers, r->limit), &r->rows,
+                         err);
 }
 
 static int request_start(msg_receive_table *t, msg_receive_run *r, msg_err *err) {

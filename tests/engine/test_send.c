@@ -294,8 +294,8 @@ static void options_override_a_reply(void **state) {
   bool swapped = msg_oid_cmp(&answers.at[0].id, &reply) == 0;
   const msg_message *plain = &answers.at[swapped], *mine = &answers.at[!swapped];
   assert_int_equal(msg_oid_cmp(&plain->id, &plain_reply), 0);
-  assert_false(plain->timing_out);
-  assert_int_equal(plain->delete_at_ms, MSG_NEVER);
+  assert_true(plain->timing_out);
+  assert_int_equal(plain->delete_at_ms - plain->timestamp_ms, 7 * 24 * 3600000);
   assert_null(plain->map);
   assert_string_equal(mine->msg, "mine");
   assert_string_equal(mine->map, "{\"a\":1}");

@@ -277,16 +277,16 @@ class Calls(Bus):
         msg.Worker(self.db, "t", handle, batch=3, idle_ms=0).run()
         self.assertEqual(ran, ["first", "last"])
 
-    def test_an_exclusive_request_is_retried_and_answered(self):
+    def test_an_enqueued_request_is_retried_and_answered(self):
         @self.tasks.responder("t")
         def respond(request):
             return request.map["n"] / (self.tasks.current_job.attempts - 1)
 
         with self.db:
             self.db.execute("INSERT INTO msg_policies(topic, backoff_ms, keep_ms) VALUES ('t', 1, '1h')")
+            id = msg.enqueue(self.db, "t", "", map={"n": 3})
         with self.assertLogs("sqlite_msg"), self.tasks.worker():
-            options = '{"exclusive": true, "map": {"n": 3}}'
-            self.assertEqual(column(self.db, "SELECT msg_request('t', '', ?, ?)", LONG, options), [3])
+            self.assertEqual(column(self.db, "SELECT msg_answers(?, ?)", id, LONG), [3])
         until(lambda: column(self.db, "SELECT result FROM msg_runs WHERE outcome = 'done'") == [3])
 
     def test_a_call_goes_ahead_of_a_backlog(self):

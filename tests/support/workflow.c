@@ -228,18 +228,32 @@ static void list_what_workers_serve(sqlite3 *db) {
   expect(db, "SELECT count(*) FROM msg_participants WHERE serves = '[\"idle.*\"]'", "1");
 }
 
+#define EXCLUSIVE "json_object('exclusive', 1)"
+
 static void call_a_responder(sqlite3 *db, sqlite3 *other) {
   role responder = {
       .sql = "SELECT msg_serve('abs', 'SELECT msg_reject(:id, ''zero'') WHERE :value = 0;"
-             " SELECT abs(:value)', '{\"max\": 3}')",
+             " SELECT abs(:value)', '{\"max\": 6}')",
       .db = other};
   assert_int_equal(pthread_create(&responder.thread, NULL, play, &responder), 0);
   expect(db, "SELECT msg_call('abs', -7, '2m', '{\"map\": {\"a\": 1}}')", "7");
   assert_non_null(strstr(host_text(db, "SELECT msg_call('abs', 1 << 63, '2m')"), "REMOTE"));
   assert_non_null(strstr(host_text(db, "SELECT msg_call('abs', 0, '2m')"), "failed: zero"));
+  assert_non_null(
+      strstr(host_text(db, "SELECT msg_request('abs', 0, '2m', " EXCLUSIVE ")"), "failed: zero"));
+  expect(db,
+         "SELECT call_error FROM msg_request('abs', 0, '1h', json_set(" EXCLUSIVE
+         ", '$.answers', 2))",
+         "zero");
+  host_run(db, "CREATE TEMP TABLE asked(id); INSERT INTO asked VALUES (msg_enqueue('abs', 0, "
+               "'{\"call_timeout_ms\": \"2m\"}'))");
+  assert_non_null(strstr(host_text(db, "SELECT msg_answers(id, '2m') FROM asked"), "failed: zero"));
   pthread_join(responder.thread, NULL);
   assert_string_equal(responder.got, "1");
   assert_non_null(strstr(host_text(db, "SELECT msg_call('abs', 1, 1)"), "NO_ANSWER"));
+  expect(db, "SELECT msg_request('abs', 1, 1, " EXCLUSIVE ") IS NULL", "1");
+  assert_non_null(
+      strstr(host_text(db, "SELECT msg_request('abs', 1, 0, " EXCLUSIVE ")"), "INVALID"));
 }
 
 /* On the local store, both the listener and the publisher have to wait for the lock. */

@@ -10,11 +10,18 @@ typedef struct quest {
   size_t wanted, enough, before; /* The wait ends with `enough` answers. */
   msg_list *out;
   msg_look look;
+  bool is_call;
   bool skips_busy_timeout; /* A local call polls for the lock, so that it can end on time. */
 } quest;
 
 static size_t got(const quest *q) {
   return q->out->n - q->before;
+}
+
+/* No answer follows the failure of a call. */
+static bool has_enough(const quest *q) {
+  return got(q) >= q->enough ||
+         (q->is_call && got(q) > 0 && msg_rpc_error(&q->out->at[q->out->n - 1]));
 }
 
 static void try_lock_only(const msg_wait *w, const quest *q, bool on) {
@@ -77,7 +84,7 @@ static int collect(msg_wait *w, quest *q, msg_err *err) {
     if (w->last) /* a stream may be behind the store */
       q->look.looked.epoch = 0;
     rc = take_answers(w, q, err);
-    if (rc == MSG_OK && got(q) >= q->enough)
+    if (rc == MSG_OK && has_enough(q))
       return MSG_OK;
     if (rc == MSG_OK)
       rc = msg_wait_again(w, err);
@@ -92,18 +99,8 @@ static void give_up(quest *q) {
     msg_list_clear(q->out);
 }
 
-/* That nobody answered is an outcome, unless nobody could. */
-static int why_unanswered(const msg_use *u, const msg_call *call, const msg_message *request,
-                          msg_err *err) {
-  msg_session *session = msg_call_looks(call);
-  int rc = msg_store_has(session->store, MSG_CAP_SERVER)
-               ? MSG_STORE(u, session, membership.unanswered, &u->actor, request, err)
-               : MSG_OK;
-  return rc == MSG_OK ? MSG_TIMEOUT : rc;
-}
-
-static int request_and_collect(msg_use *u, msg_call *call, const msg_message *request, msg_wait *w,
-                               quest *q, msg_oid *id, msg_err *err) {
+static int request_and_collect(msg_use *u, const msg_message *request, msg_wait *w, quest *q,
+                               msg_oid *id, msg_err *err) {
   msg_node *node = u->node;
   int rc = ask(w, request, q, err);
   if (rc != MSG_OK)
@@ -117,8 +114,6 @@ static int request_and_collect(msg_use *u, msg_call *call, const msg_message *re
     msg_look_handed(node, q->out, q->before, MSG_STAT_ANSWERS);
   else if (rc == MSG_TIMEOUT)
     msg_node_count(node, MSG_STAT_TIMEOUTS, 1);
-  if (rc == MSG_TIMEOUT && !msg_rpc_is_call(request))
-    rc = why_unanswered(u, call, request, err);
   if (rc != MSG_OK)
     give_up(q);
   return rc;
@@ -144,15 +139,30 @@ int msg_node_request(msg_node *node, msg_call *call, msg_message *request, int64
   rc = msg_wait_begin(&w, &u, call, "request", request->topic, timeout_ms, err);
   if (rc == MSG_OK) {
     msg_look_begin(&q.look, &u, call);
-    q.look.marks_at_once = msg_rpc_is_call(request); /* Nobody asks twice for a call's answer. */
-    q.skips_busy_timeout = msg_rpc_is_call(request) && msg_wait_may_outlast_lock(&w);
+    q.is_call = msg_rpc_is_call(request);
+    q.look.marks_at_once = q.is_call; /* Nobody asks twice for a call's answer. */
+    /* An answer that was read without a receipt would be read again as the next one. */
+    q.skips_busy_timeout = q.is_call && answers == 1 && msg_wait_may_outlast_lock(&w);
     msg_look_news(&q.look);
-    rc = request_and_collect(&u, call, request, &w, &q, id, err);
+    rc = request_and_collect(&u, request, &w, &q, id, err);
     msg_look_end(&q.look);
     msg_wait_end(&w);
   }
   msg_use_end(&u);
   return rc;
+}
+
+int msg_node_why_unanswered(msg_node *node, msg_session *session, const msg_message *request,
+                            msg_err *err) {
+  if (!msg_store_has(session->store, MSG_CAP_SERVER))
+    return MSG_TIMEOUT;
+  msg_use u;
+  int rc = msg_use_begin(&u, node, err);
+  if (rc != MSG_OK)
+    return rc;
+  rc = MSG_STORE(&u, session, membership.unanswered, &u.actor, request, err);
+  msg_use_end(&u);
+  return rc == MSG_OK ? MSG_TIMEOUT : rc;
 }
 
 int msg_node_answers(msg_node *node, msg_call *call, const msg_oid *id, int64_t timeout_ms,

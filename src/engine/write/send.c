@@ -11,6 +11,8 @@
 
 /* Morphium's answer factory: an answer is a little more urgent than its request. */
 #define ANSWER_PRIORITY_STEP 10
+/* An answer to a request without a lifetime waits seven days to be collected. */
+#define ANSWER_TTL_MS INT64_C(604800000)
 
 /* --- filling ------------------------------------------------------------------------------- */
 
@@ -254,16 +256,15 @@ static void build_answer(msg_message *request, const msg_value *value, msg_optio
                       ? INT32_MIN
                       : request->priority - ANSWER_PRIORITY_STEP;
   if (!a->delete_after_processing) {
-    /* An answer inherits the request's lifetime, so without one it would stay for ever. */
+    /* A collected answer must not take up room for the whole of ANSWER_TTL_MS. */
     a->delete_after_processing =
         request->delete_after_processing || (!request->timing_out && !o->has_delete_after);
     a->delete_after_processing_ms = request->delete_after_processing_ms;
   }
   if (!o->has_ttl && !o->has_timing_out) {
-    a->timing_out = request->timing_out;
-    a->ttl_ms = request->ttl_ms;
-    o->has_timing_out = true;
-    o->has_ttl = a->timing_out && a->ttl_ms > 0;
+    a->timing_out = o->has_timing_out = true;
+    a->ttl_ms = request->timing_out ? request->ttl_ms : ANSWER_TTL_MS;
+    o->has_ttl = a->ttl_ms > 0;
   }
 }
 

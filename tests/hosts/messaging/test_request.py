@@ -4,6 +4,8 @@ import time
 
 import support
 
+EXCLUSIVE = '{"exclusive": true}'
+
 
 class Request(support.Case):
     def setUp(self):
@@ -140,6 +142,63 @@ class Request(support.Case):
         self.b.one("SELECT msg_ack(?)", claimed["id"])
         self.b.one("SELECT msg_reply(?, 'done')", claimed["id"])
         self.assertEqual(asking.result(), "done")
+
+    def reject(self):
+        job = self.b.claim("job", 30000, 15000)
+        self.b.rows("SELECT msg_reject(?, 'sold out')", job["id"])
+
+    def test_a_rejected_exclusive_request_fails_with_the_reason(self):
+        asking = support.Background(self.a.one, "SELECT msg_request('job', 1, '1h', ?)", EXCLUSIVE)
+        self.reject()
+        self.assertFails("REMOTE: the handler of 'job' failed: sold out", asking.result)
+        for answers in 1, 3:
+            options = json.dumps({"exclusive": True, "answers": answers})
+            asking = support.Background(self.a.column, "SELECT call_error FROM msg_request('job', 1, '1h', ?)", options)
+            self.reject()
+            self.assertEqual(asking.result(), ["sold out"])
+        self.assertEqual(self.a.rows("SELECT id FROM msg_jobs"), [])
+
+    def test_an_exclusive_request_can_get_several_answers(self):
+        sql = """SELECT value FROM msg_request('job', 1, '1h', '{"exclusive":true,"answers":2}')"""
+        asking = support.Background(self.a.column, sql)
+        job = self.b.claim("job", 30000, 15000)
+        for value in 1, 2:
+            self.b.rows("SELECT msg_reply(?, ?)", job["id"], value)
+        self.assertCountEqual(asking.result(), [1, 2])
+
+    def test_an_exclusive_request_does_not_run_after_its_timeout(self):
+        self.create_indexes("other")
+        self.assertIsNone(self.a.one("SELECT msg_request('job', 1, 50, ?)", EXCLUSIVE))
+        self.assertEqual(self.a.rows("SELECT * FROM msg_request('job', 1, 50, ?)", EXCLUSIVE), [])
+        support.clock.advance(2000)
+        self.assertIsNone(self.b.claim("job"))
+
+    def test_an_exclusive_request_that_cannot_be_a_call_is_refused(self):
+        for form in "SELECT", "SELECT * FROM":
+            for timeout_ms, options in (0, {}), (50, {"max_attempts": 2}), (50, {"ttl_ms": "1h"}):
+                text = json.dumps({"exclusive": True, **options})
+                sql = f"{form} msg_request('job', 1, ?, ?)"
+                self.assertFails("use msg_enqueue and msg_answers", self.a.rows, sql, timeout_ms, text)
+        self.assertEqual(self.a.rows("SELECT id FROM msg_jobs"), [])
+
+    def test_msg_answers_raises_a_failure_once_and_goes_on(self):
+        id = self.a.send("ask", ttl_ms="1h")
+        self.b.rows("""SELECT msg_reply(?, 'busy', '{"msg":"message rejected by listener"}')""", id)  # As in Java.
+        self.assertFails("REMOTE: the handler of 'ask' failed: busy", self.a.one, "SELECT msg_answers(?, 15000)", id)
+        self.b.rows("SELECT msg_reply(?, 7)", id)
+        self.assertEqual(self.a.one("SELECT msg_answers(?, 15000)", id), 7)
+
+    def test_an_answer_that_inherits_no_lifetime_gets_seven_days(self):
+        job, week_ms = self.a.enqueue("job"), 7 * 24 * support.HOUR_MS
+        for request, options, life_ms in (
+            (job, {}, week_ms),
+            (job, {"delete_after_processing": False}, week_ms),
+            (job, {"ttl_ms": "2h"}, 2 * support.HOUR_MS),
+            (job, {"timing_out": False}, None),
+            (self.a.enqueue("job", ttl_ms="1h"), {}, support.HOUR_MS),
+        ):
+            answer = self.b.one("SELECT msg_reply(?, 1, ?)", request, json.dumps(options))
+            self.assertEqual(self.b.one("SELECT delete_at - timestamp FROM msg_messages WHERE id = ?", answer), life_ms)
 
     def test_requests_of_one_process_get_their_own_answers(self):
         askers = [self.db("asker-%d" % i) for i in range(4)]

@@ -297,6 +297,7 @@ class Requests(Mixed):
         self.assertIn("as 'dual', not 'standard'", text)
         self.assertFails("'Java_1'", n.rows, "SELECT * FROM msg_request('ask', 'q', 1)")
         self.assertEqual(n.one("SELECT value FROM msg_stats WHERE name = 'timeouts'"), 2)
+        self.assertFails("'Java_1'", n.one, "SELECT msg_request('ask', 'q', 1, ?)", '{"exclusive": true}')
 
     def test_an_answer_that_only_is_late_gives_null(self):
         self.java(NAMES["dual"], "Java_2")
