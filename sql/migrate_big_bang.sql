@@ -40,21 +40,21 @@ DELETE FROM msg_messages WHERE node = 'new' AND topic = 'migrate.probe';
 COMMIT;
 
 -- Policies and subscriptions go before any job, and the rows that the new side has stay as they are. A shell copies each row
--- once. Paused rows go last, because a paused pattern would pause the rows after it.
+-- once.
 CREATE TEMP TABLE IF NOT EXISTS migrate_declared(name TEXT PRIMARY KEY) WITHOUT ROWID;
 DROP TABLE IF EXISTS temp.migrate_policy;
 CREATE TEMP TABLE migrate_policy AS
-  SELECT *, keep_ms, for_pause, fair_groups, pauses_new, json_array(topic, paused) AS name FROM msg_policies
+  SELECT *, keep_ms, fair_groups, json_array(topic, paused) AS name FROM msg_policies
   WHERE node = 'old' AND topic <> 'migrate.probe' AND json_array(topic, paused) NOT IN migrate_declared;
 DROP TABLE IF EXISTS temp.migrate_subscription;
 CREATE TEMP TABLE migrate_subscription AS
   SELECT *, name_and_topic FROM msg_subscriptions WHERE node = 'old' AND name_and_topic NOT IN migrate_declared;
 BEGIN IMMEDIATE;
 INSERT OR IGNORE INTO msg_policies(topic, high_water, low_water, on_full, wait_ms, fair, paused, max_claimed, rate_per_s,
-                                   max_attempts, backoff_ms, backoff_max_ms, keep_ms, for_pause, fair_groups, pauses_new, node)
+                                   max_attempts, backoff_ms, backoff_max_ms, keep_ms, fair_groups, node)
   SELECT topic, high_water, low_water, on_full, wait_ms, fair, nullif(paused, 0), max_claimed, rate_per_s,
-         max_attempts, backoff_ms, backoff_max_ms, keep_ms, for_pause, fair_groups, pauses_new, 'new'
-  FROM migrate_policy ORDER BY paused;
+         max_attempts, backoff_ms, backoff_max_ms, keep_ms, fair_groups, 'new'
+  FROM migrate_policy;
 INSERT OR IGNORE INTO msg_subscriptions(name, topic, ttl_ms, node) SELECT name, topic, ttl_ms, 'new' FROM migrate_subscription;
 COMMIT;
 -- Running workers read the policies once a second. This claim finds nothing, and gives them that time.

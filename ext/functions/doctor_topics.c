@@ -11,14 +11,13 @@
 #include "engine/monitor/diagnosis.h"
 
 enum { ROWS_MAX = 10, MINUTE_MS = 60000, LONG_CLAIM_MS = 60 * MINUTE_MS, TEXT_MAX = 400 };
-enum finding { FULL, PAUSED, NOT_PAUSED, DROPS_LIMITS, LONG_CLAIM, FINDINGS };
+enum finding { FULL, PAUSED, DROPS_LIMITS, LONG_CLAIM, FINDINGS };
 
 static const struct {
   const char *item, *full_list;
 } KINDS[FINDINGS] = {
     [FULL] = {"full topic", "msg_flow lists them all"},
     [PAUSED] = {"paused topic", "msg_policies and msg_topics list them all"},
-    [NOT_PAUSED] = {"topic not paused", "pausing the pattern again pauses them all"},
     [DROPS_LIMITS] = {"policy drops limits", NULL},
     [LONG_CLAIM] = {"long claim", "msg_locks lists all claims"},
 };
@@ -61,33 +60,12 @@ static int report_policy_pause(examination *x, const char *topic, int64_t ready,
   return rc;
 }
 
-static int check_pauses(examination *x, const msg_count *topic, const struct msg_policy_row *row) {
-  if (!row || !row->policy.paused)
+static int check_pauses(examination *x, const msg_count *topic) {
+  const char *policy = msg_policies_source(x->policies, topic->name, MSG_POLICY_PAUSED);
+  if (!policy)
     return MSG_OK;
-  const char *policy = msg_pattern_text(row->pattern);
   int rc = msg_texts_note(&x->pausing, policy);
   return rc == MSG_OK ? report_policy_pause(x, topic->name, topic->ready, policy) : rc;
-}
-
-/* Only one policy applies to a topic. If two patterns overlap, the pause of one therefore misses a
- * topic of the other that was empty at that time. */
-static int check_missed_pause(examination *x, const char *topic, const struct msg_policy_row *row) {
-  for (size_t i = 0; row && !row->policy.paused && i < x->policies->n; i++) {
-    const struct msg_policy_row *pause = &x->policies->rows[i];
-    if (!pause->policy.paused || !(pause->policy.for_pause || pause->policy.pauses_new) ||
-        !msg_pattern_match(pause->pattern, topic))
-      continue;
-    char text[TEXT_MAX];
-    msg_str advice = MSG_STR_INIT;
-    snprintf(text, sizeof text, "%s: the policy '%s' overrides the pause of '%s'",
-             msg_show(topic).s, msg_show(msg_pattern_text(row->pattern)).s,
-             msg_show(msg_pattern_text(pause->pattern)).s);
-    msg_advise_pausing(&advice, topic);
-    int rc = advice.nomem ? MSG_NOMEM : report(x, NOT_PAUSED, text, advice.s);
-    msg_str_clear(&advice);
-    return rc;
-  }
-  return MSG_OK;
 }
 
 /* A forgotten pause will hold up the next job, so it is named even while nothing waits. */
@@ -106,18 +84,18 @@ static int check_idle_pauses(examination *x) {
 /* Returns the policy whose limits would apply without the one at `index`, or NULL. */
 static const struct msg_policy_row *find_wider(const msg_policies *set, size_t index) {
   for (size_t i = index < set->names ? set->names : index + 1; i < set->n; i++)
-    if (!set->rows[i].only_history &&
+    if (set->rows[i].columns & MSG_POLICY_RULES & ~(unsigned)MSG_POLICY_PAUSED &&
         msg_topic_policy_covers(set->rows[i].pattern, set->rows[index].pattern))
       return &set->rows[i];
   return NULL;
 }
 
-/* The finding has no advice, because an exception from a pattern's limits can be intended. */
+/* A row of an earlier release inherits no limits. That can be intended, so there is no advice. */
 static int check_dropped_limits(examination *x) {
   int rc = MSG_OK;
   for (size_t i = 0; rc == MSG_OK && x->policies && i < x->policies->n; i++) {
     const struct msg_policy_row *row = &x->policies->rows[i];
-    const struct msg_policy_row *wider = row->only_history ? NULL : find_wider(x->policies, i);
+    const struct msg_policy_row *wider = row->policy.is_legacy ? find_wider(x->policies, i) : NULL;
     msg_str dropped = MSG_STR_INIT;
     if (wider)
       msg_topic_policy_append_dropped(&dropped, &wider->policy, &row->policy);
@@ -146,10 +124,10 @@ static int check_level(void *arg, const msg_level_row *level) {
   char text[TEXT_MAX];
   if (!level->full)
     return MSG_OK;
-  const msg_topic_policy *policy = &level->policy->policy;
+  const msg_topic_policy *policy = &level->policy;
   snprintf(text, sizeof text, "%s: depth %lld, high_water %lld in the policy '%s'",
            msg_show(level->topic).s, (long long)level->depth, (long long)policy->high_water,
-           msg_show(msg_pattern_text(level->policy->pattern)).s);
+           msg_show(level->policy_name).s);
   return report(arg, FULL, text, ADVICE[policy->on_full]);
 }
 
@@ -228,15 +206,13 @@ static int check_claimed_in_vain(const examination *x, const msg_count *topic) {
 
 static int check_topic(void *arg, const msg_count *topic) {
   examination *x = arg;
-  const struct msg_policy_row *row = msg_policies_match(x->policies, topic->name);
-  x->limited = x->limited || (row && row->policy.high_water > 0);
+  x->limited =
+      x->limited || msg_policies_merge(x->policies, topic->name, MSG_POLICY_FLOW).high_water > 0;
   if (long_claim_minutes(x, topic->claimed_since_ms) > 0 && x->found[LONG_CLAIM]++ < ROWS_MAX &&
       msg_texts_add(&x->stalled, topic->name) != MSG_OK)
     return MSG_NOMEM;
   int rc = check_claimed_in_vain(x, topic);
-  if (rc == MSG_OK)
-    rc = check_missed_pause(x, topic->name, row);
-  return rc == MSG_OK ? check_pauses(x, topic, row) : rc;
+  return rc == MSG_OK ? check_pauses(x, topic) : rc;
 }
 
 /* The other checks are still useful to a user who may not read the policies. */

@@ -11,13 +11,12 @@ static void reload_policies(const msg_undo_entry *entry) {
   msg_records_generation++;
 }
 
-static int return_names(const msg_invocation *in, const msg_texts *names, msg_err *err) {
+/* Returns a JSON array that holds the name, or is empty if the name is NULL. */
+static int return_name(const msg_invocation *in, const char *name, msg_err *err) {
   msg_str json = MSG_STR_INIT;
   msg_str_append(&json, "[");
-  for (size_t i = 0; i < names->n; i++) {
-    msg_str_append(&json, i ? "," : "");
-    msg_str_append_json(&json, names->at[i]);
-  }
+  if (name)
+    msg_str_append_json(&json, name);
   msg_str_append(&json, "]");
   int rc = json.nomem ? msg_err_nomem(err) : MSG_OK;
   if (rc == MSG_OK) {
@@ -32,19 +31,15 @@ int msg_run_pause_topic(msg_invocation *in, msg_err *err) {
   const char *topic;
   msg_opened *o;
   msg_call call;
-  msg_texts names = {0};
+  bool changed;
   int rc;
   if ((rc = msg_in_text(in, 0, "topic", &topic, err)) != MSG_OK ||
       (rc = msg_in_call(in, NULL, MSG_CALL_WRITE, &o, &call, err)) != MSG_OK ||
-      (rc = msg_pause_set(o->node, &call, topic, in->verb, &names, err)) != MSG_OK)
-    goto done;
+      (rc = msg_pause_set(o->node, &call, topic, in->verb, &changed, err)) != MSG_OK)
+    return rc;
   if (!msg_connection_in_transaction(in->c, o))
     reload_policies(NULL);
   else if ((rc = msg_undo_reserve(in->c, err)) == MSG_OK)
     msg_undo_add(in->c, reload_policies, reload_policies, NULL, 0);
-  if (rc == MSG_OK)
-    rc = return_names(in, &names, err);
-done:
-  msg_texts_clear(&names);
-  return rc;
+  return rc == MSG_OK ? return_name(in, changed ? topic : NULL, err) : rc;
 }

@@ -155,12 +155,10 @@ int msg_run_policy(msg_invocation *in, msg_err *err) {
       (rc = msg_in_call(in, node, MSG_CALL_READ, &o, &call, err)) != MSG_OK ||
       (rc = msg_policies_acquire(o->node, &call, &policies, err)) != MSG_OK)
     return rc;
-  const struct msg_policy_row *row = name && strcmp(name, "keep_ms") == 0
-                                         ? msg_policies_match_history(policies, topic)
-                                         : msg_policies_match(policies, topic);
-  msg_value value =
-      name ? msg_topic_policy_column(row ? &row->policy : &msg_topic_policy_none, column)
-           : msg_value_text(row ? msg_pattern_text(row->pattern) : NULL);
+  const msg_topic_policy policy =
+      msg_policies_merge(policies, topic, name ? MSG_POLICY_HIGH_WATER | 1U << column : 0);
+  msg_value value = name ? msg_topic_policy_value(&policy, column)
+                         : msg_value_text(msg_policies_source(policies, topic, MSG_POLICY_RULES));
   msg_result_value(in->ctx, &value);
   msg_policies_release(policies);
   return MSG_OK;

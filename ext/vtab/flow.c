@@ -15,13 +15,13 @@ static int add_level(void *rows, const msg_level_row *level) {
     FLOW_PAUSED,
     FLOW_DROPPED
   };
-  const msg_topic_policy *policy = level->policy ? &level->policy->policy : &msg_topic_policy_none;
+  const msg_topic_policy *policy = &level->policy;
   msg_value *row = msg_rows_add(rows);
   if (!row)
     return MSG_NOMEM;
   msg_rows_text(rows, &row[FLOW_TOPIC], level->topic);
-  if (level->policy)
-    msg_rows_text(rows, &row[FLOW_POLICY], msg_pattern_text(level->policy->pattern));
+  if (level->policy_name)
+    msg_rows_text(rows, &row[FLOW_POLICY], level->policy_name);
   row[FLOW_DEPTH] = msg_value_int(level->depth);
   if (policy->high_water > 0)
     row[FLOW_HIGH_WATER] = msg_value_int(policy->high_water);
@@ -55,14 +55,14 @@ static void fill_shares(const msg_rows *rows, const msg_policies *policies) {
   msg_value(*row)[SENDER_COLUMNS] = (msg_value(*)[SENDER_COLUMNS])rows->cells;
   for (size_t first = 0, end = 0; first < rows->n; first = end) {
     const char *topic = row[first][TOPIC].p;
-    const msg_topic_policy *policy = msg_policies_find(policies, topic);
+    const msg_topic_policy policy = msg_policies_merge(policies, topic, MSG_POLICY_FLOW);
     double total = 0;
     for (; end < rows->n && strcmp(row[end][TOPIC].p, topic) == 0; end++)
       total += (double)row[end][DEPTH].i;
     for (size_t i = first; i < end; i++) {
       row[i][SHARE] = (msg_value){.type = MSG_REAL, .r = (double)row[i][DEPTH].i / total};
-      if (policy->fair)
-        row[i][FAIR_SHARE] = msg_value_int(msg_level_fair_share(policy, (int64_t)(end - first)));
+      if (policy.fair)
+        row[i][FAIR_SHARE] = msg_value_int(msg_level_fair_share(&policy, (int64_t)(end - first)));
     }
   }
 }

@@ -1,6 +1,7 @@
 /* msg_policies: one row for each topic or pattern. */
 #include "engine/node/policies.h"
-#include "engine/write/pause.h"
+#include "base/mem.h"
+#include "engine/write/records.h"
 #include "ext/host/values.h"
 #include "ext/vtab/flow.h"
 #include "ext/vtab/record_table.h"
@@ -15,13 +16,25 @@ static void show(const char *body, msg_rows *rows, msg_value *row) {
     row[1 + k] = msg_topic_policy_column(&policy, k);
 }
 
+/* A row that takes the place of a paused one keeps that pause, unless the statement sets `paused`. */
+static int keep_pause(const msg_record_row *row, msg_topic_policy *policy, msg_err *err) {
+  char *taken = NULL;
+  int rc =
+      row->renames ? msg_records_get(row->call, MSG_POLICY_KIND, row->name, &taken, err) : MSG_OK;
+  const char *replaced = row->updates ? taken : row->old_body;
+  if (replaced && msg_topic_policy_decode(replaced).paused)
+    msg_topic_policy_set_paused(policy, true);
+  msg_free(taken);
+  return rc;
+}
+
 static int encode(const msg_record_row *row, char **body, msg_err *err) {
   msg_topic_policy policy = msg_topic_policy_none;
-  msg_topic_policy old = row->updates ? msg_topic_policy_decode(row->old_body) : policy;
-  old.for_pause = 0; /* An edited row is the user's own, and outlasts its pause. */
+  const msg_topic_policy old = row->updates ? msg_topic_policy_decode(row->old_body) : policy;
   msg_value values[MSG_POLICY_COLUMNS];
   msg_pattern *pattern = NULL;
   int rc = msg_pattern_new(row->name, &pattern, err);
+  msg_pattern_free(pattern);
   for (int k = 0; rc == MSG_OK && k < MSG_POLICY_COLUMNS; k++) {
     if (!msg_record_row_gives(row, 1 + k))
       values[k] = msg_topic_policy_column(&old, k);
@@ -30,24 +43,20 @@ static int encode(const msg_record_row *row, char **body, msg_err *err) {
   }
   if (rc == MSG_OK)
     rc = msg_topic_policy_from_row(row->name, values, &policy, err);
-  /* A row that only kept history until now begins to override other policies, like a new one. */
-  bool is_new = !row->updates || row->renames || msg_topic_policy_only_keeps(&old);
-  if (rc == MSG_OK && is_new &&
-      (row->updates ? !msg_record_row_gives(row, PAUSED)
-                    : msg_coerce_is_unset(&values[PAUSED - 1])))
-    rc = msg_pause_inherit(row->call, pattern, &policy, err);
-  msg_pattern_free(pattern);
+  if (rc == MSG_OK && (row->updates ? !msg_record_row_gives(row, PAUSED)
+                                    : msg_coerce_is_unset(&values[PAUSED - 1])))
+    rc = keep_pause(row, &policy, err);
   if (rc != MSG_OK)
     return rc;
-  policy.pauses_new = policy.pauses_new && policy.paused;
+  policy.is_legacy = old.is_legacy;
   *body = msg_topic_policy_encode(&policy);
   return *body ? MSG_OK : msg_err_nomem(err);
 }
 
-/* A row that only a pause has made ends with that pause. It must not keep out a declared policy. */
+/* A row that only pauses must not keep out a declared policy that keeps the pause. */
 static bool gives_way(const char *old_body, const char *body) {
-  msg_topic_policy old = msg_topic_policy_decode(old_body), policy = msg_topic_policy_decode(body);
-  return old.for_pause && old.keep_ms == MSG_POLICY_UNSET && policy.pauses_new;
+  return msg_topic_policy_decode(old_body).given == MSG_POLICY_PAUSED &&
+         msg_topic_policy_decode(body).paused;
 }
 
 static const msg_record_table_def TABLE = {
@@ -60,8 +69,8 @@ static const msg_record_table_def TABLE = {
              "INTEGER,"
              " on_full TEXT, wait_ms INTEGER, fair INTEGER, paused INTEGER, max_claimed INTEGER,"
              " rate_per_s REAL, max_attempts INTEGER, backoff_ms INTEGER, backoff_max_ms INTEGER,"
-             " keep_ms INTEGER HIDDEN, for_pause INTEGER HIDDEN, fair_groups INTEGER HIDDEN,"
-             " pauses_new INTEGER HIDDEN, node TEXT HIDDEN) WITHOUT ROWID",
+             " keep_ms INTEGER HIDDEN, fair_groups INTEGER HIDDEN,"
+             " node TEXT HIDDEN) WITHOUT ROWID",
          .columns = COLUMNS,
          .load = msg_record_table_load,
          .can_load_one = true,

@@ -71,7 +71,8 @@ static int add_topic(void *arg, const msg_count *count) {
   msg_value *row = add_count(r, count);
   if (!row)
     return MSG_NOMEM;
-  row[COUNT_CELLS] = msg_value_int(msg_policies_find(r->policies, count->name)->paused);
+  row[COUNT_CELLS] =
+      msg_value_int(msg_policies_merge(r->policies, count->name, MSG_POLICY_PAUSED).paused);
   if (count->broadcasts > 0 && count->ready == count->broadcasts &&
       msg_node_claimed_in_vain(r->o->node, count->name))
     msg_rows_text(r->rows, &row[COUNT_CELLS + 1],

@@ -12,6 +12,11 @@
 #define RATE_MIN  1e-6
 #define RATE_MAX  1e9
 
+/* A row that has no value in one of these columns inherits a limit or a rule. */
+enum {
+  LIMITS = (MSG_POLICY_RULES & ~(MSG_POLICY_FLOW | MSG_POLICY_PAUSED)) | MSG_POLICY_HIGH_WATER
+};
+
 const msg_topic_policy msg_topic_policy_none = {
     .high_water = MSG_POLICY_UNSET,
     .low_water = MSG_POLICY_UNSET,
@@ -45,9 +50,7 @@ static const struct column {
     {FIELD(backoff_ms), INTEGER, 0, MSG_DURATION_MAX_MS},
     {FIELD(backoff_max_ms), INTEGER, 0, MSG_DURATION_MAX_MS},
     {FIELD(keep_ms), INTEGER, 0, MSG_DURATION_MAX_MS},
-    {FIELD(for_pause), BOOLEAN, 0, 1},
     {FIELD(fair_groups), BOOLEAN, 0, 1},
-    {FIELD(pauses_new), BOOLEAN, 0, 1},
 };
 
 static int64_t get_integer(const msg_topic_policy *policy, const struct column *c) {
@@ -89,11 +92,14 @@ static int invalid(const char *topic, const char *column, const char *problem, m
 
 static int set_column(const char *topic, const struct column *c, msg_value v, msg_topic_policy *out,
                       msg_err *err) {
+  if (v.type == MSG_TEXT && v.n == strlen("none") && strcmp(v.p, "none") == 0)
+    return MSG_OK;
   switch (c->type) {
   case RATE:
     if (set_rate(out, to_real(&v)))
       return MSG_OK;
-    return invalid(topic, c->name, "must be a number from 0.000001 to 1000000000, or NULL", err);
+    return invalid(topic, c->name, "must be a number from 0.000001 to 1000000000, 'none' or NULL",
+                   err);
   case ACTION:
     for (int64_t i = 0; v.type == MSG_TEXT && i <= MSG_ON_FULL_DROP_OLDEST; i++)
       if (v.n == strlen(ON_FULL[i]) && strcmp(v.p, ON_FULL[i]) == 0 && set_integer(out, c, i))
@@ -109,7 +115,7 @@ static int set_column(const char *topic, const struct column *c, msg_value v, ms
     return msg_err_set(err, MSG_INVALID, "policy '%s': %s is '%s', %s", msg_show(topic).s, c->name,
                        msg_show(v.p).s, fault);
   return msg_err_set(err, MSG_INVALID,
-                     "policy '%s': %s must be an integer from %lld to %lld, or NULL",
+                     "policy '%s': %s must be an integer from %lld to %lld, 'none' or NULL",
                      msg_show(topic).s, c->name, (long long)c->min, (long long)c->max);
 }
 
@@ -117,13 +123,23 @@ int msg_topic_policy_from_row(const char *topic, const msg_value row[MSG_POLICY_
                               msg_topic_policy *out, msg_err *err) {
   msg_topic_policy p = msg_topic_policy_none;
   for (int i = 0; i < MSG_POLICY_COLUMNS; i++) {
-    int rc =
-        msg_coerce_is_unset(&row[i]) ? MSG_OK : set_column(topic, &COLUMNS[i], row[i], &p, err);
+    if (msg_coerce_is_unset(&row[i]))
+      continue;
+    int rc = set_column(topic, &COLUMNS[i], row[i], &p, err);
     if (rc != MSG_OK)
       return rc;
+    p.given |= 1U << i;
   }
-  if (p.high_water < 0 && (p.low_water >= 0 || p.on_full != MSG_ON_FULL_REJECT || p.fair))
-    return invalid(topic, "high_water", "is needed for low_water, on_full and fair", err);
+  msg_topic_policy_set_paused(&p, p.paused);
+  if (p.given & MSG_POLICY_KEEP && p.keep_ms == MSG_POLICY_UNSET)
+    p.keep_ms = 0;
+  if (p.given & MSG_POLICY_HIGH_WATER
+          ? p.high_water < 0 && (p.low_water >= 0 || p.on_full != MSG_ON_FULL_REJECT || p.fair)
+          : p.given & MSG_POLICY_FLOW)
+    return invalid(topic, "high_water",
+                   "is needed for low_water, on_full, wait_ms and fair: "
+                   "set it in the same row, or set those to NULL",
+                   err);
   if (p.high_water > 0 && p.low_water >= p.high_water)
     return invalid(topic, "low_water", "must be below high_water", err);
   if (p.backoff_max_ms >= 0 && p.backoff_max_ms < p.backoff_ms)
@@ -141,7 +157,7 @@ int msg_topic_policy_column_named(const char *name, int *out, msg_err *err) {
                      msg_show(name).s);
 }
 
-msg_value msg_topic_policy_column(const msg_topic_policy *policy, int column) {
+msg_value msg_topic_policy_value(const msg_topic_policy *policy, int column) {
   const struct column *c = &COLUMNS[column];
   if (c->type == RATE)
     return (msg_value){.type = policy->rate_per_s > 0 ? MSG_REAL : MSG_NULL,
@@ -152,45 +168,69 @@ msg_value msg_topic_policy_column(const msg_topic_policy *policy, int column) {
   return value == MSG_POLICY_UNSET ? (msg_value){0} : msg_value_int(value);
 }
 
-static bool is_set(const msg_topic_policy *policy, const struct column *c) {
-  return c->type == RATE ? policy->rate_per_s > 0
-                         : get_integer(policy, c) != get_integer(&msg_topic_policy_none, c);
+msg_value msg_topic_policy_column(const msg_topic_policy *policy, int column) {
+  if (!((policy->given | MSG_POLICY_PAUSED) >> column & 1))
+    return (msg_value){0};
+  msg_value value = msg_topic_policy_value(policy, column);
+  return value.type == MSG_NULL ? msg_value_text("none") : value;
 }
 
-bool msg_topic_policy_only_keeps(const msg_topic_policy *policy) {
-  int set = 0;
-  for (const struct column *c = COLUMNS; c < COLUMNS + MSG_POLICY_COLUMNS; c++)
-    set += is_set(policy, c);
-  return set == 1 && policy->keep_ms != MSG_POLICY_UNSET;
+void msg_topic_policy_copy(msg_topic_policy *to, const msg_topic_policy *from, unsigned columns) {
+  for (const struct column *c = COLUMNS; columns; c++, columns >>= 1)
+    if (columns & 1)
+      memcpy((char *)to + c->offset, (const char *)from + c->offset, sizeof(int64_t));
+}
+
+void msg_topic_policy_set_paused(msg_topic_policy *policy, bool paused) {
+  policy->paused = paused;
+  policy->given = (policy->given & ~(unsigned)MSG_POLICY_PAUSED) | (paused ? MSG_POLICY_PAUSED : 0);
+}
+
+static bool has_value(const msg_topic_policy *policy, const struct column *c) {
+  return get_integer(policy, c) != get_integer(&msg_topic_policy_none, c);
 }
 
 void msg_topic_policy_append_dropped(msg_str *out, const msg_topic_policy *wider,
                                      const msg_topic_policy *policy) {
-  msg_topic_policy limits = *wider;
-  limits.paused = limits.for_pause = limits.pauses_new = 0;
-  limits.keep_ms = MSG_POLICY_UNSET; /* This one is inherited. */
-  for (const struct column *c = COLUMNS; c < COLUMNS + MSG_POLICY_COLUMNS; c++)
-    if (is_set(&limits, c) && !is_set(policy, c))
-      msg_str_appendf(out, "%s%s", out->n ? ", " : "", c->name);
+  for (int i = 0; i < MSG_POLICY_COLUMNS; i++)
+    if (LIMITS >> i & 1 && has_value(wider, &COLUMNS[i]) && !has_value(policy, &COLUMNS[i]))
+      msg_str_appendf(out, "%s%s", out->n ? ", " : "", COLUMNS[i].name);
 }
 
 char *msg_topic_policy_encode(const msg_topic_policy *policy) {
   msg_str body = MSG_STR_INIT;
-  for (const struct column *c = COLUMNS; c < COLUMNS + MSG_POLICY_COLUMNS; c++)
-    if (c->type != RATE && is_set(policy, c))
+  for (int i = 0; i < MSG_POLICY_COLUMNS; i++) {
+    const struct column *c = &COLUMNS[i];
+    if (!(policy->given >> i & 1))
+      continue;
+    if (c->type == RATE)
+      msg_str_appendf(&body, "%s=%s ", c->name, msg_real_format(policy->rate_per_s).s);
+    else
       msg_str_appendf(&body, "%s=%lld ", c->name, (long long)get_integer(policy, c));
-  if (policy->rate_per_s > 0)
-    msg_str_appendf(&body, "rate_per_s=%s", msg_real_format(policy->rate_per_s).s);
+  }
+  msg_str_appendf(&body, "inherits=%d", !policy->is_legacy || (policy->given & LIMITS) != LIMITS);
   return msg_str_take(&body);
 }
 
 msg_topic_policy msg_topic_policy_decode(const char *body) {
-  msg_topic_policy policy = msg_topic_policy_none;
-  for (const struct column *c = COLUMNS; c < COLUMNS + MSG_POLICY_COLUMNS; c++)
-    if (c->type != RATE)
-      set_integer(&policy, c, msg_fields_int(body, c->name, MSG_POLICY_UNSET));
-  set_rate(&policy, msg_fields_real(body, "rate_per_s", 0));
-  return policy;
+  msg_topic_policy p = msg_topic_policy_none;
+  /* Up to 0.8.0, a pause copied the limits of a wider row, and marked them with for_pause. */
+  const bool has_copies = msg_fields_int(body, "for_pause", 0) == 1;
+  for (int i = 0; i < MSG_POLICY_COLUMNS; i++) {
+    const struct column *c = &COLUMNS[i];
+    if (has_copies && !((MSG_POLICY_PAUSED | MSG_POLICY_KEEP) >> i & 1))
+      continue;
+    const int64_t value = msg_fields_int(body, c->name, INT64_MIN);
+    if (value == MSG_POLICY_UNSET ||
+        (c->type == RATE ? set_rate(&p, msg_fields_real(body, c->name, 0))
+                         : set_integer(&p, c, value)))
+      p.given |= 1U << i;
+  }
+  msg_topic_policy_set_paused(&p, p.paused);
+  p.is_legacy = !msg_fields_int(body, "inherits", 0) && !has_copies && p.given != MSG_POLICY_KEEP;
+  if (p.is_legacy)
+    p.given |= LIMITS;
+  return p;
 }
 
 size_t msg_topic_policy_specificity(const msg_pattern *pattern) {

@@ -7,6 +7,8 @@
 #include "store/session.h"
 
 #define TASK_KEEP_MS (7 * INT64_C(86400000))
+/* A row has this bit in place of MSG_POLICY_KEEP if any other row's keep_ms overrides its own. */
+enum { KEEP_BY_DEFAULT = 1 << MSG_POLICY_COLUMNS };
 
 void msg_policies_release(msg_policies *set) {
   if (!set || --set->refs > 0)
@@ -47,8 +49,12 @@ int msg_policies_add_record(void *set_out, const msg_named_record *record, msg_e
     return rc == MSG_NOMEM ? msg_err_nomem(err) : MSG_OK;
   if (row.policy.paused)
     msg_pattern_include_undecided(row.pattern);
-  row.only_history = msg_topic_policy_only_keeps(&row.policy);
-  row.keeps_by_default = is_task_default(record->name, row.policy.keep_ms);
+  row.columns = row.policy.given & ~(unsigned)MSG_POLICY_FLOW;
+  if (row.policy.given & MSG_POLICY_HIGH_WATER)
+    row.columns |= MSG_POLICY_FLOW;
+  if (is_task_default(record->name, row.policy.keep_ms))
+    row.columns ^= MSG_POLICY_KEEP | KEEP_BY_DEFAULT;
+  set->columns |= row.columns;
   set->rows[set->n++] = row;
   set->names += msg_pattern_kind_of(row.pattern) == MSG_PATTERN_EXACT;
   set->pauses |= row.policy.paused != 0;
@@ -89,49 +95,45 @@ int msg_policies_load(msg_session *session, msg_policies **out, msg_err *err) {
   return MSG_OK;
 }
 
-static bool sets_limits(const struct msg_policy_row *row) {
-  return !row->only_history;
-}
-
-static bool sets_keep_ms(const struct msg_policy_row *row) {
-  return row->policy.keep_ms != MSG_POLICY_UNSET;
-}
-
-static bool chooses_keep_ms(const struct msg_policy_row *row) {
-  return sets_keep_ms(row) && !row->keeps_by_default;
-}
-
-static const struct msg_policy_row *most_specific(const msg_policies *set, const char *topic,
-                                                  bool (*counts)(const struct msg_policy_row *)) {
-  if (!set || !topic)
+/* Returns the next row by precedence that matches the topic and decides one of the columns. */
+static const struct msg_policy_row *next_match(const msg_policies *set, const char *topic,
+                                               unsigned columns,
+                                               const struct msg_policy_row *after) {
+  if (!set || !topic || !(set->columns & columns))
     return NULL;
+  const struct msg_policy_row *patterns = set->rows + set->names;
   const struct msg_policy_row *row =
-      bsearch(topic, set->rows, set->names, sizeof *set->rows, compare_name);
-  if (row && counts(row))
+      after ? NULL : bsearch(topic, set->rows, set->names, sizeof *set->rows, compare_name);
+  if (row && row->columns & columns)
     return row;
-  for (row = set->rows + set->names; row < set->rows + set->n; row++)
-    if (counts(row) && msg_pattern_match(row->pattern, topic))
+  for (row = after && after >= patterns ? after + 1 : patterns; row < set->rows + set->n; row++)
+    if (row->columns & columns && msg_pattern_match(row->pattern, topic))
       return row;
   return NULL;
 }
 
-const struct msg_policy_row *msg_policies_match_history(const msg_policies *set,
-                                                        const char *topic) {
-  const struct msg_policy_row *row = most_specific(set, topic, chooses_keep_ms);
-  return row ? row : most_specific(set, topic, sets_keep_ms);
+msg_topic_policy msg_policies_merge(const msg_policies *set, const char *topic, unsigned columns) {
+  msg_topic_policy merged = msg_topic_policy_none;
+  const struct msg_policy_row *row = NULL;
+  while ((row = next_match(set, topic, columns, row))) {
+    msg_topic_policy_copy(&merged, &row->policy, columns & row->columns);
+    columns &= ~row->columns;
+  }
+  if (columns & MSG_POLICY_KEEP && (row = next_match(set, topic, KEEP_BY_DEFAULT, NULL)))
+    merged.keep_ms = row->policy.keep_ms;
+  /* If a cache notice were refused or dropped, its readers would keep stale rows. */
+  if (merged.high_water > 0 && msg_topic_is_cache_notice(topic))
+    msg_topic_policy_copy(&merged, &msg_topic_policy_none, MSG_POLICY_FLOW);
+  return merged;
+}
+
+const char *msg_policies_source(const msg_policies *set, const char *topic, unsigned columns) {
+  const struct msg_policy_row *row = next_match(set, topic, columns, NULL);
+  return row ? msg_pattern_text(row->pattern) : NULL;
 }
 
 int64_t msg_policies_keep_ms(const msg_policies *set, const char *topic) {
-  const struct msg_policy_row *row =
-      msg_policies_keep_history(set) ? msg_policies_match_history(set, topic) : NULL;
-  return row ? row->policy.keep_ms : 0;
-}
-
-const struct msg_policy_row *msg_policies_match(const msg_policies *set, const char *topic) {
-  return most_specific(set, topic, sets_limits);
-}
-
-const msg_topic_policy *msg_policies_find(const msg_policies *set, const char *topic) {
-  const struct msg_policy_row *row = msg_policies_match(set, topic);
-  return row ? &row->policy : &msg_topic_policy_none;
+  const int64_t keep_ms =
+      msg_policies_keep_history(set) ? msg_policies_merge(set, topic, MSG_POLICY_KEEP).keep_ms : 0;
+  return keep_ms > 0 ? keep_ms : 0;
 }

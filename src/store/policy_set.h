@@ -1,5 +1,5 @@
-/* policy_set.h - the stored topic policies of a queue, and finding the one for a topic. The engine
- * applies them. Adapters only ask for a topic's keep_ms and fair_groups. */
+/* policy_set.h - the stored topic policies of a queue, and merging those that match a topic. The
+ * engine applies them. Adapters only ask for a topic's keep_ms and fair_groups. */
 #ifndef MSG_STORE_POLICY_SET_H
 #define MSG_STORE_POLICY_SET_H
 
@@ -16,10 +16,10 @@ typedef struct msg_policies {
   struct msg_policy_row {
     msg_pattern *pattern;
     msg_topic_policy policy;
-    bool only_history; /* It sets keep_ms and nothing else, so it never gives a topic's limits. */
-    bool keeps_by_default; /* Its keep_ms applies only where no other row sets one. */
+    unsigned columns; /* The row decides these columns for its topics. */
   } * rows; /* The `names` exact topics come first and are sorted. Patterns follow by precedence. */
   size_t n, cap, names;
+  unsigned columns;                          /* Some row decides these. */
   bool pauses, limits_claims, keeps_history; /* These say whether any row does so. */
   bool has_fair_groups;
 } msg_policies;
@@ -32,13 +32,12 @@ int msg_policies_add_record(void *set_out, const msg_named_record *record, msg_e
 void msg_policies_sort(msg_policies *set);
 void msg_policies_release(msg_policies *set);
 
-/** Return the most specific row that gives the topic's limits, or NULL. */
-const struct msg_policy_row *msg_policies_match(const msg_policies *set, const char *topic);
-/** Return that row's policy, or msg_topic_policy_none. */
-const msg_topic_policy *msg_policies_find(const msg_policies *set, const char *topic);
-/** Return the most specific row that sets keep_ms, or NULL. A task layer's default comes last. */
-const struct msg_policy_row *msg_policies_match_history(const msg_policies *set, const char *topic);
-/** Return keep_ms of that row, or 0 if the topic keeps no history. */
+/** Return a topic's policy, in which each of `columns` comes from the most specific row that sets
+ *  it. All other columns are unset. Ask only for those that you need, so that fewer rows are matched. */
+msg_topic_policy msg_policies_merge(const msg_policies *set, const char *topic, unsigned columns);
+/** Return the name of the most specific matching row that sets one of `columns`, or NULL. */
+const char *msg_policies_source(const msg_policies *set, const char *topic, unsigned columns);
+/** Return the topic's keep_ms, or 0 if it keeps no history. */
 int64_t msg_policies_keep_ms(const msg_policies *set, const char *topic);
 
 static inline bool msg_policies_keep_history(const msg_policies *set) {

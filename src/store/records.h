@@ -42,9 +42,6 @@ typedef struct msg_record_range {
   bool descending;       /* Only `list` reads this field and the following ones. */
   size_t skip;           /* The number of records to leave out at the start. */
   size_t limit;          /* 0 means all. */
-  /* Unless this is NULL, only the records whose body contains it are listed. It must have no
-   * character that is special in a regular expression. */
-  const char *containing;
   /* Unless this is NULL, the server computes a digest of the names and bodies in the range, and the
    * other options are ignored. The callback may then be NULL. Only MongoDB has this, and a server
    * may refuse it. */

@@ -1,5 +1,6 @@
 /* contract_flow.c - the contract of store/flow.h. */
 #include "contract/contract.h"
+#include "store/policy_set.h"
 
 static void assert_usage(contract *k, int64_t depth, int64_t senders, int64_t own) {
   msg_usage usage = {0};
@@ -66,8 +67,46 @@ static void flow_drops_only_unclaimed_messages(void **state) {
   assert_string_equal(contract_claimed(k, "w", "t", 9), "3");
 }
 
+static void stored_policies_combine(void **state) {
+  static const char *const ROWS[][2] = {
+      {"*", "high_water=9 on_full=2 max_claimed=1 rate_per_s=0.5 keep_ms=7 inherits=1"},
+      {"*.eu", "paused=1 inherits=1"},
+      {"new.eu", "high_water=5 rate_per_s=-1 inherits=1"},
+      {"old", "backoff_ms=3 "},
+      {"old.keeps", "keep_ms=8 "},
+      {"old.copy", "paused=1 max_claimed=4 for_pause=1 pauses_new=1 "},
+  };
+  static const char *const IN_FORCE[][2] = {
+      {"new.eu", "high_water=5 on_full=0 paused=1 max_claimed=1 rate=-1.0 keep_ms=7"},
+      {"old", "high_water=-1 on_full=0 paused=0 max_claimed=-1 rate=-1.0 keep_ms=7"},
+      {"old.keeps", "high_water=9 on_full=2 paused=0 max_claimed=1 rate=0.5 keep_ms=8"},
+      {"old.copy", "high_water=9 on_full=2 paused=1 max_claimed=1 rate=0.5 keep_ms=7"},
+      {"cacheSyncType", "high_water=-1 on_full=0 paused=0 max_claimed=1 rate=0.5 keep_ms=7"},
+  };
+  contract *k = *state;
+  msg_policies *set = NULL;
+  for (size_t i = 0; i < sizeof ROWS / sizeof *ROWS; i++) {
+    msg_named_record record = {MSG_POLICY_KIND, ROWS[i][0], ROWS[i][1], MSG_RECORD_ANY};
+    OK(k->s->ops->records.put(k->s, &record, &k->err));
+  }
+  OK(msg_policies_load(k->s, &set, &k->err));
+  for (size_t i = 0; i < sizeof IN_FORCE / sizeof *IN_FORCE; i++) {
+    const msg_topic_policy p =
+        msg_policies_merge(set, IN_FORCE[i][0], MSG_POLICY_RULES | MSG_POLICY_KEEP);
+    char text[128];
+    snprintf(text, sizeof text,
+             "high_water=%d on_full=%d paused=%d max_claimed=%d rate=%.1f keep_ms=%d",
+             (int)p.high_water, (int)p.on_full, (int)p.paused, (int)p.max_claimed, p.rate_per_s,
+             (int)p.keep_ms);
+    assert_string_equal(text, IN_FORCE[i][1]);
+  }
+  assert_string_equal(msg_policies_source(set, "new.eu", MSG_POLICY_PAUSED), "*.eu");
+  msg_policies_release(set);
+}
+
 static const struct CMUnitTest tests[] = {
     cmocka_unit_test(flow_measures_what_waits),
     cmocka_unit_test(flow_drops_only_unclaimed_messages),
+    cmocka_unit_test(stored_policies_combine),
 };
 const contract_group contract_flows = {"flow", tests, sizeof tests / sizeof *tests};

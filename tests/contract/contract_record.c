@@ -73,8 +73,7 @@ static void ranges_stay_within_their_kind_and_queue(void **state) {
   LISTED("\xc3\xa4=1 b=1 ", .kind = "k", .descending = true, .limit = 2);
   LISTED("a/1=1 ", .kind = "k", .skip = 2, .limit = 1);
   LISTED("", .kind = "k", .skip = 5);
-  LISTED("b=2 ", .kind = "kk", .containing = "2");
-  LISTED("", .kind = "k", .containing = "2");
+  LISTED("b=2 ", .kind = "kk");
   assert_listed(k, contract_session(k, "other"), (msg_record_range){.kind = "k"}, "");
 
   OK(k->s->ops->records.remove_range(k->s, &(msg_record_range){.kind = "k", .to = "b"}, &k->err));

@@ -17,7 +17,7 @@ from proxy import Proxy
 from sqlite_msg import _admin as admin
 from sqlite_msg._admin import AdminError, Filter, actions, filters, listings, scanning
 
-POLICIES = "SELECT *, keep_ms, for_pause FROM msg_policies ORDER BY topic"
+POLICIES = "SELECT *, keep_ms, fair_groups FROM msg_policies ORDER BY topic"
 
 
 class Queue(Case):
@@ -220,7 +220,7 @@ class Local(Queue):
         db, before = self.open(write=True), self.sql(POLICIES)
 
         def effective(columns):
-            sql = f"SELECT {columns} FROM msg_policies WHERE topic = msg_policy(?)"
+            sql = "SELECT " + ", ".join(f"msg_policy(?1, '{name}')" for name in columns.split(", "))
             return {topic: self.sql(sql, topic)[0] for topic in topics}
 
         limits = effective("max_claimed, rate_per_s")
@@ -242,6 +242,9 @@ class Local(Queue):
         self.assertEqual((admin.resume(db, "a"), admin.resume(db, "a")), (["a"], []))
         self.assertEqual(self.sql("SELECT topic, paused, max_claimed FROM msg_policies"), [("a", 0, 4)])
         admin.pause(db, "b*")
+        self.sql("INSERT INTO msg_policies(topic, max_claimed) VALUES ('b1', 2)")
+        [row] = admin.topics(db, "b1")
+        self.assertEqual((row["policy"], row["paused"], row["paused_by"]), ("b1", True, "b*"))
         with self.assertRaisesRegex(AdminError, r"paused by the policy 'b\*'"):
             admin.resume(db, "b1")
 

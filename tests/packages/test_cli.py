@@ -245,6 +245,8 @@ class Local(CommandCase):
         self.assertEqual(self.call("pause", id), "Paused 1 topic: mail.eu\n")
         until(lambda: column(self.db, flow) == ["1,50"])
         self.assertIn("Warning: paused topic", self.call("doctor", status=1, command=WITHOUT_EXTRA))
+        self.call("pause", "*.eu")
+        self.assertEqual(self.listed("resume", "*.eu"), {"resumed": 0, "names": ["*.eu"]})
         self.assertEqual(self.call("resume", "--topic", "mail.eu"), "Resumed 1 topic: mail.eu\n")
         until(lambda: column(self.db, flow) == ["0,50"])
         if self.target == "local":  # A busy server may cause warnings of its own.

@@ -351,7 +351,7 @@ class Moves:
 
     def test_both_scripts_copy_policies_and_subscriptions_and_keep_those_of_the_new_side(self):
         db, there = self.side("old", "shop"), self.side("new", "till")
-        policies = "SELECT *, keep_ms, for_pause, fair_groups, pauses_new FROM msg_policies"
+        policies = "SELECT *, keep_ms, fair_groups FROM msg_policies"
         subscriptions = "SELECT * FROM msg_subscriptions"
         for script in BRIDGE, BIG_BANG:
             for side in db, there:
@@ -360,7 +360,7 @@ class Moves:
                 INSERT INTO msg_policies VALUES ('a.*', 9, 5, 'wait', 7, 1, 0, 3, 0.5, 4, 10, 20);
                 INSERT INTO msg_policies(topic, keep_ms, fair_groups) VALUES ('a.kept', '1d', NULL), ('b', 0, 1);
                 SELECT msg_pause_topic('*');
-                SELECT msg_resume_topic('b');
+                INSERT INTO msg_policies(topic, high_water, rate_per_s, paused) VALUES ('a.free', 'none', 'none', 1);
                 INSERT INTO msg_policies(topic, max_attempts) VALUES ('own', 2);
                 INSERT INTO msg_subscriptions VALUES ('billing', 'order.*', '1h'), ('own', 'x', 5)""")
             there.con.executescript("""REPLACE INTO msg_policies(topic, max_attempts, paused) VALUES ('own', 8, 0);

@@ -63,7 +63,8 @@ static int by_delivery_order(const void *a, const void *b) {
 
 /* The store must deliver what it may already have, and what is subject to rules that it applies. */
 static bool needs_store(const msg_dispatcher *d, const consumer *c, const msg_deferred *e) {
-  return e->serial <= d->sealed || msg_policies_match(c->policies, e->message.topic) ||
+  return e->serial <= d->sealed ||
+         msg_policies_source(c->policies, e->message.topic, MSG_POLICY_RULES) ||
          (c->claim ? msg_policies_keep_ms(c->policies, e->message.topic) > 0
                    : e->message.delete_after_processing);
 }

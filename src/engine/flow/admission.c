@@ -8,7 +8,6 @@
 #include "engine/node/node_int.h"
 #include "engine/outbox/channel.h"
 #include "model/rpc.h"
-#include "model/topic.h"
 
 enum {
   DEFAULT_WAIT_MS = 5000,
@@ -32,15 +31,10 @@ typedef struct msg_estimate {
   bool refused;
 } estimate;
 
-/* Answers are exempt, because a responder that cannot answer cannot drain its topic either.
- * Cache notices are never dropped, because their readers would keep stale rows. */
-static const msg_topic_policy *limit_of(const msg_admission *a, const msg_message *m) {
-  const msg_topic_policy *policy = msg_policies_find(a->policies, m->topic);
-  if (policy->on_full == MSG_ON_FULL_DROP_OLDEST && msg_topic_is_cache_notice(m->topic))
-    return NULL;
-  bool limited =
-      policy->high_water > 0 && msg_oid_is_zero(&m->in_answer_to) && m->state != MSG_STATE_DEAD;
-  return limited ? policy : NULL;
+/* Answers are exempt, because a responder that cannot answer cannot drain its topic either. */
+static msg_topic_policy limit_of(const msg_admission *a, const msg_message *m) {
+  bool is_exempt = !msg_oid_is_zero(&m->in_answer_to) || m->state == MSG_STATE_DEAD;
+  return msg_policies_merge(a->policies, m->topic, is_exempt ? 0 : MSG_POLICY_FLOW);
 }
 
 static int64_t depth_of(const estimate *e) {
@@ -143,8 +137,8 @@ static int refuse_if_all_claimed(const msg_limited_topic *t, estimate *e, msg_er
 
 static int admit(msg_admission *a, msg_session *session, size_t index, msg_err *err) {
   const msg_message *m = a->puts[index].message;
-  const msg_topic_policy *p = limit_of(a, m);
-  if (!p)
+  const msg_topic_policy policy = limit_of(a, m), *p = &policy;
+  if (p->high_water < 0)
     return MSG_OK;
   msg_limited_topic t = {a->node, session, m->topic, m->sender, p, false, 0};
   bool drops = p->on_full == MSG_ON_FULL_DROP_OLDEST, exact = msg_session_is_local(session);
@@ -181,7 +175,8 @@ static int admit(msg_admission *a, msg_session *session, size_t index, msg_err *
 int msg_admission_begin(msg_admission *a, msg_err *err) {
   int rc = a->n > 0 ? msg_policies_acquire(a->node, a->call, &a->policies, err) : MSG_OK;
   for (size_t i = 0; a->policies && !a->limited && i < a->n; i++)
-    a->limited = limit_of(a, a->puts[i].message) && !msg_policies_offline(a->node, a->call);
+    a->limited =
+        limit_of(a, a->puts[i].message).high_water > 0 && !msg_policies_offline(a->node, a->call);
   return rc;
 }
 
@@ -209,7 +204,8 @@ static bool blocks_consumers(const msg_call *call, msg_session *session) {
 
 int msg_admission_wait(const msg_admission *a, msg_session *session, int64_t waited_ms,
                        msg_err *err) {
-  const msg_topic_policy *p = msg_policies_find(a->policies, a->full_topic);
+  const msg_topic_policy policy = msg_policies_merge(a->policies, a->full_topic, MSG_POLICY_FLOW);
+  const msg_topic_policy *p = &policy;
   int64_t left_ms = (p->wait_ms >= 0 ? p->wait_ms : DEFAULT_WAIT_MS) - waited_ms;
   const char *advice = NULL;
   if (p->on_full == MSG_ON_FULL_REJECT)
@@ -259,11 +255,12 @@ int msg_admission_enforce(msg_node *node, msg_session *session, const msg_texts 
   msg_policies *policies = NULL;
   int rc = msg_policies_acquire(node, &(msg_call){.session = session}, &policies, err);
   for (size_t i = 0; rc == MSG_OK && i < topics->n; i++) {
+    const msg_topic_policy policy = msg_policies_merge(policies, topics->at[i], MSG_POLICY_FLOW);
     msg_limited_topic t = {node,
                            session,
                            topics->at[i],
                            node->id,
-                           msg_policies_find(policies, topics->at[i]),
+                           &policy,
                            false,
                            msg_policies_keep_ms(policies, topics->at[i])};
     if (t.policy->high_water > 0)

@@ -51,7 +51,7 @@ static bool is_full(const msg_topic_policy *p, int64_t depth, int64_t full_at) {
 }
 
 static bool is_limited(void *policies, const char *topic) {
-  return msg_policies_find(policies, topic)->high_water > 0;
+  return msg_policies_merge(policies, topic, MSG_POLICY_FLOW).high_water > 0;
 }
 
 int64_t msg_level_fair_share(const msg_topic_policy *policy, int64_t senders) {
@@ -218,10 +218,10 @@ static int update_topics(changed_policy *c, msg_err *err) {
   if (rc == MSG_OK && c->topics.n > 0 && !limits)
     rc = session->ops->flow.untrack(session, is_limited, all, err);
   for (size_t i = 0; rc == MSG_OK && limits && i < c->topics.n; i++) {
-    const struct msg_policy_row *row = msg_policies_match(all, c->topics.at[i]);
+    const char *source = msg_policies_source(all, c->topics.at[i], MSG_POLICY_FLOW);
     msg_level level;
     t.topic = c->topics.at[i];
-    if (governs || (row && strcmp(msg_pattern_text(row->pattern), c->limit.topic) == 0))
+    if (governs || (source && strcmp(source, c->limit.topic) == 0))
       rc = msg_level_read(&t, &level, err);
   }
   msg_texts_clear(&c->topics);
@@ -294,8 +294,10 @@ int msg_level_list(msg_session *session, msg_level_fn fn, void *arg, msg_err *er
       row.dropped += topics.at[i].state.dropped;
       full_at += topics.at[i].state.full_at;
     }
-    row.policy = msg_policies_match(policies, row.topic);
-    row.full = row.policy && is_full(&row.policy->policy, row.depth, full_at);
+    row.policy = msg_policies_merge(policies, row.topic, MSG_POLICY_FLOW | MSG_POLICY_PAUSED);
+    row.policy_name = msg_policies_source(
+        policies, row.topic, row.policy.high_water > 0 ? MSG_POLICY_FLOW : MSG_POLICY_RULES);
+    row.full = is_full(&row.policy, row.depth, full_at);
     rc = fn(arg, &row);
   }
   for (size_t i = 0; i < topics.n; i++)

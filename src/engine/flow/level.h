@@ -33,7 +33,8 @@ int msg_level_policy_changed(msg_node *node, msg_session *session, const msg_cha
 
 typedef struct msg_level_row {
   const char *topic;
-  const struct msg_policy_row *policy; /* NULL if none matches. */
+  msg_topic_policy policy; /* It has the columns of flow control, and `paused`. */
+  const char *policy_name; /* The row that sets high_water, else the most specific one, or NULL. */
   int64_t depth, dropped;
   bool full;
 } msg_level_row;

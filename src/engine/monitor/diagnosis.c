@@ -130,15 +130,12 @@ void msg_advise_resuming(msg_str *advice, const char *policy) {
              policy, ");");
 }
 
-void msg_advise_pausing(msg_str *advice, const char *topic) {
-  append_sql(advice, "to stop its workers too, run SELECT msg_pause_topic(", topic, ");");
-}
-
 static const char *paused(const msg_evidence *e, finding *f) {
-  if (!e->policy->paused)
+  const char *policy = msg_policies_source(e->policies, e->count.name, MSG_POLICY_PAUSED);
+  if (!policy)
     return NULL;
-  msg_str_appendf(&f->text, "It is paused by the policy '%s'", e->policy_name);
-  msg_advise_resuming(&f->advice, e->policy_name);
+  msg_str_appendf(&f->text, "It is paused by the policy '%s'", policy);
+  msg_advise_resuming(&f->advice, policy);
   return "paused";
 }
 
@@ -266,16 +263,17 @@ static const char *stale_claim(const msg_evidence *e, finding *f) {
 }
 
 static const char *limited(const msg_evidence *e, finding *f) {
-  long long most = e->policy->max_claimed;
-  double rate = e->policy->rate_per_s;
+  long long most = e->policy.max_claimed;
+  double rate = e->policy.rate_per_s;
   if (most > 0 && e->count.claimed - e->count.locked >= most) {
+    const char *policy = msg_policies_source(e->policies, e->count.name, MSG_POLICY_MAX_CLAIMED);
     msg_str_appendf(&f->text, "It is at the limit max_claimed = %lld of the policy '%s'", most,
-                    e->policy_name);
+                    policy);
     append_pace(e, &f->text);
     append_sql(&f->advice,
                "if the topics of this policy may run more jobs at once, run "
                "UPDATE msg_policies SET max_claimed = 2 * max_claimed WHERE topic = ",
-               e->policy_name, ";");
+               policy, ";");
     return "max_claimed";
   }
   if (e->group_overdue) {
@@ -290,14 +288,15 @@ static const char *limited(const msg_evidence *e, finding *f) {
   /* A worker with nothing to do also shows that the limit holds it back. */
   if (rate <= 0 || (ended_per_s(e) < 0.8 * rate && !e->has_idle_worker))
     return NULL;
+  const char *policy = msg_policies_source(e->policies, e->count.name, MSG_POLICY_RATE);
   msg_str_appendf(
       &f->text,
       "It is limited to rate_per_s = %s of the policy '%s', and needs %s or more to drain",
-      number(rate).s, e->policy_name, drain_time(e, rate).s);
+      number(rate).s, policy, drain_time(e, rate).s);
   append_sql(&f->advice,
              "if the topics of this policy may run faster, run "
              "UPDATE msg_policies SET rate_per_s = 2 * rate_per_s WHERE topic = ",
-             e->policy_name, ";");
+             policy, ";");
   return "rate_per_s";
 }
 
@@ -345,9 +344,9 @@ static int diagnose(void *arg, const msg_evidence *e) {
     append_unknown_tasks(e, &f.text, "; also, at least");
   if (cause != NO_RECIPIENT && e->absent.jobs > 0)
     append_absent(e, &f.text, "; also, at least");
-  if (e->policy->high_water > 0 && e->count.depth - e->count.marked >= e->policy->high_water)
+  if (e->policy.high_water > 0 && e->count.depth - e->count.marked >= e->policy.high_water)
     msg_str_appendf(&f.text, "; it is also full, at high_water = %lld",
-                    (long long)e->policy->high_water);
+                    (long long)e->policy.high_water);
   msg_str_append(&f.text, ".");
   const msg_diagnosis diagnosis = {e->count.name, cause, f.text.s, f.advice.s, f.stalled};
   int rc = f.text.nomem || f.advice.nomem ? MSG_NOMEM : to->fn(to->arg, &diagnosis);

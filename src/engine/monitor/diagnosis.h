@@ -19,7 +19,5 @@ int msg_diagnose(msg_session *session, const char *topic, msg_diagnosis_fn fn, v
                  msg_err *err);
 /** Append the advice for a topic that the policy of this name pauses. */
 void msg_advise_resuming(msg_str *advice, const char *policy);
-/** Appends the advice for a topic that the pause of a pattern has missed. */
-void msg_advise_pausing(msg_str *advice, const char *topic);
 
 #endif

@@ -498,9 +498,8 @@ static int report(const survey *s, msg_evidence_fn fn, void *arg, msg_err *err) 
   int loaded = msg_policies_load(s->session, &policies, err), rc = optional(loaded);
   for (size_t i = 0; rc == MSG_OK && i < s->topics.n; i++) {
     msg_evidence *e = &s->topics.at[i].e;
-    const struct msg_policy_row *row = msg_policies_match(policies, e->count.name);
-    e->policy = row ? &row->policy : &msg_topic_policy_none;
-    e->policy_name = row ? msg_pattern_text(row->pattern) : NULL;
+    e->policies = policies;
+    e->policy = msg_policies_merge(policies, e->count.name, MSG_POLICY_RULES);
     e->lacks_records = loaded != MSG_OK;
     e->has_silent_worker = s->has_silent_worker;
     rc = fn(arg, e);

@@ -15,9 +15,9 @@ enum { MSG_STALE_IDS_MAX = 10 };
 typedef struct msg_evidence {
   msg_count count; /* Its `ready` leaves out the broadcasts. */
   int64_t oldest_age_ms;
-  const char *policy_name; /* This is NULL if no policy applies. */
-  const msg_topic_policy *policy;
-  bool lacks_records; /* The policies, and what the workers serve, could not be read. */
+  const msg_policies *policies;
+  msg_topic_policy policy; /* It is merged from `policies`. */
+  bool lacks_records;      /* The policies, and what the workers serve, could not be read. */
 
   bool ready_overdue; /* A ready job has waited too long. */
   bool group_overdue; /* Only a job that is blocked by its group has. */

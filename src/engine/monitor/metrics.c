@@ -137,7 +137,7 @@ static int add_listener(void *arg, const msg_lag *lag) {
 
 static int add_level(void *arg, const msg_level_row *level) {
   listing *l = arg;
-  if (level->policy) {
+  if (level->policy_name) {
     write_series(l->out, "msg_topic_full", l->queue, level->topic, level->full);
     write_series(&l->dropped, "msg_dropped_total", l->queue, level->topic, level->dropped);
   }

@@ -51,8 +51,11 @@ static bool may_overlap(const msg_pattern *policy, const msg_pattern *claim) {
 /* Tells whether a topic that matches the pattern may have a policy that passes the test. */
 static bool may_have_policy(const msg_policies *policies, const msg_pattern *pattern,
                             bool (*test)(const msg_topic_policy *)) {
-  if (msg_pattern_kind_of(pattern) == MSG_PATTERN_EXACT)
-    return test(msg_policies_find(policies, msg_pattern_text(pattern)));
+  if (msg_pattern_kind_of(pattern) == MSG_PATTERN_EXACT) {
+    const msg_topic_policy p =
+        msg_policies_merge(policies, msg_pattern_text(pattern), MSG_POLICY_CLAIMS);
+    return test(&p);
+  }
   for (size_t i = 0; i < policies->n; i++)
     if (test(&policies->rows[i].policy) && may_overlap(policies->rows[i].pattern, pattern))
       return true;
@@ -76,7 +79,7 @@ static void retry_in(throttle *t, int64_t ms) {
 typedef struct topic_claim {
   throttle *t;
   const char *topic;
-  const msg_topic_policy *policy;
+  msg_topic_policy policy;
   size_t wanted;
   msg_claim query; /* read_allowance sets its count to the part of `wanted` that is allowed. */
   size_t before;   /* The length of the output before this claim. */
@@ -90,7 +93,7 @@ static int read_record(topic_claim *c, msg_session *session, msg_err *err) {
   char *body = NULL;
   int rc = MSG_STORE(c->t->use, session, records.get, KIND, c->topic, &body, &c->version, err);
   int64_t now_ms = session->ops->records.now_ms(session);
-  double rate = c->policy->rate_per_s, capacity = rate > 1 ? rate : 1;
+  double rate = c->policy.rate_per_s, capacity = rate > 1 ? rate : 1;
   c->tokens = msg_fields_real(body, "tokens", capacity);
   c->at_ms = msg_fields_int(body, "at", now_ms);
   c->locked_until_ms = msg_fields_int(body, "locked_until", 0);
@@ -109,7 +112,7 @@ static int read_record(topic_claim *c, msg_session *session, msg_err *err) {
 
 static int write_record(topic_claim *c, msg_session *session, double spent, msg_err *err) {
   char body[128];
-  if (c->policy->rate_per_s > 0)
+  if (c->policy.rate_per_s > 0)
     c->tokens -= spent;
   snprintf(body, sizeof body, "tokens=%s at=%lld locked_until=%lld", msg_real_format(c->tokens).s,
            (long long)c->at_ms, (long long)c->locked_until_ms);
@@ -129,7 +132,7 @@ typedef struct record_page {
 
 static int note_idle(void *arg, const msg_named_record *record, msg_err *err) {
   record_page *page = arg;
-  double rate = msg_policies_find(page->policies, record->name)->rate_per_s;
+  double rate = msg_policies_merge(page->policies, record->name, MSG_POLICY_RATE).rate_per_s;
   double idle_ms = (double)page->now_ms - (double)msg_fields_int(record->body, "at", 0);
   page->listed++;
   if (idle_ms < (double)IDLE_MS || (rate > 0 && rate * idle_ms < 1000) ||
@@ -158,7 +161,7 @@ static int remove_idle_records(const topic_claim *c, msg_session *session, msg_e
 
 /* Errors: MSG_LOCKED, without a text, while another worker is claiming. */
 static int read_allowance(topic_claim *c, msg_session *session, msg_err *err) {
-  const msg_topic_policy *p = c->policy;
+  const msg_topic_policy *p = &c->policy;
   size_t allowed = c->wanted;
   c->query.count = 0;
   int rc = read_record(c, session, err);
@@ -191,7 +194,7 @@ static int claim_in_transaction(msg_session *session, void *arg, msg_err *err) {
   int rc = read_allowance(c, session, err);
   if (rc == MSG_OK && c->query.count > 0)
     rc = msg_retry_claim(t->use, t->policies, session, &c->query, t->out, err);
-  if (rc == MSG_OK && t->out->n > c->before && c->policy->rate_per_s > 0 &&
+  if (rc == MSG_OK && t->out->n > c->before && c->policy.rate_per_s > 0 &&
       (rc = remove_idle_records(c, session, err)) == MSG_OK)
     rc = write_record(c, session, (double)(t->out->n - c->before), err);
   return rc;
@@ -202,7 +205,7 @@ static int claim_in_transaction(msg_session *session, void *arg, msg_err *err) {
 static int claim_with_reservation(topic_claim *c, msg_session *session, msg_err *err) {
   throttle *t = c->t;
   const msg_call *call = t->call;
-  bool locks = c->policy->max_claimed > 0;
+  bool locks = c->policy.max_claimed > 0;
   msg_patience patience = msg_patience_of(CONTENTION_MS);
   int rc;
   for (;;) {
@@ -246,7 +249,7 @@ static int claim_limited(throttle *t, const msg_claim *query, size_t *allowed, m
   bool local = msg_session_is_local(session);
   topic_claim c = {.t = t,
                    .topic = topic,
-                   .policy = msg_policies_find(t->policies, topic),
+                   .policy = msg_policies_merge(t->policies, topic, MSG_POLICY_CLAIMS),
                    .wanted = query->count,
                    .query = *query,
                    .before = t->out->n};
@@ -344,7 +347,8 @@ typedef struct pattern_claim {
 } pattern_claim;
 
 static bool is_full(const pattern_claim *c, size_t i) {
-  int64_t max_claimed = msg_policies_find(c->t->policies, c->limited.at[i])->max_claimed;
+  int64_t max_claimed =
+      msg_policies_merge(c->t->policies, c->limited.at[i], MSG_POLICY_MAX_CLAIMED).max_claimed;
   return c->claimed && max_claimed > 0 && c->claimed[i] >= max_claimed;
 }
 
@@ -354,12 +358,12 @@ static bool skips_topic(void *arg, const char *topic) {
   size_t i = msg_texts_search((const char *const *)c->limited.at, c->known, topic);
   if (c->selects_limited)
     return i == c->known || is_full(c, i);
-  const msg_topic_policy *p = msg_policies_find(c->t->policies, topic);
-  if (!restricts(p))
+  const msg_topic_policy p = msg_policies_merge(c->t->policies, topic, MSG_POLICY_CLAIMS);
+  if (!restricts(&p))
     return false;
   if (i < c->known || !msg_pattern_match(c->query.pattern, topic))
     return true;
-  if (p->paused)
+  if (p.paused)
     retry_in(c->t, POLICY_POLL_MS);
   else if (msg_texts_add(&c->limited, topic) != MSG_OK)
     c->nomem = true;
@@ -407,7 +411,7 @@ static int peek_past_full(pattern_claim *c, int64_t *priority, msg_err *err) {
   size_t full = 0;
   bool counts = false;
   for (size_t i = 0; i < c->known && !counts; i++)
-    counts = msg_policies_find(c->t->policies, topics[i])->max_claimed > 0;
+    counts = msg_policies_merge(c->t->policies, topics[i], MSG_POLICY_MAX_CLAIMED).max_claimed > 0;
   if (!counts)
     return MSG_OK;
   c->claimed = msg_alloc(c->known * sizeof *c->claimed);
@@ -599,7 +603,7 @@ int msg_throttle_claim(msg_use *u, const msg_call *call, const msg_policies *pol
   int rc = MSG_OK;
   if (msg_pattern_kind_of(query->pattern) != MSG_PATTERN_EXACT)
     rc = claim_pattern(&t, query, err);
-  else if (msg_policies_find(policies, topic)->paused)
+  else if (msg_policies_merge(policies, topic, MSG_POLICY_PAUSED).paused)
     retry_in(&t, POLICY_POLL_MS);
   else
     rc = claim_topic(&t, query, err);

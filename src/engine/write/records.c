@@ -85,10 +85,6 @@ static int pass_unchanged(void *arg, const msg_named_record *record, msg_err *er
   return find_change(l->call, l->kind, record->name) ? MSG_OK : l->fn(l->arg, record, err);
 }
 
-static bool is_in_range(const msg_record_range *range, const char *body) {
-  return body && (!range->containing || strstr(body, range->containing));
-}
-
 int msg_records_list(const msg_call *call, const msg_record_range *range, msg_record_fn fn,
                      void *arg, msg_err *err) {
   const char *kind = range->kind;
@@ -98,12 +94,11 @@ int msg_records_list(const msg_call *call, const msg_record_range *range, msg_re
                 : call->session->ops->records.list(call->session, range, pass_unchanged, &l, err);
   for (size_t i = 0; rc == MSG_OK && copy && i < copy->names.n; i++) {
     const msg_named_record record = {kind, copy->names.at[i], copy->bodies.at[i], MSG_RECORD_ANY};
-    if (is_in_range(range, record.body))
-      rc = pass_unchanged(&l, &record, err);
+    rc = pass_unchanged(&l, &record, err);
   }
   const msg_change *c;
   for (size_t i = 0; rc == MSG_OK && (c = next_change(call->channel, kind, &i));)
-    if (is_in_range(range, c->body) && c == find_change(call, kind, c->name))
+    if (c->body && c == find_change(call, kind, c->name))
       rc = fn(arg, &(msg_named_record){kind, c->name, c->body, MSG_RECORD_ANY}, err);
   return rc;
 }

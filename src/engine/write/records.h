@@ -23,7 +23,7 @@ int msg_records_get(const msg_call *call, const char *kind, const char *name, ch
 /** Return MSG_EXISTS, without a text, if the kind has `count` records or more. */
 int msg_records_check_fewer(const msg_call *call, const char *kind, size_t count, msg_err *err);
 /** List the records of a kind. Those that have a buffered change come last. The range may set only
- *  `kind` and `containing`. */
+ *  `kind`. */
 int msg_records_list(const msg_call *call, const msg_record_range *range, msg_record_fn fn,
                      void *arg, msg_err *err);
 

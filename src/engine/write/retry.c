@@ -28,7 +28,7 @@ static int64_t highest_limit(const msg_policies *set) {
 }
 
 static int64_t topic_limit(const msg_policies *set, const char *topic, int64_t otherwise) {
-  int64_t limit = msg_policies_find(set, topic)->max_attempts;
+  int64_t limit = msg_policies_merge(set, topic, MSG_POLICY_MAX_ATTEMPTS).max_attempts;
   return limit == MSG_POLICY_UNSET ? otherwise : limit;
 }
 
@@ -58,8 +58,8 @@ int msg_retry_release(msg_use *u, msg_call *call, const msg_settle *how, msg_set
     next.max_attempts = topic_limit(set, job->topic, 0);
     if (how->backoff) {
       msg_oid unique = msg_oid_new();
-      next.delay_ms =
-          msg_retry_delay(msg_policies_find(set, job->topic), job->attempts, msg_oid_hash(&unique));
+      const msg_topic_policy policy = msg_policies_merge(set, job->topic, MSG_POLICY_BACKOFF);
+      next.delay_ms = msg_retry_delay(&policy, job->attempts, msg_oid_hash(&unique));
       if (next.delay_ms == 0)
         next.delay_ms = MSG_DELAY_REQUEUE;
     }

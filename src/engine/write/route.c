@@ -84,7 +84,7 @@ static int has_high_water(msg_use *u, const msg_call *call, const msg_message *m
                           msg_err *err) {
   msg_policies *policies = NULL;
   int rc = msg_policies_acquire(u->node, call, &policies, err);
-  *has = msg_policies_find(policies, m->topic)->high_water != MSG_POLICY_UNSET;
+  *has = msg_policies_merge(policies, m->topic, MSG_POLICY_FLOW).high_water != MSG_POLICY_UNSET;
   msg_policies_release(policies);
   return rc;
 }

@@ -120,15 +120,6 @@ class Advice(Queue):
         self.grow_the_wal(checkpoints=True)
         self.follow("SELECT value FROM msg_doctor WHERE item = 'large WAL'")
 
-    @follows("too, run SELECT msg_pause_topic(")
-    def test_a_topic_that_a_pause_has_missed(self) -> None:
-        self.policy("mail.*", max_claimed=2)
-        self.n.rows("SELECT msg_pause_topic('*.eu')")
-        self.add("mail.eu")
-        self.add("mail.us")
-        self.follow(doctor("topic not paused"), "mail.eu")
-        self.assertEqual({job["topic"] for job in self.n.claims("mail.*")}, {"mail.us"})
-
     @follows("run SELECT reason, count(*)")
     def test_failing_jobs(self) -> None:
         self.policy(TOPIC, backoff_ms="9h", backoff_max_ms="9h")

@@ -38,16 +38,14 @@ class DoctorTopics(support.Case):
             self.n.rows("INSERT OR REPLACE INTO msg_policies(topic, high_water, on_full) VALUES ('t', 1, ?)", on_full)
             self.assertIn(effect, self.advice("full topic"))
 
-    def test_a_policy_that_drops_the_limits_of_a_pattern_is_a_finding_without_advice(self):
+    def test_the_findings_name_the_rows_that_set_the_limit_and_the_pause(self):
         self.n.con.executescript("""
-            INSERT INTO msg_policies(topic, max_claimed, rate_per_s, keep_ms) VALUES
-              ('mail.*', 1, 1, 5), ('mail.eu', NULL, NULL, NULL), ('mail.us.*', 2, NULL, NULL),
-              ('mail.us.1', 3, NULL, NULL), ('mail.own', 2, 2, NULL), ('mail.kept', NULL, NULL, 9),
-              ('other', NULL, NULL, NULL);
-            SELECT msg_pause_topic('mail.copy')""")
-        self.assertEqual(self.n.rows("SELECT value, advice FROM msg_doctor WHERE item = 'policy drops limits'"), [
-            ("mail.eu: it overrides the policy 'mail.*', but does not set max_claimed, rate_per_s", None),
-            ("mail.us.*: it overrides the policy 'mail.*', but does not set rate_per_s", None)])
+            INSERT INTO msg_policies(topic, high_water, max_claimed) VALUES ('mail.*', 1, 1), ('mail.eu', NULL, 'none');
+            INSERT INTO msg_jobs(topic) VALUES ('mail.eu');
+            SELECT msg_pause_topic('*')""")
+        self.assertEqual(self.found("full topic"), ["mail.eu: depth 1, high_water 1 in the policy 'mail.*'"])
+        self.assertEqual(self.found("paused topic"), ["mail.eu: 1 ready, paused by the policy '*'"])
+        self.assertEqual(self.found("policy drops limits"), [])
 
     def test_an_unused_queue_points_to_the_queues_that_have_jobs(self):
         self.assertEqual(self.found("unused queue"), [])

@@ -16,6 +16,20 @@ def epoch_ms(*fields, zone):
     return int(datetime(*fields, tzinfo=ZoneInfo(zone)).timestamp()) * 1000
 
 
+def policy_as_read_today(recorded: dict[str, str]) -> dict[str, str]:
+    """An unset limit is 'none', unless the row only keeps history or holds the copies that a pause has made."""
+    row = {name: value for name, value in recorded.items() if name not in ("for_pause", "pauses_new")}
+    defaults = {"on_full": "'reject'", "fair": "0", "paused": "0", "fair_groups": "0"}
+    given = {name for name, value in row.items() if value != defaults.get(name, "NULL")} - {"topic"}
+    inherits = given == {"keep_ms"} or recorded.get("for_pause") == "1"
+    for name in row.keys() - {"topic", "paused", "keep_ms"}:
+        if inherits or (name not in given and name in ("low_water", "on_full", "wait_ms", "fair")):
+            row[name] = "NULL"
+        elif row[name] == "NULL":
+            row[name] = "'none'"
+    return row
+
+
 @support.fresh_database
 class ReleasedData(support.Case):
     def work_off(self, db, topic, awaited=0):
@@ -75,7 +89,7 @@ class ReleasedData(support.Case):
         self.check_release("211da1d", [*self.checks_since_0_7_0(), *self.checks_after_decades()])
 
     def test_68be3cf0(self):
-        checks = [self.check_export, *self.checks_since_0_7_0(), self.check_mended_jobs]
+        checks = [self.check_export, self.check_former_limits, *self.checks_since_0_7_0(), self.check_mended_jobs]
         self.check_release("68be3cf0", [*checks, *self.checks_after_decades()])
 
     def checks_after_decades(self):
@@ -117,6 +131,8 @@ class ReleasedData(support.Case):
         for name in TABLES[release]:
             with self.subTest(f"{name} reads as it did in the release"):
                 rows = [row for table, row in recorded if table == name]
+                if name == "msg_policies":
+                    rows = [policy_as_read_today(row) for row in rows]
                 self.assertEqual(dump.table(shop, name, list(rows[0])), rows)
 
         for check in checks:
@@ -172,7 +188,7 @@ class ReleasedData(support.Case):
         self.assertEqual(self.work_off(worker, "sensor.a"), [3, 4])
 
         self.assertEqual(worker.claims("paused.1"), [])
-        shop.rows("UPDATE msg_policies SET paused = 0 WHERE paused AND NOT for_pause AND topic NOT GLOB 'sms.*'")
+        shop.rows("UPDATE msg_policies SET paused = 0 WHERE topic GLOB '/*'")
         self.assertEqual(self.work_off(shop, "paused.1"), [1, 2, 3])
 
         self.assertEqual(worker.claims("limited"), [])
@@ -185,6 +201,25 @@ class ReleasedData(support.Case):
             worker.rows("SELECT msg_retry(id, 'failed', token) FROM msg_claim('fragile', 2)")
             self.assertEqual(shop.column("SELECT state FROM msg_jobs WHERE topic = 'fragile' ORDER BY value"), states)
             support.clock.advance(60_000)
+
+    def check_former_limits(self, _worker, shop):
+        """Each topic has the limits and the pause of its recorded row, and a new wider row does not change them."""
+        recorded = {row["topic"]: row for table, row in dump.read_lines(self.release, dump.TABLES) if table == "msg_policies"}
+        shop.rows("INSERT INTO msg_policies(topic, high_water, on_full, max_claimed) VALUES ('*', 99, 'drop_oldest', 99)")
+        topics = {name: name for name in ("bounded", "fragile", "kept", "limited", "mail.eu", "sms.after", "throttled")}
+        for topic, name in {**topics, "sensor.a": "sensor.*", "paused.1": "/^paused[.][[:digit:]]+$/"}.items():
+            for column, value in recorded[f"'{name}'"].items():
+                if column not in ("topic", "keep_ms", "for_pause", "pauses_new"):
+                    self.assertEqual(shop.one(f"SELECT msg_policy(?, ?) IS {value}", topic, column), 1, (topic, column))
+
+        findings = "SELECT value, advice FROM msg_doctor WHERE item = 'policy drops limits' AND value GLOB 'fragile*'"
+        finding = "fragile: it overrides the policy '*', but does not set high_water, max_claimed"
+        shop.con.executescript("SELECT msg_pause_topic('fragile'); SELECT msg_resume_topic('fragile')")
+        self.assertEqual(shop.rows(findings), [(finding, None)])
+        shop.rows("UPDATE msg_policies SET max_claimed = NULL WHERE topic = 'fragile'")
+        self.assertEqual(shop.rows(findings), [])
+        self.assertEqual(shop.rows("SELECT msg_policy('fragile', 'max_claimed'), msg_policy('fragile', 'high_water')"), [(99, None)])
+        shop.rows("DELETE FROM msg_policies WHERE topic = '*'")
 
     def check_samples(self, _worker, shop):
         """Counting is still on, and new samples continue from the recorded totals."""
@@ -486,8 +521,8 @@ class ReleasedData(support.Case):
         self.assertCountEqual(self.work_off(worker, topic), ["signal first", "wait first", "winner"])
         self.assert_signal_wakes_only_the_waiting_job(worker, shop, topic)
 
-        pause = "SELECT paused, for_pause, max_claimed, fair_groups FROM msg_policies WHERE topic = 'mail.us'"
-        self.assertEqual(shop.rows(pause), [(1, 1, 1, 1)])
+        pause = "SELECT msg_policy('mail.us', value) FROM json_each(?)"
+        self.assertEqual(shop.column(pause, '["paused", "max_claimed", "fair_groups"]'), [1, 1, 1])
 
     def check_waits(self, _worker, shop):
         """Today's package finishes the job that gets its signal. The other one is woken early, and waits again."""
@@ -506,11 +541,13 @@ class ReleasedData(support.Case):
         self.assert_replayed(shop, "awaiting", forgotten=1)
 
     def check_paused_pattern(self, worker, shop):
-        """The pause extends to a new policy, and resuming keeps the limits of every policy."""
+        """The pause extends to a new policy, and each row that the release has paused is resumed by itself."""
         shop.rows("INSERT INTO msg_policies(topic, max_claimed) VALUES ('sms.today', 1)")
         shop.enqueue("sms.today", "today")
         self.assertEqual(worker.claims("sms.*"), [])
         shop.rows("SELECT msg_resume_topic('sms.*')")
+        self.assertEqual(shop.column("SELECT topic FROM msg_topics WHERE topic GLOB 'sms*' AND paused"), ["sms.after", "sms.before"])
+        shop.rows("SELECT msg_resume_topic('sms.after'), msg_resume_topic('sms.before')")
         self.assertEqual(
             shop.rows("SELECT topic, max_claimed FROM msg_policies WHERE topic GLOB 'sms*' ORDER BY topic"),
             [("sms.after", 1), ("sms.before", 1), ("sms.today", 1)],
@@ -599,8 +636,8 @@ class ReleasedData(support.Case):
         self.assertEqual(self.answers(node, topic, 1), [(call["id"], "closed", "closed")])
         self.assert_states(shop, topic)
 
-        pause = "SELECT paused, for_pause, pauses_new FROM msg_policies WHERE topic = 'push.*'"
-        self.assertEqual(shop.rows(pause), [(1, 1, 1)])
+        pause = "SELECT paused, max_claimed FROM msg_policies WHERE topic = 'push.*'"
+        self.assertEqual(shop.rows(pause), [(1, None)])
         node.close()
 
     def check_grouped_events(self, worker, shop):

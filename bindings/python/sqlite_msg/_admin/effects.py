@@ -10,7 +10,7 @@ from .actions import Progress, Selection, apply, select
 from .database import AdminError, Database, Row
 from .filters import EVERYTHING, Filter, job_id, job_states, keep_ms, matching
 from .formatting import now_ms
-from .pausing import policies, policy_of
+from .pausing import pausing_policies
 from .scanning import read_page, scan_jobs
 
 # A note is one of these names with a number of jobs, so that the dashboard can pass it in an address.
@@ -94,9 +94,9 @@ def notes_after(db: Database, selection: Selection, changed: int) -> dict[str, i
         dead = {row["id"] for row in db.rows(sql, name)}
         notes["died"] += len(dead & retried)
         notes["dependent"] += len(dead - retried) if name in revived_sets else 0
-    if paused := {row["topic"] for row in policies(db) if row["paused"]}:
-        topics = Counter(job.topic for job in selection.jobs)
-        notes["paused"] = sum(count for topic, count in topics.items() if policy_of(db, topic) in paused)
+    topics = Counter(job.topic for job in selection.jobs)
+    if paused := pausing_policies(db, topics):
+        notes["paused"] = sum(topics[topic] for topic in paused)
     return notes
 
 

@@ -7,7 +7,7 @@ from .backlog import backlogs
 from .database import Database, Row, redact
 from .filters import is_pattern, where
 from .formatting import now_ms
-from .pausing import policies, policy_of
+from .pausing import pausing_policies, policies, policy_of
 
 RATE_WINDOW_MS = 60_000
 _COUNTS = ("depth", "ready", "delayed", "claimed", "blocked", "dead", "broadcasts", "listeners")
@@ -25,8 +25,9 @@ _POINT = ", ".join(
 def topics(db: Database, topic: str | None = None, *, span_ms: int = 900_000, points: int = 30) -> list[Row]:
     """Return the topics that have messages, samples or a policy of their own, by name.
 
-    A row has the columns of msg_topics, `paused` by a policy, the name of that `policy`, and `samples` as
-    samples() gives them. `sent_per_s`, `acked_per_s`, `dead_lettered_per_s`, `wait_p50_ms` and `wait_p99_ms`
+    A row has the columns of msg_topics, the name of its most specific `policy`, `paused` and the policy that it is
+    `paused_by`, and `samples` as samples() gives them.
+    `sent_per_s`, `acked_per_s`, `dead_lettered_per_s`, `wait_p50_ms` and `wait_p99_ms`
     cover the last minute or the last sample, and are None without recent samples.
     `backlog` is None, or has a `cause` and its sentence as `text`.
     """
@@ -36,19 +37,21 @@ def topics(db: Database, topic: str | None = None, *, span_ms: int = 900_000, po
     series: defaultdict[str, list[Row]] = defaultdict(list)
     for point in db.optional_rows("samples", sql, *parameters, max(1, span_ms // points)):
         series[point.pop("topic")].append(point)
-    rules = {row["topic"]: row for row in policies(db)}
+    rules = [row["topic"] for row in policies(db)]
     found = {row["topic"]: row for row in counts}
     # The samples count the topics beyond their limit as "*".
     names = {*found, *(name for name in (*series, *rules) if not is_pattern(name))}
     causes = backlogs(db, topic)
+    shown = names if topic is None else {topic}
+    paused_by = pausing_policies(db, shown) if rules else {}
     rows = []
-    for name in sorted(names) if topic is None else [topic]:
-        policy = policy_of(db, name) if rules else None
+    for name in sorted(shown):
         rows.append(
             {
                 **found.get(name, {"topic": name, **dict.fromkeys(_COUNTS, 0), "oldest_age_ms": None}),
-                "paused": bool(rules.get(policy or "", {}).get("paused")),
-                "policy": policy,
+                "paused": name in paused_by,
+                "paused_by": paused_by.get(name),
+                "policy": policy_of(db, name) if rules else None,
                 **_recent(series[name]),
                 "samples": series[name],
                 "backlog": causes.get(name),

@@ -1,8 +1,10 @@
 """Reading the policies, and pausing topics for all workers."""
 
 import json
+from collections.abc import Collection
 
 from .database import Database, Row
+from .filters import is_pattern, matching
 
 
 def policies(db: Database) -> list[Row]:
@@ -10,9 +12,16 @@ def policies(db: Database) -> list[Row]:
 
 
 def policy_of(db: Database, topic: str) -> str | None:
-    """Return the name of the policy whose limits apply to a topic."""
+    """Return the name of the most specific policy that sets a limit, a rule or a pause for a topic."""
     name: str | None = db.value("SELECT msg_policy(?)", topic)
     return name
+
+
+def pausing_policies(db: Database, topics: Collection[str]) -> dict[str, str]:
+    """Map each paused topic to a policy that pauses it, which is its own if that is paused."""
+    paused = [row["topic"] for row in policies(db) if row["paused"]]
+    found = {topic: name for name in paused if is_pattern(name) for topic in matching(db, name, list(topics))}
+    return found | {name: name for name in paused if name in topics and not is_pattern(name)}
 
 
 def to_pause(db: Database, topic: str) -> list[str]:
@@ -21,7 +30,7 @@ def to_pause(db: Database, topic: str) -> list[str]:
 
 
 def pause(db: Database, topic: str) -> list[str]:
-    """Pause a topic or pattern, and return the names of the policies that this has changed or added."""
+    """Pause a topic or pattern, and return its name in a list unless it had a pause of its own."""
     return _call(db, "msg_pause_topic", topic)
 
 
@@ -31,7 +40,7 @@ def to_resume(db: Database, topic: str) -> list[str]:
 
 
 def resume(db: Database, topic: str) -> list[str]:
-    """Resume a topic, or a pattern and all that it covers, and return the names of the policies that were paused."""
+    """End the pause of this topic or pattern, and return its name in a list if it was paused."""
     return _call(db, "msg_resume_topic", topic)
 
 

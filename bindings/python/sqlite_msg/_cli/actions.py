@@ -138,6 +138,11 @@ def _change_topics(
                 said.append(f"{topic!r} was {'already' if verb == 'Pause' else 'not'} paused.")
             if (verb == "Pause" or not changed) and (unknown := admin.unknown_topic(db, topic)):
                 said.append(unknown + (" The pause applies to jobs that arrive later." if changed else ""))
+        if verb == "Resume":
+            paused_by = {row["topic"]: row["paused_by"] for row in admin.topics(db) if row["paused"]}
+            topics -= paused_by.keys()
+            if left := {paused_by[name] for topic in chosen for name in matching(db, topic, list(paused_by))}:
+                said.append(f"These pauses still hold: {', '.join(map(repr, sorted(left)))}.")
     if arguments.json:
         print(output.as_json({f"{verb.lower()}d": len(topics), "names": names}))
     else:

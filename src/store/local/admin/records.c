@@ -15,14 +15,13 @@ static const char SQL_EXISTS[] = "SELECT 1 FROM @.sqlite_schema WHERE name = 'ms
 
 /* All statements share their parameters: ?1 is the queue, ?2 the kind, ?3 the name or the start of
  * a range, ?4 its end, ?5 the expected version or the records to skip, ?6 the new version and ?7
- * the body or a part of it. */
+ * the body. */
 #define ONE    " WHERE queue = ?1 AND kind = ?2 AND name = ?3"
 #define RANGE  " WHERE queue = ?1 AND kind = ?2 AND name >= ?3 AND name < ?4"
 #define SELECT "SELECT name, version, body FROM @.msg_store_record"
 static const char SQL_GET[] = SELECT ONE;
-#define LIST SELECT RANGE " AND (?7 IS NULL OR instr(body, ?7))"
-static const char SQL_ASCENDING[] = LIST " ORDER BY name LIMIT -1 OFFSET ?5";
-static const char SQL_DESCENDING[] = LIST " ORDER BY name DESC LIMIT -1 OFFSET ?5";
+static const char SQL_ASCENDING[] = SELECT RANGE " ORDER BY name LIMIT -1 OFFSET ?5";
+static const char SQL_DESCENDING[] = SELECT RANGE " ORDER BY name DESC LIMIT -1 OFFSET ?5";
 static const char SQL_INSERT[] =
     "INSERT INTO @.msg_store_record(queue, kind, name, version, body) VALUES(?1, ?2, ?3, ?6, ?7)"
     " ON CONFLICT DO UPDATE SET version = ?6, body = ?7 WHERE ?5 < 0";
@@ -150,7 +149,6 @@ int msg_local_record_list(msg_session *base, const msg_record_range *range, msg_
                           void *arg, msg_err *err) {
   request r = {.sql = range->descending ? SQL_DESCENDING : SQL_ASCENDING,
                .range = *range,
-               .body = range->containing,
                .fn = fn,
                .arg = arg};
   return msg_local_read((msg_local_session *)base, range->kind, read_records, &r, err);

@@ -302,7 +302,8 @@ static int make_head(msg_local_session *s, msg_local_item *item, int64_t now_ms,
   int rc = MSG_OK;
   if (!is_head(item) && !item->waiting && msg_store_may_have_fair_groups(s->base.store))
     rc = msg_local_runs_policies(s, item->queue, &policies, err);
-  if (msg_policies_find(policies, item->topic)->fair_groups && item->deliver_at_ms < now_ms)
+  if (msg_policies_merge(policies, item->topic, MSG_POLICY_FAIR_GROUPS).fair_groups &&
+      item->deliver_at_ms < now_ms)
     item->deliver_at_ms = now_ms;
   return rc == MSG_OK ? set_state(s, item, msg_local_free_state(item, now_ms), err) : rc;
 }

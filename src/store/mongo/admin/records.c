@@ -114,8 +114,6 @@ int msg_mongo_record_list(msg_session *base, const msg_record_range *range, msg_
   msg_auto_bson *filter = msg_mongo_record_range(range);
   if (range->digest)
     return list_with_digest((msg_mongo_session *)base, filter, &l, range->digest, err);
-  if (range->containing)
-    MSG_BSON_APPEND(filter, {"body": {"$regex": Text(range->containing)}});
   msg_auto_bson *opts = MSG_BSON({"sort": {"_id": Int32(range->descending ? -1 : 1)},
                                   If(range->skip) "skip": Long((int64_t)range->skip)});
   if (range->limit)

@@ -246,7 +246,9 @@ struct promotion {
 
 static int note_next(void *arg, const bson_t *doc, msg_err *err) {
   struct promotion *p = arg;
-  bool fair = msg_policies_find(p->policies, msg_mongo_get_text(doc, "topic"))->fair_groups;
+  bool fair =
+      msg_policies_merge(p->policies, msg_mongo_get_text(doc, "topic"), MSG_POLICY_FAIR_GROUPS)
+          .fair_groups;
   return msg_mongo_note_id(fair ? &p->fair : &p->plain, doc, err);
 }
 
