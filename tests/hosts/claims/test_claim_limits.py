@@ -17,8 +17,8 @@ def claim_together(workers, topic, count, wait_ms=0):
 class ClaimLimits(support.Case):
     def test_a_paused_topic_is_not_claimed(self):
         db, worker = self.db("a"), self.worker("w")
-        limit(db, "t.*", paused=1)
-        limit(db, "t.open", paused=0)
+        limit(db, "t.h*", paused=1)
+        limit(db, "t.held", paused=0)
         held, free = db.enqueue("t.held"), db.enqueue("t.open")
         db.enqueue("t.held", recipients=["w"])
         self.assertEqual(worker.rows(CLAIM, "t.held", 9, 20), [])

@@ -78,7 +78,7 @@ class Watermarks(support.Case):
     def test_the_most_specific_policy_limits_each_topic(self):
         db = self.db("a")
         db.enqueue("x")
-        for pattern, high_water in {"*": 2, "o.*": 3, r"/^o\.eu/": 4, "o.eu.1": None}.items():
+        for pattern, high_water in {"*": 2, "o.*": 3, r"/^o\.eu/": 4, "o.eu.1": "none"}.items():
             limit(db, pattern, high_water=high_water)
         self.assertEqual([fill(db, topic, 5) for topic in ("x", "y", "o.us", "o.eu", "o.eu.1")], [1, 2, 3, 4, 5])
         self.assertEqual(flow(db, "o.us", "policy"), "o.*")

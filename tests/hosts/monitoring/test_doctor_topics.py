@@ -79,6 +79,7 @@ class DoctorTopics(support.Case):
         self.n.enqueue("mail.out")
         self.n.enqueue("mail.urgent")
         self.assertEqual(self.found("paused topic"), ["mail.out: 1 ready, paused by the policy 'mail.*'",
+                                                      "mail.urgent: 1 ready, paused by the policy 'mail.*'",
                                                       "empty: 0 ready, paused by the policy 'empty'"])
         self.assertIn("msg_resume_topic('mail.*')", self.advice("paused topic"))
         self.n.rows("UPDATE msg_policies SET paused = 0")
