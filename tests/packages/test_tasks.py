@@ -308,8 +308,7 @@ class Local(Case):
             self.sql("DELETE FROM msg_policies")
             self.sql("INSERT INTO msg_policies(topic, paused) VALUES (?, 1)", paused)
             self.assertEqual(self.tasks.drain(), 0)
-        self.sql("DELETE FROM msg_policies")
-        self.sql("INSERT INTO msg_policies(topic, paused) VALUES ('*', 1), ('tasks.*', 0)")
+        self.sql("SELECT msg_resume_topic('tasks.*')")
         self.assertEqual(self.tasks.drain(), 1)
         self.assertEqual(job.status()["state"], "done")
 

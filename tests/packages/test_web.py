@@ -210,7 +210,7 @@ class Local(Dashboard):
                 page = self.get({html.unescape(name): address for name, address in addresses}[topic])
                 self.assertIn("the job", page)
                 page = self.press(page, "Pause")
-                limits = "SELECT paused || ' ' || max_claimed FROM msg_policies WHERE topic = ?"
+                limits = "SELECT paused || ' ' || msg_policy(topic, 'max_claimed') FROM msg_policies WHERE topic = ?"
                 self.assertEqual(column(self.db, limits, topic), ["1 3"])
                 self.press(page, "Resume")
                 self.assertEqual(column(self.db, "SELECT topic FROM msg_policies WHERE paused"), [])

@@ -18,7 +18,7 @@ class LocalToLocal(move.Moves, support.Case):
         db, there = self.side("old", "shop"), self.side("new", "till")
         held = db.enqueue("sms")
         db.enqueue("mail")
-        db.rows("SELECT msg_pause_topic('*')")
+        db.rows("SELECT msg_pause_topic('sms'), msg_pause_topic('empty'), msg_pause_topic('m*')")
         there.rows("INSERT INTO msg_policies(topic, max_attempts) VALUES ('sms', 5)")
         db.rows("INSERT INTO msg_schedules(name, schedule, topic, next_at) VALUES ('due', '@daily', 'empty', '2020-01-01')")
         there.rows("INSERT INTO msg_policies(topic) VALUES ('empty')")

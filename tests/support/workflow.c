@@ -329,6 +329,19 @@ static void inspect_with_another_layout(const char *target, const char *layout) 
   host_close(db);
 }
 
+static void pause_by_overlapping_rows(sqlite3 *db) {
+  host_run(db,
+           "INSERT INTO msg_policies(topic, max_claimed) VALUES ('fax.*', 1), ('draft', 'none');"
+           "SELECT msg_pause_topic('*.eu'), msg_pause_topic('fax.us');"
+           "UPDATE msg_policies SET topic = 'fax.us' WHERE topic = 'draft';"
+           "INSERT INTO msg_jobs(topic) VALUES ('fax.eu'), ('fax.us'), ('fax.us')");
+  host_fails(db, SQLITE_ERROR, "paused by the policy '*.eu'", "SELECT msg_resume_topic('fax.eu')");
+  expect(db, "SELECT count(*) FROM msg_claim('fax.*', 9)", "0");
+  host_run(db, "SELECT msg_resume_topic('*.eu'), msg_resume_topic('fax.us')");
+  expect(db, "SELECT sum(msg_ack(id, token)) FROM msg_claim('fax.*', 9, '1h')", "3");
+  host_run(db, "DELETE FROM msg_policies WHERE topic GLOB 'fax*'");
+}
+
 void workflow_run(const char *target, const char *layout) {
   const char *path = host_path();
   sqlite3 *db = open_node(path, target, layout);
@@ -341,6 +354,7 @@ void workflow_run(const char *target, const char *layout) {
   cancel_a_running_job(db);
   tick_in_a_time_zone(db);
   run_a_paused_schedule_once(db);
+  pause_by_overlapping_rows(db);
   find_a_cycle(db);
   list_each_state(db);
   list_what_workers_serve(db);

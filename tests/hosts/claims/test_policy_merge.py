@@ -46,7 +46,8 @@ class PolicyMerge(support.Case):
             name, action = rng.choice(NAMES), rng.choice(["replace", "declare", "delete", "pause", "resume", "resume"])
             if action in ("replace", "declare"):
                 row, conflict = random_row(rng), "REPLACE" if action == "replace" else "IGNORE"
-                sql = f"INSERT OR {conflict} INTO msg_policies({', '.join(['topic', *row])}) VALUES (?{', ?' * len(row)})"
+                columns = ", ".join(["topic", *row])
+                sql = f"INSERT OR {conflict} INTO msg_policies({columns}) VALUES (?{', ?' * len(row)})"
                 db.rows(sql, name, *row.values())
                 if action == "replace" or name not in rows or (name in paused and not rows[name]):
                     rows[name] = row

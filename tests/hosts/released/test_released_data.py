@@ -204,8 +204,9 @@ class ReleasedData(support.Case):
 
     def check_former_limits(self, _worker, shop):
         """Each topic has the limits and the pause of its recorded row, and a new wider row does not change them."""
-        recorded = {row["topic"]: row for table, row in dump.read_lines(self.release, dump.TABLES) if table == "msg_policies"}
-        shop.rows("INSERT INTO msg_policies(topic, high_water, on_full, max_claimed) VALUES ('*', 99, 'drop_oldest', 99)")
+        lines = dump.read_lines(self.release, dump.TABLES)
+        recorded = {row["topic"]: row for table, row in lines if table == "msg_policies"}
+        shop.rows("INSERT INTO msg_policies(topic, high_water, on_full, max_claimed) VALUES ('*', 9, 'drop_oldest', 9)")
         topics = {name: name for name in ("bounded", "fragile", "kept", "limited", "mail.eu", "sms.after", "throttled")}
         for topic, name in {**topics, "sensor.a": "sensor.*", "paused.1": "/^paused[.][[:digit:]]+$/"}.items():
             for column, value in recorded[f"'{name}'"].items():
@@ -218,7 +219,8 @@ class ReleasedData(support.Case):
         self.assertEqual(shop.rows(findings), [(finding, None)])
         shop.rows("UPDATE msg_policies SET max_claimed = NULL WHERE topic = 'fragile'")
         self.assertEqual(shop.rows(findings), [])
-        self.assertEqual(shop.rows("SELECT msg_policy('fragile', 'max_claimed'), msg_policy('fragile', 'high_water')"), [(99, None)])
+        limits = "SELECT msg_policy('fragile', 'max_claimed'), msg_policy('fragile', 'high_water')"
+        self.assertEqual(shop.rows(limits), [(9, None)])
         shop.rows("DELETE FROM msg_policies WHERE topic = '*'")
 
     def check_samples(self, _worker, shop):
@@ -546,7 +548,8 @@ class ReleasedData(support.Case):
         shop.enqueue("sms.today", "today")
         self.assertEqual(worker.claims("sms.*"), [])
         shop.rows("SELECT msg_resume_topic('sms.*')")
-        self.assertEqual(shop.column("SELECT topic FROM msg_topics WHERE topic GLOB 'sms*' AND paused"), ["sms.after", "sms.before"])
+        paused = shop.column("SELECT topic FROM msg_topics WHERE topic GLOB 'sms*' AND paused")
+        self.assertEqual(paused, ["sms.after", "sms.before"])
         shop.rows("SELECT msg_resume_topic('sms.after'), msg_resume_topic('sms.before')")
         self.assertEqual(
             shop.rows("SELECT topic, max_claimed FROM msg_policies WHERE topic GLOB 'sms*' ORDER BY topic"),

@@ -665,7 +665,7 @@ class ForPrograms(Case):
         self.me.rows("INSERT INTO msg_policies(topic, max_claimed) VALUES ('ab', 4)")
         sql = "SELECT msg_policy(?1, 'max_attempts'), msg_policy(?1, 'keep_ms'), msg_policy(?1, 'max_claimed')"
         found = [self.me.rows(sql, topic)[0] for topic in ("aa", "ab", "ac", "b")]
-        self.assertEqual(found, [(3, 5, None), (None, 5, 4), (3, 0, None), (None, None, None)])
+        self.assertEqual(found, [(3, 5, None), (3, 5, 4), (3, 0, None), (None, None, None)])
         self.assertFails("name a column", self.me.rows, "SELECT msg_policy('a', 'retries')")
 
     def test_only_a_full_topic_that_would_wait_is_marked(self):
