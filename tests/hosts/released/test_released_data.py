@@ -523,8 +523,8 @@ class ReleasedData(support.Case):
         self.assertCountEqual(self.work_off(worker, topic), ["signal first", "wait first", "winner"])
         self.assert_signal_wakes_only_the_waiting_job(worker, shop, topic)
 
-        pause = "SELECT msg_policy('mail.us', value) FROM json_each(?)"
-        self.assertEqual(shop.column(pause, '["paused", "max_claimed", "fair_groups"]'), [1, 1, 1])
+        pause = "SELECT paused, max_claimed, msg_policy(topic, 'max_claimed') FROM msg_policies WHERE topic = 'mail.us'"
+        self.assertEqual(shop.rows(pause), [(1, None, 1)])
 
     def check_waits(self, _worker, shop):
         """Today's package finishes the job that gets its signal. The other one is woken early, and waits again."""

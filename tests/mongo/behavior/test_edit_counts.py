@@ -180,11 +180,11 @@ class Records(Counting):
 
     def test_all_rows_meet_the_stored_rows_the_pauses_and_the_limit(self):
         self.other.rows("INSERT INTO msg_policies(topic, max_attempts) VALUES ('t50', 7)")
-        self.other.one("SELECT msg_pause_topic('t90')")
+        self.other.rows("SELECT msg_pause_topic('t9*'), msg_pause_topic('t90')")
         self.assertEqual(self.changes(POLICIES.replace("INSERT", "INSERT OR IGNORE"), "t"), ROWS - 1)
         self.assertEqual(self.me.one("SELECT max_attempts FROM msg_policies WHERE topic = 't50'"), 7)
         paused = self.me.rows("SELECT topic, max_attempts FROM msg_policies WHERE paused")
-        self.assertEqual(paused, [("t90", 1)])
+        self.assertCountEqual(paused, [("t9*", None), ("t90", 1)])
         for prefix in "abcdefgh":
             self.me.rows(POLICIES, prefix)
         self.assertFails("at most 1000", self.me.rows, POLICIES, "i")
