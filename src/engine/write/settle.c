@@ -155,7 +155,7 @@ static int settle_earlier_claim(msg_use *u, msg_call *call, const msg_settle *ho
   if (m.owner && strcmp(m.owner, u->actor.node) == 0 && strcmp(m.token, item->token) != 0 &&
       msg_oid_parse(m.token, &stored) && msg_oid_parse(item->token, &remembered) &&
       msg_oid_same_process(&stored, &remembered)) {
-    msg_settle_item earlier = {.id = item->id, .token = m.token};
+    msg_settle_item earlier = {.id = item->id, .token = m.token, .result = item->result};
     rc = settle(u, call, how, &earlier, 1, err);
     item->done = earlier.done;
   }

@@ -64,6 +64,17 @@ class SharedName(support.Case):
         self.assertEqual(self.first.one("SELECT msg_ack(?)", json.dumps([self.job, own])), 2)
 
     @support.local_only("on MongoDB a release takes effect at COMMIT")
+    def test_the_acknowledgement_of_a_restored_claim_keeps_its_result(self):
+        self.first.rows("INSERT INTO msg_policies(topic, keep_ms) VALUES ('t', '1h')")
+        self.first.claim("t")
+        self.first.rows("BEGIN")
+        self.first.rows("SELECT msg_release(?)", self.job)
+        self.first.claim("t")
+        self.first.rows("ROLLBACK")
+        self.first.rows("INSERT INTO msg_acks(id, result) VALUES (?, 42)", self.job)
+        self.assertEqual(self.first.rows("SELECT outcome, result FROM msg_runs"), [("done", 42)])
+
+    @support.local_only("on MongoDB a release takes effect at COMMIT")
     def test_a_rollback_restores_the_earlier_claim(self):
         self.first.claim("t")
         self.first.rows("BEGIN")
