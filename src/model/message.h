@@ -69,6 +69,9 @@ typedef struct msg_message {
   int64_t since_ms, until_ms;  /* claim: start and lease end; 0 if none */
   char *progress;              /* From get: the JSON text that the claim has reported, or NULL. */
   char *signal, *sleep;        /* From get: one may name what it is snoozed for until deliver_at. */
+  /* From get: if this static text is set, an expired job is about to become a dead letter. It is
+   * the `cause` of msg_run_expiry_reason. */
+  const char *expiry_cause;
   bool is_unsent;  /* From a scan: the open transaction sends it, so no server has it yet. */
   bool was_lost;   /* From a claim: the previous attempt ended without a settlement. */
   bool runs_alone; /* From a claim that isolates: it may have killed its worker. */

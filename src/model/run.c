@@ -4,6 +4,7 @@
 #include <string.h>
 
 #include "base/mem.h"
+#include "base/str.h"
 
 #define MARK_START "[truncated from "
 #define MARK_END   " bytes]"
@@ -89,4 +90,11 @@ int msg_run_truncate_middle(msg_value *v, size_t max, msg_err *err) {
   size_t end = v->n - mark_length(v); /* A store may cut again what the engine has cut. */
   size_t tail = (max - MARKS_MAX) / 2;
   return cut(v, max, tail < end ? tail : 0, end, err);
+}
+
+char *msg_run_expiry_reason(const char *last_error, const char *cause) {
+  msg_str reason = MSG_STR_INIT;
+  msg_str_append(&reason, MSG_RUN_EXPIRED_WITH);
+  msg_str_append(&reason, last_error ? last_error : cause);
+  return msg_str_take(&reason);
 }

@@ -30,6 +30,11 @@ enum msg_outcome {
 #define MSG_RUN_UNKNOWN "unknown error"
 /* The reason of a dead letter whose last attempt was lost is this, followed by the cause. */
 #define MSG_RUN_LAST_LOST "max_attempts: "
+/* The reason of a dead letter that has expired is this, followed by its last error. Without one,
+ * the cause of a lost attempt follows, or one of the next two texts. */
+#define MSG_RUN_EXPIRED_WITH MSG_RUN_EXPIRED ": "
+#define MSG_RUN_POSTPONED    "the job would have been due after its lifetime"
+#define MSG_RUN_NO_SIGNAL    "the signal did not arrive"
 
 /* A value, result, error or detail is cut to the maximum, or to less if the store needs that. */
 enum { MSG_RUN_FIELD_MAX = 1 << 20, MSG_RUN_FIELD_MIN = 64 };
@@ -53,6 +58,10 @@ typedef struct msg_run {
 const char *msg_outcome_name(enum msg_outcome outcome);
 /** Return MSG_OUTCOME_NONE for any other text. */
 enum msg_outcome msg_outcome_parse(const char *name);
+
+/** Return the reason of a dead letter that has expired, or NULL when memory is out. `cause` stands
+ *  in for a `last_error` that is NULL. The caller frees the text. */
+char *msg_run_expiry_reason(const char *last_error, const char *cause);
 
 /** If *v is a text or blob of more than `max` (at least MSG_RUN_FIELD_MIN) bytes, replace it by
  *  an owned one of at most `max` that ends with "[truncated from N bytes]". Call msg_value_clear

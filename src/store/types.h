@@ -148,6 +148,14 @@ typedef struct msg_settle {
   bool only_checks;
 } msg_settle;
 
+/** Tells whether a release undoes its claim, as for a job that its worker has not read. Such a job
+ *  can still expire unnoticed. After any other release, or FREE, a job that would be due at or
+ *  after its expiry becomes a dead letter, unless it is a call. One that waits for a signal does so
+ *  at its expiry. */
+static inline bool msg_settle_undoes_claim(const msg_settle *how) {
+  return how->refund && how->delay_ms == 0;
+}
+
 /** Tells whether the settlement also applies to a claim whose lease has ended.
  *  EXTEND: such a lease is extended under its old token and attempt, unless its job has since been
  *  released, removed, buried or claimed again. A lease that an operator has freed counts from the

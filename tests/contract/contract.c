@@ -60,11 +60,11 @@ static int run_group(const contract_group *g) {
 
 int contract_run(const contract_adapter *adapter) {
   static const contract_group *const groups[] = {
-      &contract_puts,      &contract_finds,        &contract_listens, &contract_directs,
-      &contract_claims,    &contract_settles,      &contract_admins,  &contract_counts,
-      &contract_presences, &contract_watches,      &contract_threads, &contract_records,
-      &contract_flows,     &contract_counters,     &contract_history, &contract_sets,
-      &contract_steps,     &contract_subscriptions};
+      &contract_puts,      &contract_finds,         &contract_listens, &contract_directs,
+      &contract_claims,    &contract_settles,       &contract_admins,  &contract_counts,
+      &contract_presences, &contract_watches,       &contract_threads, &contract_records,
+      &contract_flows,     &contract_counters,      &contract_history, &contract_sets,
+      &contract_steps,     &contract_subscriptions, &contract_expiry};
   int failed = 0;
   current = adapter;
   for (size_t i = 0; i < sizeof groups / sizeof *groups; i++)

@@ -166,6 +166,19 @@ class Local(WithTasks):
         self.assertEqual(found, [*expected, ("ERROR", bad.id, "divide", 2, "failed", True)])
         self.assertTrue(all(record.job_duration_ms >= 0 for record in self.logs))
 
+    def test_a_snooze_beyond_the_lifetime_is_logged_as_a_final_failure(self):
+        @self.tasks.task(name="nap")
+        def nap(delay_ms):
+            raise msg.Snooze(delay_ms)
+
+        _, late = self.enqueue(nap, 600_000), self.enqueue(nap, 7_200_000)
+        with self.db:
+            self.db.execute("UPDATE msg_jobs SET ttl = 3600000")
+        self.tasks.drain()
+        found = [(r.levelname, r.job_outcome, r.job_final) for r in self.logs]
+        self.assertEqual(found, [("INFO", "snoozed", False), ("ERROR", "failed", True)])
+        self.assertEqual(late.status()["state"], "dead")
+
 
 class MongoDB(Local):
     target = MONGODB

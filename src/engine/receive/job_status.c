@@ -219,6 +219,19 @@ static int read_job(msg_use *u, msg_session *session, const search *s, msg_messa
   return msg_overlay_get(s->call, msg_overlay_state_filter(s->durable), s->id, job, s->err);
 }
 
+/* A job whose lifetime has ended looks as it will after the sweep. */
+static int note_expired(msg_session *session, const msg_message *job, search *s) {
+  if (!job->expiry_cause)
+    return note_cancelled(session, job, MSG_RUN_EXPIRED, job->delete_at_ms, s);
+  msg_run run = run_so_far(job);
+  char *reason = msg_run_expiry_reason(job->reason, job->expiry_cause);
+  run.error = reason;
+  const int rc = reason ? set_status(s->out, msg_state_name(MSG_STATE_DEAD), &run, s->err)
+                        : msg_err_nomem(s->err);
+  msg_free(reason);
+  return rc;
+}
+
 static int look_at_store(msg_use *u, msg_session *session, bool durable, search *s) {
   msg_message job = MSG_MESSAGE_INIT;
   msg_job_status_clear(s->out);
@@ -230,8 +243,7 @@ static int look_at_store(msg_use *u, msg_session *session, bool durable, search 
   if (rc == MSG_NOTFOUND || !job.exclusive || job.state == MSG_STATE_PROCESSED) {
     rc = look_at_runs(u, session, NULL, s);
   } else if (job.state == MSG_STATE_EXPIRED) {
-    /* A job whose lifetime has ended looks as it will after the sweep. */
-    rc = note_cancelled(session, &job, MSG_RUN_EXPIRED, job.delete_at_ms, s);
+    rc = note_expired(session, &job, s);
   } else {
     const msg_run run = run_so_far(&job);
     live = true;

@@ -69,7 +69,7 @@ WRONG = {
 class Message:
     def __init__(self, topic, exclusive, priority=1000, group=None, recipients=(), deliver_at=0):
         self.topic, self.exclusive, self.priority, self.group = topic, exclusive, priority, group
-        self.recipients, self.deliver_at = recipients, deliver_at
+        self.recipients, self.deliver_at, self.delete_at = recipients, deliver_at, None
         self.state, self.owner, self.token = None, None, None
         self.attempts, self.deliveries, self.rolled_back = 0, 0, False
         self.lapsed = None  # The owner, token and delivery time of a claim whose lease has ended
@@ -116,7 +116,7 @@ class Model:
         self.promote(m)
 
     def give_back(self, m, delay_ms=0):
-        if m.attempts >= self.max_attempts:
+        if m.attempts >= self.max_attempts or (m.delete_at and time.time() * 1000 + delay_ms >= m.delete_at):
             return self.bury(m)
         if delay_ms:
             m.deliver_at = time.time() * 1000 + delay_ms
@@ -208,14 +208,15 @@ class Store(support.Case):
     def check(self):
         for what, sql in WRONG.items():
             self.assertEqual(self.one.rows(sql), [], "%s: %s" % (self.at, what))
-        found = self.one.rows("SELECT id, state, owner, token, priority, attempts, deliver_at FROM msg_messages")
+        found = self.one.rows(
+            "SELECT id, state, owner, token, priority, attempts, deliver_at, delete_at FROM msg_messages")
         shown = {row[0]: row[1:5] for row in found}
         self.assertEqual(len(found), len(shown), self.at)
         model = {id: (m.state, m.owner, m.token, m.priority) for id, m in self.model.messages.items()}
         self.assertEqual(shown, model, self.at)
-        for id, _, _, _, _, attempts, deliver_at in found:
+        for id, _, _, _, _, attempts, deliver_at, delete_at in found:
             m = self.model.messages[id]
-            m.deliver_at = deliver_at
+            m.deliver_at, m.delete_at = deliver_at, delete_at
             if not m.rolled_back:
                 self.assertEqual(attempts, m.attempts, "%s: attempts of %s" % (self.at, id))
         self.check_counts()

@@ -27,9 +27,10 @@ _RETRY = "INSERT OR IGNORE INTO msg_acks(id, token, action, error) VALUES (?, ?,
 # Another worker may have settled the job first, and may even have made further attempts.
 _IS_FINAL = (
     "SELECT attempts = ?2 AND (state = 'dead' OR state = 'claimed' "
-    "AND attempts >= coalesce(max_attempts, msg_policy(topic, 'max_attempts'), msg_config('max_attempts'))) "
-    "FROM msg_jobs WHERE id = ?1"
+    "AND attempts >= coalesce(max_attempts, msg_policy(topic, 'max_attempts'), msg_config('max_attempts'))), "
+    "delete_at FROM msg_jobs WHERE id = ?1"
 )
+_ATTEMPT_STATE = "SELECT msg_attempt_state(?, ?)"
 
 Connect = Callable[[], sqlite3.Connection]
 
@@ -78,7 +79,7 @@ class Settlement(threading.Thread):
         for job in self._failed:
             found = query(db, _IS_FINAL, job.id, job.attempts)
             self._is_final[job] = bool(found[0][0]) if found else None
-            if not found and query(db, "SELECT msg_attempt_state(?, ?)", job.id, job.attempts) == [("done",)]:
+            if not found and query(db, _ATTEMPT_STATE, job.id, job.attempts) == [("done",)]:
                 self._done.add(job)
             with db:
                 if not self._death:  # The job waits for its backoff. It may have blocked the renewals of its lease.
@@ -87,6 +88,8 @@ class Settlement(threading.Thread):
                     query(db, _RETRY, job.id, job.token, "max_attempts: the worker's process ended")
                 else:  # The job returns at once.
                     query(db, "SELECT msg_extend(?, 1, ?)", job.id, job.token)
+            if self._is_final[job] is False and found[0][1] is not None:  # Its lifetime may allow no further attempt.
+                self._is_final[job] = query(db, _ATTEMPT_STATE, job.id, job.attempts) == [("dead",)]
 
     def _log_failure(self, job: Entry) -> None:
         is_final = self._is_final.get(job, False)

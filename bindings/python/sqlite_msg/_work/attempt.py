@@ -200,7 +200,7 @@ class Job(_Claimed):
 _FIELDS = [column.name for column in fields(Job)]
 _COLUMNS = ", ".join(f'"{name}"' for name in _FIELDS)
 CLAIM = (
-    f"SELECT {_COLUMNS}, {CONTENT_COLUMNS}, event_id, event_topic, call_timeout_ms, runs_alone "
+    f"SELECT {_COLUMNS}, {CONTENT_COLUMNS}, delete_at, event_id, event_topic, call_timeout_ms, runs_alone "
     "FROM msg_claim(?, ?, ?, ?, NULL, ?, ?, ?) WHERE release_on_hang = ?"
 )
 
@@ -239,6 +239,7 @@ class Attempt:
         object.__setattr__(job, "_attempt", self)
         job._set_content(row[len(_FIELDS) :])
         self.claimer = claimer
+        self.delete_at: int | None = row[-5]  # The job expires at this time, in milliseconds since 1970.
         self.event: tuple[str | None, ...] = row[-4:-2]  # A subscription has copied the event with this id and topic.
         self._call_timeout_ms: int | None = row[-2]  # If the job is a call, its caller waits this long after the claim.
         self.runs_alone: int = row[-1]  # The job may have caused the crash that has ended its previous attempt.

@@ -1,6 +1,7 @@
 """How an attempt ends. "States and endings" in docs/jobs/workers.md has the rules."""
 
 import sqlite3
+import time
 from collections.abc import Iterator
 from contextlib import suppress
 from datetime import date, timedelta
@@ -62,6 +63,13 @@ class Ending(NamedTuple):
     def settle(self, db: sqlite3.Connection, id: str, token: str) -> bool:
         """Return whether the job was still ours. Unlike msg_acks, a function needs no file on MongoDB."""
         return bool(query(db, self.sql, id, token, *self.arguments)[0][0])
+
+    def may_expire(self, delete_at: int | None) -> bool:
+        """Tell whether this snooze reaches the job's expiry, which makes the job a dead letter."""
+        match self.arguments:
+            case (int(delay_ms), _, signal, _) if delete_at is not None:
+                return time.time() * 1000 + (0 if signal else delay_ms) >= delete_at
+        return False
 
 
 DONE = Ending("done")

@@ -172,11 +172,14 @@ class Settler:
             self._scope.pause_for_lock(LOCKED_S)
         self._claimer.forget(attempt)
         was_ours = was_ours or attempt.timed_out()  # The engine fails the job of a handler that hangs.
-        if was_ours and ending.outcome != "failed":
+        is_postponed = was_ours and ending.outcome != "failed"
+        if is_postponed and not ending.may_expire(attempt.delete_at):
             return ending
         job_state: str | None = "unknown"
         with suppress(sqlite3.Error):
             [(job_state,)] = query(self._scope.db, "SELECT msg_attempt_state(?, ?)", job.id, job.attempts)
+        if is_postponed and job_state != "dead":
+            return ending
         is_gone = job_state in ("cancelled", None)  # Without a history, a cancelled job is just gone.
         return Ending("failed" if was_ours else "cancelled" if is_gone else "lost", ending.error, job_state == "dead")
 

@@ -155,7 +155,7 @@ def _task_error(outcome: str, error: str | None, detail: str | None) -> _api.Tas
     """A run's error begins with the name of the exception's class, and the traceback has its module."""
     if outcome == "cancelled":
         return _api.TaskError(exception_class_path="sqlite_msg.JobCancelled", traceback="The task was cancelled.")
-    name = (error or "").partition(":")[0]
+    name = (error or "").removeprefix("expired: ").partition(":")[0]
     paths = re.findall(rf"^(?:  \| )?(\w[\w.<>]*\.{re.escape(name)}|{re.escape(name)})(?::|$)", detail or "", re.M)
     path = paths[-1] if paths else name
     if isinstance(getattr(builtins, path, None), type):

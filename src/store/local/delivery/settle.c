@@ -10,6 +10,7 @@
 #include "base/str.h"
 #include "store/local/db/reading.h"
 #include "store/local/lifecycle/counters.h"
+#include "store/local/lifecycle/expiry.h"
 #include "store/local/lifecycle/lapsed.h"
 #include "store/local/lifecycle/lease.h"
 #include "store/local/lifecycle/move.h"
@@ -101,6 +102,32 @@ static int bury(msg_local_session *s, const struct settling *w, const msg_local_
   return rc == MSG_OK ? msg_local_item_set_dead(s, item, reason, w->now_ms, err) : rc;
 }
 
+/* Makes the job a dead letter if it would return too late, and sets *died. */
+static int bury_if_too_late(msg_local_session *s, const struct settling *w,
+                            const msg_local_item *item, bool *died, msg_err *err) {
+  const msg_settle *how = w->how;
+  const bool is_freed = how->verb == MSG_SETTLE_FREE;
+  const int64_t delay_ms = is_freed || how->signal || how->delay_ms < 0 ? 0 : how->delay_ms;
+  char *reason = NULL;
+  int rc = msg_local_expiry_reason(s, item, msg_clock_add(w->now_ms, delay_ms),
+                                   is_freed ? MSG_RUN_FREED : MSG_RUN_POSTPONED, &reason, err);
+  *died = reason != NULL;
+  if (reason)
+    rc = bury(s, w, item, reason, err);
+  msg_free(reason);
+  return rc;
+}
+
+static int free_claim(msg_local_session *s, const struct settling *w, msg_local_item *item,
+                      msg_err *err) {
+  bool died;
+  int rc = bury_if_too_late(s, w, item, &died, err);
+  if (rc != MSG_OK || died)
+    return rc;
+  rc = record(s, w, item, false, MSG_RUN_FREED, NULL, err);
+  return rc == MSG_OK ? msg_local_item_lapse(s, item, w->now_ms, err) : rc;
+}
+
 static int release(msg_local_session *s, struct settling *w, const msg_oid *id,
                    msg_local_item *item, msg_err *err) {
   static const char sql[] = "UPDATE @.msg_store_message SET reason = ?2 WHERE seq = ?1";
@@ -118,8 +145,10 @@ static int release(msg_local_session *s, struct settling *w, const msg_oid *id,
   item->attempts -= w->how->refund;
   if (item->attempts >= max_attempts)
     return bury(s, w, item, error ? error : "max_attempts", err);
-  rc = record(s, w, item, false, error, NULL, err);
-  if (rc != MSG_OK)
+  bool died = false;
+  if (!msg_settle_undoes_claim(w->how))
+    rc = bury_if_too_late(s, w, item, &died, err);
+  if (rc != MSG_OK || died || (rc = record(s, w, item, false, error, NULL, err)) != MSG_OK)
     return rc;
   if (w->how->delay_ms == MSG_DELAY_REQUEUE)
     item->deliver_at_ms = w->now_ms;
@@ -138,9 +167,7 @@ static int settle_owned(msg_local_session *s, struct settling *w, const msg_sett
     return rc == MSG_OK ? msg_local_item_drop(s, item, w->now_ms, err) : rc;
   case MSG_SETTLE_RELEASE: return release(s, w, &named->id, item, err);
   case MSG_SETTLE_REJECT: return bury(s, w, item, w->how->reason, err);
-  case MSG_SETTLE_FREE:
-    rc = record(s, w, item, false, MSG_RUN_FREED, NULL, err);
-    return rc == MSG_OK ? msg_local_item_lapse(s, item, w->now_ms, err) : rc;
+  case MSG_SETTLE_FREE: return free_claim(s, w, item, err);
   case MSG_SETTLE_EXTEND:
     rc = w->how->progress
              ? msg_local_progress_put(s, &named->id, named->token, w->how->progress, err)

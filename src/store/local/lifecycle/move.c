@@ -52,7 +52,8 @@ static int read_item(sqlite3_stmt *stmt, msg_local_item *out, msg_err *err) {
   out->state = (enum msg_local_state)sqlite3_column_int(stmt, 1);
   out->exclusive = sqlite3_column_int(stmt, 2) != 0;
   out->has_recipients = sqlite3_column_int(stmt, 3) != 0;
-  out->mortal = sqlite3_column_int(stmt, 4) != 0;
+  out->mortal = sqlite3_column_type(stmt, 4) != SQLITE_NULL;
+  out->delete_at_ms = sqlite3_column_int64(stmt, 4);
   out->grouped = sqlite3_column_int(stmt, 5) != 0;
   out->attempts = sqlite3_column_int(stmt, 6);
   out->deliver_at_ms = sqlite3_column_int64(stmt, 7);

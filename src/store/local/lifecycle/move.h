@@ -19,6 +19,7 @@ typedef struct msg_local_item {
   int32_t attempts;
   int32_t max_attempts; /* its own limit, or 0 */
   int64_t deliver_at_ms;
+  int64_t delete_at_ms; /* This is set if the message is mortal. */
   int64_t sent_ms; /* This equals deliver_at_ms unless the message was given a delivery time. */
   int64_t lease;   /* while CLAIMED */
   char queue[MSG_QUEUE_MAX + 1], topic[MSG_TOPIC_MAX + 1], group[MSG_KEY_MAX + 1];
@@ -34,7 +35,7 @@ enum msg_local_state msg_local_free_state(const msg_local_item *item, int64_t no
 
 /* Columns of msg_store_message AS m, in the order msg_local_item_read expects. */
 #define MSG_LOCAL_ITEM_COLUMNS                                                                     \
-  "m.seq, m.state, m.exclusive, m.recipients IS NOT NULL, m.delete_at IS NOT NULL,"                \
+  "m.seq, m.state, m.exclusive, m.recipients IS NOT NULL, m.delete_at,"                            \
   " m.grp IS NOT NULL, m.attempts, m.deliver_at, m.queue, m.topic, m.grp,"                         \
   " " MSG_LOCAL_CLAIM("lease", "m.seq") ", " MSG_LOCAL_CLAIM(                                      \
       "attempts", "m.seq") ", m." MSG_LOCAL_MAX_ATTEMPTS ", m.timestamp, m." MSG_LOCAL_IN_SETS

@@ -220,18 +220,25 @@ int msg_local_runs_add(msg_local_session *s, const msg_local_ending *ending, int
   return rc == MSG_NOTFOUND || rc == MSG_AUTH ? MSG_OK : rc;
 }
 
+/* This SQL is the part of a text that says that its job has expired, and otherwise empty. */
+#define EXPIRY_OF(column)                                                                          \
+  "iif(" column " GLOB '" MSG_RUN_EXPIRED_WITH "*', '" MSG_RUN_EXPIRED_WITH "', '')"
+
 int msg_local_runs_amend(msg_local_session *s, const msg_settle_item *claim, const msg_settle *how,
                          msg_err *err) {
   static const char sql_run[] =
-      "UPDATE @.msg_store_run " MSG_LOCAL_RUNS_BY_ID " SET error = ?4, detail = ?5"
-      " WHERE id = ?1 AND token = ?2 AND queue = ?3"
-      " AND error IN (?6, ?7, 'max_attempts', '" MSG_RUN_LAST_LOST "' || ?6, '" MSG_RUN_LAST_LOST
-      "' || ?7)";
-  static const char sql_job[] =
-      "UPDATE @.msg_store_message SET reason = ?3"
-      " WHERE id = ?1 AND queue = ?2 AND state = 7 AND reason GLOB 'max_attempts*'"
-      " AND (SELECT outcome FROM @.msg_store_run " MSG_LOCAL_RUNS_BY_ID
-      " WHERE id = ?1 AND token = ?4) = ?5";
+      "UPDATE @.msg_store_run " MSG_LOCAL_RUNS_BY_ID " SET error = " EXPIRY_OF(
+          "error") " || ?4, detail = ?5"
+                   " WHERE id = ?1 AND token = ?2 AND queue = ?3"
+                   " AND error IN (?6, ?7, 'max_attempts', '" MSG_RUN_LAST_LOST
+                   "' || ?6, '" MSG_RUN_LAST_LOST "' || ?7, '" MSG_RUN_EXPIRED_WITH
+                   "' || ?6, '" MSG_RUN_EXPIRED_WITH "' || ?7)";
+  static const char sql_job[] = "UPDATE @.msg_store_message SET reason = " EXPIRY_OF(
+      "reason") " || ?3"
+                " WHERE id = ?1 AND queue = ?2 AND state = 7"
+                " AND (reason GLOB 'max_attempts*' OR reason GLOB '" MSG_RUN_EXPIRED_WITH "*')"
+                " AND (SELECT outcome FROM @.msg_store_run " MSG_LOCAL_RUNS_BY_ID
+                " WHERE id = ?1 AND token = ?4) = ?5";
   bool exists = false;
   int rc = msg_local_has_table(s, "msg_store_run", &exists, err);
   if (rc != MSG_OK || !exists)

@@ -4,6 +4,7 @@
 #include <string.h>
 
 #include "base/mem.h"
+#include "model/rpc.h"
 #include "store/local/lifecycle/steps.h"
 
 typedef struct wait_token {
@@ -28,6 +29,8 @@ static int put_wait(msg_local_session *s, const msg_oid *id, const char *signal,
 int msg_local_wait_read(msg_local_session *s, msg_message *job, msg_err *err) {
   int64_t until_ms = job->deliver_at_ms;
   int rc = msg_local_progress_read(s, &job->id, token_of(true, until_ms).s, &job->signal, err);
+  if (job->signal && until_ms >= job->delete_at_ms && !msg_rpc_is_call(job))
+    job->expiry_cause = MSG_RUN_NO_SIGNAL;
   if (rc != MSG_OK || job->signal)
     return rc;
   return msg_local_progress_read(s, &job->id, token_of(false, until_ms).s, &job->sleep, err);
@@ -61,7 +64,7 @@ static int end_wait(msg_local_session *s, const msg_step *signal, msg_local_item
   int64_t now_ms = msg_clock_now_ms();
   char *name = NULL;
   if ((job->state != MSG_LOCAL_DELAYED && job->state != MSG_LOCAL_BLOCKED) ||
-      job->deliver_at_ms <= now_ms)
+      job->deliver_at_ms <= now_ms || (job->mortal && job->delete_at_ms <= now_ms))
     return MSG_OK;
   int rc =
       msg_local_progress_read(s, &signal->id, token_of(true, job->deliver_at_ms).s, &name, err);

@@ -16,7 +16,7 @@ int msg_local_wait_begin(msg_local_session *s, const msg_oid *id, msg_local_item
 /** Keep the wait of a job whose delivery time changes. */
 int msg_local_wait_move(msg_local_session *s, const msg_oid *id, int64_t from_ms, int64_t to_ms,
                         msg_err *err);
-/** Set job->signal or job->sleep if the job waits. */
+/** Set job->signal or job->sleep if the job waits, and job->expiry_cause. */
 int msg_local_wait_read(msg_local_session *s, msg_message *job, msg_err *err);
 
 #endif

@@ -8,6 +8,7 @@
 #include "store/local/db/reading.h"
 #include "store/local/lifecycle/counters.h"
 #include "store/local/lifecycle/ended.h"
+#include "store/local/lifecycle/expiry.h"
 #include "store/local/lifecycle/lag.h"
 #include "store/local/lifecycle/lapsed.h"
 #include "store/local/lifecycle/lease.h"
@@ -152,8 +153,15 @@ static int sweep_delayed(msg_local_session *s, struct sweep *w, msg_err *err) {
 static int move_return(msg_local_session *s, struct sweep *w, msg_local_item *item, msg_err *err) {
   if (item->attempts >= (item->max_attempts ? item->max_attempts : w->max_attempts))
     return msg_local_item_bury(s, item, w->reason, w->now_ms, err);
-  int rc = msg_local_item_record(s, item, MSG_OUTCOME_LOST, w->cause, w->now_ms, err);
-  return rc == MSG_OK ? msg_local_item_lapse(s, item, w->now_ms, err) : rc;
+  char *expired = NULL;
+  int rc = msg_local_expiry_reason(s, item, w->now_ms, w->cause, &expired, err);
+  if (expired)
+    rc = msg_local_item_bury(s, item, expired, w->now_ms, err);
+  else if (rc == MSG_OK && (rc = msg_local_item_record(s, item, MSG_OUTCOME_LOST, w->cause,
+                                                       w->now_ms, err)) == MSG_OK)
+    rc = msg_local_item_lapse(s, item, w->now_ms, err);
+  msg_free(expired);
+  return rc;
 }
 
 static void read_lease(sqlite3_stmt *stmt, msg_local_lease *out) {
@@ -264,6 +272,28 @@ static int find_last(msg_local_session *s, const struct sweep *w, int64_t *at_ms
   return rc == MSG_NOTFOUND ? MSG_OK : rc;
 }
 
+/* A job that stays is counted when it is removed. */
+static int move_end_wait(msg_local_session *s, struct sweep *w, msg_local_item *item,
+                         msg_err *err) {
+  bool died;
+  int rc = msg_local_expiry_end_wait(s, item, w->now_ms, &died, err);
+  w->left += !died;
+  w->moved -= !died;
+  return rc;
+}
+
+/* Of the expired jobs up to this one, those that still wait for a signal become dead letters. */
+static int sweep_waits(msg_local_session *s, struct sweep *w, int64_t at_ms, int64_t seq,
+                       msg_err *err) {
+  static const char sql[] =
+      "SELECT seq FROM @.msg_store_message INDEXED BY msg_store_message_expiry"
+      " WHERE delete_at IS NOT NULL AND state <> 6 AND (delete_at, seq) <= (?1, ?2)"
+      " AND exclusive AND deliver_at >= delete_at";
+  sqlite3_stmt *stmt = NULL;
+  int rc = msg_local_bound(s, sql, &stmt, err, "ii", at_ms, seq);
+  return rc == MSG_OK ? move_all(s, w, stmt, move_end_wait, err) : rc;
+}
+
 /* One statement removes those without a group or lanes, except jobs that may keep history. */
 static int sweep_expired(msg_local_session *s, struct sweep *w, msg_err *err) {
   static const char sql_plain[] =
@@ -277,6 +307,8 @@ static int sweep_expired(msg_local_session *s, struct sweep *w, msg_err *err) {
   int64_t gone = 0, at_ms, seq;
   bool has_policies = false;
   int rc = find_last(s, w, &at_ms, &seq, err);
+  if (rc == MSG_OK)
+    rc = sweep_waits(s, w, at_ms, seq, err);
   if (rc == MSG_OK)
     rc = msg_local_has_table(s, "msg_store_record", &has_policies, err);
   if (rc == MSG_OK && has_policies) {

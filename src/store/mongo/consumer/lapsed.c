@@ -101,7 +101,7 @@ static int run_update(batch *b, update x, msg_err *err) {
 static int extend_unswept(batch *b, msg_err *err) {
   msg_auto_bson *condition = MSG_BSON({
     "sq.state": "claimed",
-    /* A job whose lifetime has ended during its claim counts as cancelled from the lease's end. */
+    /* A job whose lifetime has ended during its claim counts as dead from the lease's end. */
     "$expr": {"$gt": [{"$ifNull": ["$sq.life", Date(MSG_TIME_MAX_MS)]}, Now(0)]}});
   msg_auto_bson *change = msg_mongo_change_extend(b->mark, &(msg_settle){.lease_ms = b->lease_ms});
   return run_update(b, (update){b, "sq.token", "sq.owner", condition, change, 0}, err);

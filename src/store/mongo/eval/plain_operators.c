@@ -198,6 +198,22 @@ OPERATOR(concat) {
   bson_append_array_end(out, &all);
 }
 
+OPERATOR(concat_texts) {
+  char *all = bson_strdup("");
+  bson_iter_t it;
+  for (int i = 0; all && i < o->n; i++) {
+    char *start = all;
+    const bool is_text = operand(o, i, &it) && BSON_ITER_HOLDS_UTF8(&it);
+    all = is_text ? bson_strdup_printf("%s%s", start, bson_iter_utf8(&it, NULL)) : NULL;
+    bson_free(start);
+  }
+  if (all)
+    BSON_APPEND_UTF8(out, key, all);
+  else
+    BSON_APPEND_NULL(out, key);
+  bson_free(all);
+}
+
 /* Later fields take the places of earlier ones. */
 OPERATOR(merge) {
   bson_t all = BSON_INITIALIZER;
@@ -234,6 +250,7 @@ bool msg_mongo_operate(const char *name, const bson_t *args, int n, const char *
              {"$in", in},
              {"$setIsSubset", sets},
              {"$setDifference", sets},
+             {"$concat", concat_texts},
              {"$concatArrays", concat},
              {"$mergeObjects", merge}};
   operands o = {name, args, n};

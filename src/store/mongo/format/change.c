@@ -11,11 +11,20 @@ static bson_t *claim_fields(void) {
   return MSG_BSON(["sq.token", "sq.owner", "sq.since", "sq.life", "sq.limit"]);
 }
 
-/* These fields let a message with a delete_at outlive its lease. sq.life keeps the old time. */
+/* This expression is msg_rpc_is_call for a job. */
+static bson_t *is_call(void) {
+  return MSG_BSON({"$and": [{"$eq": ["$sq.max_attempts", 1]}, "$timing_out",
+                            "$delete_after_processing", {"$eq": ["$map_value._call", true]}]});
+}
+
+/* These fields keep the TTL index from a claimed job, however late the sweep comes that finds its
+ * lease ended. A call only outlives its lease. sq.life keeps the old time. */
 static bson_t *outlive(int64_t lease_ms) {
   return MSG_BSON({
     "delete_at": {"$cond": [{"$gt": ["$delete_at", null]},
-                            {"$max": ["$delete_at", Now(lease_ms + MSG_MONGO_DONE_MS)]},
+                            {"$cond": [Take(is_call()),
+                                       {"$max": ["$delete_at", Now(lease_ms + MSG_MONGO_DONE_MS)]},
+                                       Date(MSG_TIME_MAX_MS)]},
                             "$delete_at"]},
     "sq.life": {"$cond": [{"$gt": ["$delete_at", null]},
                           {"$ifNull": ["$sq.life", "$delete_at"]},
@@ -90,6 +99,10 @@ bson_t *msg_mongo_change_extend(const char *mark, const msg_settle *how) {
 bson_t *msg_mongo_change_ack(const char *mark) {
   return MSG_BSON([
     {"$set": {"sq.state": "done", "sq.mark": Name(mark), "sq.at": Now(0),
+              "delete_at": {"$cond": [
+                "$sq.life",
+                {"$max": ["$sq.life", {"$add": ["$sq.until", Long(MSG_MONGO_DONE_MS)]}]},
+                "$delete_at"]},
               "sq.until": {"$add": [
                 {"$max": [{"$cond": ["$sq.head", Now(0), "$sq.until"]}, Now(MSG_MONGO_KEPT_MS)]},
                 Long(MSG_MONGO_OWNER_FIRST_MS)]}}},
@@ -111,14 +124,36 @@ static int64_t signal_hash(const char *name) {
   return (int64_t)(msg_hash_text(MSG_HASH_INIT, name) >> 1);
 }
 
-/* This stage ends the delay of a job which both has the signal and waits for it. The snooze and the
- * signal each end with this stage, so whichever is written second wakes the job. */
-static bson_t *wake_stage(const char *signal) {
-  msg_auto_bson *wakes =
+bson_t *msg_mongo_expiry_stage(void) {
+  msg_auto_bson *life = MSG_BSON({"$ifNull": ["$sq.life", "$delete_at"]});
+  msg_auto_bson *timeout = MSG_BSON({"$toDate": "$sq.wait.until"});
+  msg_auto_bson *waits =
       MSG_BSON({"$and": [
+    "$sq.wait.signal", {"$eq": ["$sq.wait.until", "$timestamp"]},
+    {"$in": ["$sq.state", ["delayed", "blocked"]]}]});
+  msg_auto_bson *defers = MSG_BSON({"$and": [
+    {"$gt": [Doc(life), null]},
+    {"$or": [{"$eq": ["$sq.state", "claimed"]},
+             {"$and": [Doc(waits), {"$gte": [Doc(timeout), Doc(life)]},
+                       {"$not": [Take(is_call())]}]}]}]});
+  return MSG_BSON({"$set": {
+    "delete_at": {"$cond": [Doc(defers),
+                            {"$cond": [Take(is_call()), "$delete_at", Date(MSG_TIME_MAX_MS)]},
+                            Doc(life)]},
+    "sq.life": {"$cond": [Doc(defers), Doc(life), "$$REMOVE"]},
+    "sq.until": {"$cond": [{"$and": [Doc(waits), {"$eq": ["$sq.state", "delayed"]}]},
+                           {"$cond": [Doc(defers), Doc(life), Doc(timeout)]},
+                           "$sq.until"]}}});
+}
+
+/* This stage ends the delay of a job which both has the signal and waits for it. The snooze and the
+ * signal each have this stage, so whichever is written second wakes the job. */
+static bson_t *wake_stage(const char *signal) {
+  msg_auto_bson *wakes = MSG_BSON({"$and": [
     {"$in": [Long(signal_hash(signal)), {"$ifNull": ["$sq.signals", []]}]},
     {"$eq": ["$sq.wait.signal", Literal(signal)]},
     {"$eq": ["$sq.wait.until", "$timestamp"]},
+    {"$gt": [{"$ifNull": ["$sq.life", Date(MSG_TIME_MAX_MS)]}, Now(0)]},
     {"$in": ["$sq.state", ["delayed", "blocked"]]}]});
   msg_auto_bson *ready = MSG_BSON({"$and": [Doc(wakes), {"$eq": ["$sq.state", "delayed"]}]});
   return MSG_BSON({"$set": {
@@ -134,14 +169,15 @@ static bson_t *wait_stages(const msg_settle *how) {
     {"$set": {"sq.wait": {"$mergeObjects": [{If(how->signal) "signal": Literal(how->signal),
                                              If(!how->signal) "sleep": Literal(how->sleep),
                                              "until": "$timestamp"}]}}},
-    If(how->signal) Take(how->signal ? wake_stage(how->signal) : NULL)]);
+    If(how->signal) Take(how->signal ? wake_stage(how->signal) : NULL),
+    If(how->signal) Take(how->signal ? msg_mongo_expiry_stage() : NULL)]);
 }
 
 bson_t *msg_mongo_change_signal(const char *name) {
   return MSG_BSON([
     {"$set": {"sq.signals": {"$setUnion": [{"$ifNull": ["$sq.signals", []]},
                                            [Long(signal_hash(name))]]}}},
-    Take(wake_stage(name))]);
+    Take(wake_stage(name)), Take(msg_mongo_expiry_stage())]);
 }
 
 bson_t *msg_mongo_change_remove_step(const char *signal) {
@@ -173,9 +209,27 @@ static bson_t *reschedule_stage(int64_t delay_ms) {
       "sq.state": {"$cond": [Doc(back), "delayed", "$sq.state"]}}}});
 }
 
-/* `limit` is an expression for the attempts at which the message dies. */
-static bson_t *end_claim(const char *mark, const msg_settle *how, bool lapses,
+/* This expression tells whether a job would return too late. Only a claimed job and one that waits
+ * for a signal have sq.life. */
+static bson_t *is_too_late(const msg_settle *how) {
+  return MSG_BSON({"$and": [
+    "$sq.life", {"$lte": ["$sq.life", Now(how->signal ? 0 : BSON_MAX(how->delay_ms, 0))]},
+    {"$not": [Take(is_call())]}]});
+}
+
+/* This expression is msg_run_expiry_reason. */
+static bson_t *expiry_reason(const char *cause) {
+  return MSG_BSON({"$concat": [Name(MSG_RUN_EXPIRED_WITH), {"$cond": [
+    {"$eq": [{"$type": "$sq.reason"}, "string"]},
+    "$sq.reason",
+    {"$cond": [{"$eq": ["$sq.state", "claimed"]}, Name(cause), Name(MSG_RUN_NO_SIGNAL)]}]}]});
+}
+
+/* `limit` is an expression for the attempts at which the message dies. `lost` says why the claim
+ * ends without its worker, and is NULL if the worker ends it. */
+static bson_t *end_claim(const char *mark, const msg_settle *how, const char *lost,
                          const bson_t *limit) {
+  const bool lapses = lost != NULL, may_expire = !msg_settle_undoes_claim(how);
   const bool moves = how->delay_ms > 0 || how->delay_ms == MSG_DELAY_REQUEUE;
   const bool waits = how->delay_ms > 0 && (how->signal || how->sleep);
   const char *spent = lapses ? MSG_RUN_LAST_LOST MSG_RUN_LEASE_ENDED : "max_attempts";
@@ -188,17 +242,28 @@ static bson_t *end_claim(const char *mark, const msg_settle *how, bool lapses,
         []]},
       ...Take(lapses ? lapsed_claim(mark) : NULL),
       If(how->refund) "sq.attempts": {"$add": ["$sq.attempts", -1]},
-      If(how->reason) ...{"sq.reason": Literal(how->reason), "sq.retry": Name(mark)}}},
-    /* Only a claim makes an attempt, so the end of a delay kills no job. */
-    {"$set": {"sq.dies": {"$and": [{"$eq": ["$sq.state", "claimed"]},
-                                   {"$gte": ["$sq.attempts", Doc(limit)]},
-                                   {"$eq": ["$sq.by", []]}]}}},
+      If(how->reason) "sq.reason": Literal(how->reason)}},
+    /* sq.dies is the dead letter's reason. Only a claim makes an attempt, so the end of a delay
+     * exceeds no limit. */
+    {"$set": {"sq.dies": {"$switch": {
+      "branches": [
+        {"case": {"$ne": ["$sq.by", []]}, "then": false},
+        {"case": {"$and": [{"$eq": ["$sq.state", "claimed"]},
+                           {"$gte": ["$sq.attempts", Doc(limit)]}]},
+         "then": Name(how->reason ? "$sq.reason" : spent)},
+        If(may_expire) {"case": Take(is_too_late(how)),
+                        "then": Take(expiry_reason(lost ? lost : MSG_RUN_POSTPONED))}],
+      "default": false}}}},
     {"$set": {
+      /* A wait ends with the death, so that a revival does not delay the job until its timeout. */
+      If(lapses) "timestamp": {"$cond": [{"$and": ["$sq.dies", {"$eq": ["$sq.state", "delayed"]}]},
+                                         {"$toLong": Now(0)}, "$timestamp"]},
+      "sq.retry": {"$cond": ["$sq.dies", Name(mark), "$sq.retry"]},
       "recipients": Take(msg_mongo_real_recipients()),
       "processed_by": {"$cond": ["$sq.dies", ["~dead"], "$sq.by"]},
       "delete_at": {"$cond": ["$sq.dies", null, {"$ifNull": ["$sq.life", "$delete_at"]}]},
       "sq.mark": Name(mark),
-      "sq.reason": {"$cond": ["$sq.dies", Name(how->reason ? "$sq.reason" : spent), "$sq.reason"]},
+      "sq.reason": {"$cond": ["$sq.dies", "$sq.dies", "$sq.reason"]},
       "sq.until": {"$cond": [{"$and": ["$sq.dies", "$sq.head"]}, Now(0), "$$REMOVE"]},
       "sq.head": {"$cond": ["$sq.dies", "$$REMOVE", "$sq.head"]},
       "sq.state": {"$cond": ["$sq.dies", "dead", "$$REMOVE"]}}},
@@ -210,12 +275,12 @@ static bson_t *end_claim(const char *mark, const msg_settle *how, bool lapses,
 
 bson_t *msg_mongo_change_free(const char *mark) {
   msg_auto_bson *never = MSG_BSON({"$literal": Long(INT64_MAX)});
-  return end_claim(mark, &(msg_settle){0}, true, never);
+  return end_claim(mark, &(msg_settle){0}, MSG_RUN_FREED, never);
 }
 
 bson_t *msg_mongo_change_unclaim(const char *mark) {
   msg_auto_bson *never = MSG_BSON({"$literal": Long(INT64_MAX)});
-  return end_claim(mark, &(msg_settle){.refund = true}, false, never);
+  return end_claim(mark, &(msg_settle){.refund = true}, NULL, never);
 }
 
 bson_t *msg_mongo_change_release(const char *mark, const msg_settle *how, const char *node,
@@ -228,16 +293,17 @@ bson_t *msg_mongo_change_release(const char *mark, const msg_settle *how, const 
     If(!how->max_attempts && node)
       {"$cond": [{"$eq": ["$sq.owner", Literal(node)]}, Long(max_attempts), Doc(recorded)]},
     If(!how->max_attempts && !node) Doc(recorded)]});
-  return end_claim(mark, how, !node, limit);
+  return end_claim(mark, how, node ? NULL : MSG_RUN_LEASE_ENDED, limit);
 }
 
 /* --- groups and sets ------------------------------------------------------------------------- */
 
 bson_t *msg_mongo_change_promote(bool fair) {
-  return MSG_BSON([{"$set": {
-    "sq.head": true, "sq.yields": "$$REMOVE",
-    ...Take(ready_or_delayed()),
-    If(fair) "timestamp": {"$max": ["$timestamp", {"$toLong": Now(0)}]}}}]);
+  return MSG_BSON([
+    {"$set": {"sq.head": true, "sq.yields": "$$REMOVE",
+              ...Take(ready_or_delayed()),
+              If(fair) "timestamp": {"$max": ["$timestamp", {"$toLong": Now(0)}]}}},
+    Take(msg_mongo_expiry_stage())]);
 }
 
 bson_t *msg_mongo_change_yield(void) {

@@ -6,7 +6,7 @@
 #include "store/mongo/format/query.h"
 #include "store/types.h"
 
-#define MSG_MONGO_DONE_MS 60000 /* a message outlives a claim by so much, whatever its ttl */
+#define MSG_MONGO_DONE_MS 60000 /* A call or a done job outlives its lease by so much. */
 
 /* a settled message stays so long, so that a retry sees it */
 #define MSG_MONGO_KEPT_MS        10000
@@ -16,9 +16,9 @@
 bson_t *msg_mongo_change_claim(const char *node, const char *token, int64_t lease_ms,
                                int64_t max_attempts, bool mortal);
 /** Done: stays, for a retry to see, until the sweep after its lease's end. Touches no index, but
- *  for a group's head. */
+ *  for a group's head and a job with a lifetime. */
 bson_t *msg_mongo_change_ack(const char *mark);
-/** Ready again, whatever its attempts. A delayed broadcast goes out. What a Java node has marked
+/** Ready again, whatever its attempts, or dead if it has expired. A delayed broadcast goes out. What a Java node has marked
  *  beside the owner stays that node's: done. */
 bson_t *msg_mongo_change_free(const char *mark);
 /** The same for a claim that never reached its worker, which therefore is no attempt. */
@@ -53,6 +53,10 @@ bson_t *msg_mongo_change_revive(void);
 /** A job stops waiting for its set. If it is `apart`, it stays delayed until the sweep moves it. */
 bson_t *msg_mongo_change_end_wait(bool apart);
 
+/** Returns the stage that ends a change of a job's wait or lifetime. While a job is claimed, or
+ *  waits for a signal beyond its expiry, that time is in sq.life, where no TTL index sees it.
+ *  The sweep then finds the job by sq.until. Otherwise the time is in delete_at. */
+bson_t *msg_mongo_expiry_stage(void);
 /** Returns an expression for the recipients that a message has once its delay has ended. */
 bson_t *msg_mongo_real_recipients(void);
 

@@ -8,6 +8,7 @@
 #include "base/str.h"
 #include "model/dependency.h"
 #include "model/options.h"
+#include "model/rpc.h"
 #include "model/subscription.h"
 #include "model/topic.h"
 #include "store/mongo/format/change.h"
@@ -202,6 +203,8 @@ static void append_times(bson_t *doc, const msg_message *m, const msg_mongo_stan
   BSON_APPEND_BOOL(doc, "timing_out", m->timing_out);
   if (m->delete_at_ms == MSG_NEVER)
     BSON_APPEND_NULL(doc, "delete_at");
+  else if (o->claimed && !msg_rpc_is_call(m))
+    BSON_APPEND_DATE_TIME(doc, "delete_at", MSG_TIME_MAX_MS);
   else if (o->claimed && m->delete_at_ms < m->until_ms + MSG_MONGO_DONE_MS)
     BSON_APPEND_DATE_TIME(doc, "delete_at", m->until_ms + MSG_MONGO_DONE_MS + st->shift_ms);
   else

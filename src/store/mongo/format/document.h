@@ -4,7 +4,7 @@
  * from plain messages:
  *   sq.state     "delayed", "claimed", "blocked" (behind its group's head), "done", "dead"
  *   sq.token, owner, since, until   the claim; until is also the end of a delay
- *   sq.retry     the mark of the last msg_retry, which tells its dead letter from a rejection
+ *   sq.retry     the mark of the release or sweep that made it a dead letter, unlike a rejection
  *   sq.limit     the max_attempts under which the claim was made; version 0.1.0 wrote none
  *   sq.attempts, reason, key, group
  *   sq.head      true: the one of its group that may be claimed
@@ -17,7 +17,7 @@
  *   sq.deliver_at   the real `timestamp` of a job that waits for a set, or that died waiting
  *   sq.revived   when a job with wait_for was last redriven
  *   sq.to        recipients of a delayed broadcast or direct (null: everybody)
- *   sq.life      delete_at before a claim moved it
+ *   sq.life      delete_at before a claim or a wait for a signal moved it, usually to the year 9999
  *   sq.type      of a value that is no text: "integer", "real", "blob", "json", "bytes"
  *   sq.lease     true: left by version 0.1.0; only catalog/lease_migration.h reads it
  *   sq.mark      the call that changed it last

@@ -7,6 +7,8 @@
 #include "base/mem.h"
 #include "base/real.h"
 #include "base/str.h"
+#include "model/options.h"
+#include "model/run.h"
 #include "store/mongo/format/document.h"
 #include "store/mongo/format/document_json.h"
 
@@ -329,6 +331,7 @@ static bool read_ours(const bson_iter_t *field, msg_message *m, const char **sta
   bool ok = true;
   int64_t lost_attempt = 0;
   const char *progress = NULL, *progress_token = "";
+  const bool outlasts_expiry = m->delete_at_ms == MSG_TIME_MAX_MS;
   if (!BSON_ITER_HOLDS_DOCUMENT(field) || !bson_iter_recurse(field, &it))
     return true;
   while (ok && bson_iter_next(&it)) {
@@ -378,6 +381,8 @@ static bool read_ours(const bson_iter_t *field, msg_message *m, const char **sta
   }
   if (ok && progress && strcmp(progress_token, m->token) == 0)
     ok = (m->progress = msg_strdup(progress)) != NULL;
+  if (outlasts_expiry && *state)
+    m->expiry_cause = strcmp(*state, "claimed") == 0 ? MSG_RUN_LEASE_ENDED : MSG_RUN_NO_SIGNAL;
   m->was_lost = lost_attempt > 0 && lost_attempt == (int64_t)m->attempts - 1;
   m->waiting =
       m->waiting && *state && (strcmp(*state, "delayed") == 0 || strcmp(*state, "blocked") == 0);

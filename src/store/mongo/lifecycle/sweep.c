@@ -43,8 +43,7 @@ struct due {
   msg_mongo_documents expired; /* The envelopes of `over`, for the counters. */
   msg_mongo_affected affected;
   int64_t now_ms;
-  bool head_expires; /* A head outlived its ttl while it was claimed, and expires as it returns. */
-  bool ends_claims, expires_jobs; /* Only these have runs, and need the policies. */
+  bool ends_attempts, expires_jobs; /* Only these have runs, and need the policies. */
 };
 
 static void due_clear(struct due *d) {
@@ -81,10 +80,8 @@ static int note(void *arg, const bson_t *doc, msg_err *err) {
   }
   if (!state || msg_mongo_get_int(doc, "sq.until", MSG_NEVER) > d->now_ms)
     return MSG_OK;
-  if (msg_mongo_get_int(doc, "sq.head", 0) &&
-      msg_mongo_get_int(doc, "sq.life", MSG_NEVER) <= d->now_ms)
-    d->head_expires = true;
-  d->ends_claims |= strcmp(state, "claimed") == 0;
+  d->ends_attempts |=
+      strcmp(state, "claimed") == 0 || msg_mongo_get_int(doc, "sq.life", MSG_NEVER) <= d->now_ms;
   if (strcmp(state, "claimed") == 0 || strcmp(state, "delayed") == 0)
     return add(d, &d->back, &id, doc, err); /* its group: it may die */
   if (strcmp(state, "done") != 0)
@@ -149,8 +146,8 @@ static int bring_back(msg_mongo_session *s, msg_mongo_use *u, const struct due *
   msg_mongo_append_there(filter);
   append_due(filter);
   msg_mongo_ending ending = {"sweep", filter, change, mark, &LOST, .error = MSG_RUN_LEASE_ENDED};
-  int rc = (d->ends_claims ? msg_mongo_end_by_policy : msg_mongo_end_all)(s, u, &ending, ids->n,
-                                                                          NULL, err);
+  int rc = (d->ends_attempts ? msg_mongo_end_by_policy : msg_mongo_end_all)(s, u, &ending, ids->n,
+                                                                            NULL, err);
   msg_mongo_note_returned(s, ids);
   return rc;
 }
@@ -196,7 +193,7 @@ static int move(msg_mongo_session *s, msg_mongo_use *u, struct due *d, msg_err *
   if (rc == MSG_OK && d->heads.n)
     rc = demote_heads(s, u, &d->heads, err);
   d->affected.ids = d->back.at;
-  d->affected.n = d->ends_claims ? d->back.n : 0; /* A member may have died. */
+  d->affected.n = d->ends_attempts ? d->back.n : 0; /* A member may have died. */
   if (rc == MSG_OK)
     rc = msg_mongo_groups_drop_refusal(s, u, msg_mongo_follow_up(s, u, &d->affected, err), err);
   if (rc == MSG_OK && d->settled.n)
@@ -345,9 +342,9 @@ static int remove_or_yield(msg_mongo_session *s, msg_mongo_use *u, sweep_timers 
   return MSG_OK;
 }
 
-/* Adds the number of due messages to *n. Sets *again if moving them makes another one due. */
+/* Adds the number of due messages to *n. */
 static int move_due(msg_mongo_session *s, msg_mongo_use *u, sweep_timers *timers, size_t *n,
-                    bool *again, msg_err *err) {
+                    msg_err *err) {
   struct due d = {.now_ms = msg_mongo_now_ms(s->store), .affected.knows_groups = true};
   int rc = look(s, u, &d, err);
   skip_running_claims(s, &d.back);
@@ -360,7 +357,6 @@ static int move_due(msg_mongo_session *s, msg_mongo_use *u, sweep_timers *timers
   if (rc == MSG_OK && has_groups)
     msg_mongo_note_grouped(s);
   *n += count;
-  *again = d.head_expires;
   due_clear(&d);
   return rc;
 }
@@ -369,13 +365,10 @@ static int sweep(msg_mongo_session *s, msg_mongo_use *u, sweep_timers *timers, i
                  msg_err *err) {
   size_t n = 0;
   int passed = 0;
-  bool again;
   int rc = msg_mongo_migrate_leases(s, u, err);
   if (rc != MSG_OK || (rc = msg_mongo_finished_remove(s, u, err)) != MSG_OK)
     return rc;
-  rc = move_due(s, u, timers, &n, &again, err);
-  if (rc == MSG_OK && again)
-    rc = move_due(s, u, timers, &n, &again, err);
+  rc = move_due(s, u, timers, &n, err);
   if (rc == MSG_OK && msg_mongo_is_grouped(s))
     rc = tend_groups(s, u, &passed, err);
   if (rc == MSG_OK && moved)
