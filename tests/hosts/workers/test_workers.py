@@ -258,15 +258,14 @@ class Retries(Case):
         self.assertEqual(jobs(db, "t"), [(i, "dead", 5, "last") for i in range(4)])
         self.assertEqual(db.one("SELECT sum(msg_retry(id, 'late')) FROM msg_jobs"), 0)
 
-    def test_a_job_that_is_retried_past_its_lifetime_leaves_no_dead_letter(self):
+    def test_a_job_that_is_retried_past_its_lifetime_leaves_a_dead_letter(self):
         db = self.me
         db.enqueue("t", "bad", ttl_ms=HOUR_MS // 4)
         self.assertEqual(work(db, "t", RECORD), 0)
-        self.assertEqual(db.rows("SELECT state, attempts FROM msg_jobs"), [("delayed", 1)])
+        self.assertEqual(db.rows("SELECT state, attempts FROM msg_jobs"), [("dead", 1)])
         clock.advance(2 * HOUR_MS)
         self.assertIsNone(db.claim("t"))
-        self.assertEqual(db.one("SELECT msg_redrive('t')"), 0)
-        self.assertEqual(jobs(db, "t"), [])
+        self.assertEqual(db.one("SELECT msg_redrive('t')"), 1)
 
     def test_the_limit_is_the_sends_then_the_policys_then_the_workers(self):
         db = self.me

@@ -367,7 +367,7 @@ class Races(EndingsCase):
     def test_a_late_worker_does_not_take_back_an_expired_job(self):
         job, token = self.claimed(self.other, ttl_ms=HOUR_MS)
         clock.advance(2 * HOUR_MS)
-        self.assertEqual(self.status(job), "cancelled")
+        self.assertEqual(self.status(job), "dead")
         self.assertEqual(self.other.one("SELECT msg_extend(?, 1000, ?)", job, token), 0)
 
 
