@@ -66,10 +66,9 @@ class Ending(NamedTuple):
 
     def may_expire(self, delete_at: int | None) -> bool:
         """Tell whether this snooze reaches the job's expiry, which makes the job a dead letter."""
-        match self.arguments:
-            case (int(delay_ms), _, signal, _) if delete_at is not None:
-                return time.time() * 1000 + (0 if signal else delay_ms) >= delete_at
-        return False
+        delay_ms, _, signal, _ = self.arguments
+        due_at = time.time() * 1000 + (delay_ms if isinstance(delay_ms, int) and not signal else 0)
+        return delete_at is not None and due_at >= delete_at
 
 
 DONE = Ending("done")
