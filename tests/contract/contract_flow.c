@@ -101,6 +101,12 @@ static void stored_policies_combine(void **state) {
     assert_string_equal(text, IN_FORCE[i][1]);
   }
   assert_string_equal(msg_policies_source(set, "new.eu", MSG_POLICY_PAUSED), "*.eu");
+  const msg_topic_policy wider = msg_topic_policy_decode(ROWS[0][1]);
+  const msg_topic_policy old = msg_topic_policy_decode(ROWS[3][1]);
+  msg_str dropped = MSG_STR_INIT;
+  msg_topic_policy_append_dropped(&dropped, &wider, &old);
+  assert_string_equal(dropped.s, "high_water, max_claimed, rate_per_s");
+  msg_str_clear(&dropped);
   msg_policies_release(set);
 }
 

@@ -26,9 +26,8 @@ def topics(db: Database, topic: str | None = None, *, span_ms: int = 900_000, po
     """Return the topics that have messages, samples or a policy of their own, by name.
 
     A row has the columns of msg_topics, the name of its most specific `policy`, `paused` and the policy that it is
-    `paused_by`, and `samples` as samples() gives them.
-    `sent_per_s`, `acked_per_s`, `dead_lettered_per_s`, `wait_p50_ms` and `wait_p99_ms`
-    cover the last minute or the last sample, and are None without recent samples.
+    `paused_by`, and `samples` as samples() gives them. `sent_per_s`, `acked_per_s`, `dead_lettered_per_s`,
+    `wait_p50_ms` and `wait_p99_ms` cover the last minute or the last sample, and are None without recent samples.
     `backlog` is None, or has a `cause` and its sentence as `text`.
     """
     counts = db.rows(f"SELECT topic, {', '.join(_COUNTS)}, oldest_age_ms FROM msg_topics")
