@@ -66,6 +66,28 @@ class Expiry(support.Case):
         self.assertEqual(self.me.one("SELECT msg_retry(?, 'boom')", job), 0)
         self.assertEqual(self.status(job), ("dead", "expired: the lease ended" if MONGODB else "expired: boom"))
 
+    def test_the_status_shows_the_death_before_the_sweep(self):
+        job = self.started()
+        self.me.rows(WAIT, job)
+        until(lambda: self.me.state(job) == "delayed")
+        clock.advance(TTL_MS + 1000)
+        self.assertEqual(self.status(job), NO_SIGNAL)
+
+    def test_a_waiting_job_dies_at_a_changed_expiry(self):
+        job = self.started(ttl_ms=24 * HOUR_MS)
+        self.me.rows(WAIT, job)
+        self.me.rows("UPDATE msg_jobs SET ttl = ? WHERE id = ?", TTL_MS, job)
+        clock.advance(TTL_MS + 1000)
+        self.sweep_until(job, "dead")
+        self.assertEqual(self.status(job), NO_SIGNAL)
+
+    def test_a_waiting_job_that_is_made_ready_keeps_its_lifetime(self):
+        job = self.started()
+        self.me.rows(WAIT, job)
+        self.me.rows("UPDATE msg_jobs SET state = 'ready' WHERE id = ?", job)
+        clock.advance(TTL_MS + 1000)
+        self.assertIsNone(self.me.claim("t"))
+
 
 if __name__ == "__main__":
     support.main()

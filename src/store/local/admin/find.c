@@ -206,7 +206,8 @@ struct getting {
 
 /* These details must not stop a host whose authorizer does not know their table. */
 static int read_progress_or_wait(msg_local_session *s, msg_message *job, msg_err *err) {
-  int rc = job->state == MSG_STATE_DELAYED || job->state == MSG_STATE_BLOCKED
+  int rc = job->state == MSG_STATE_DELAYED || job->state == MSG_STATE_BLOCKED ||
+                   job->state == MSG_STATE_EXPIRED
                ? msg_local_wait_read(s, job, err)
                : msg_local_progress_read(s, &job->id, job->token, &job->progress, err);
   return rc == MSG_AUTH ? MSG_OK : rc;

@@ -225,6 +225,7 @@ bson_t *msg_mongo_target_change(const msg_mongo_target *w) {
     If(goes_out) {"$unset": ["sq.state", "sq.until", "sq.to"]},
     If(!goes_out && u->has_ttl && !is_life_deferred(w)) {"$unset": "sq.life"},
     If(min_delete_at_ms) Take(extend_life_stage(w, min_delete_at_ms)),
+    If(u->has_ttl || u->has_deliver_at) Take(msg_mongo_expiry_stage()),
     If(revives(w)) ...Doc(revival)]);
 }
 
