@@ -3,7 +3,11 @@
  * A set is a name within a queue. Its members are the stored jobs whose `part_of` is that name, in
  * any topic. A member is either dead or unfinished; one that is done or cancelled has left the set.
  * A job with `wait_for` waits from the moment it is stored or revived. The store looks at the set's
- * members, asks msg_dependency_decide, and carries out the answer. */
+ * members, asks msg_dependency_decide, and carries out the answer.
+ *
+ * A cancelled member leaves no trace that a later decision could find. So the transaction that
+ * removes a member which is not done also buries the jobs that wait for its set at that moment,
+ * unless they run on failure. */
 #ifndef MSG_MODEL_DEPENDENCY_H
 #define MSG_MODEL_DEPENDENCY_H
 
@@ -22,9 +26,9 @@ enum msg_decision { MSG_DECISION_WAIT, MSG_DECISION_RELEASE, MSG_DECISION_FAIL }
 /** Decide what becomes of a waiting job. A hold counts as an unfinished member. */
 enum msg_decision msg_dependency_decide(bool has_unfinished, bool has_dead, bool runs_on_failure);
 
-/** Return the reason for a waiting job that fails because `member` is dead. The caller frees it.
- *  The result is NULL when memory is out. */
-char *msg_dependency_reason(const char *set, const msg_oid *member);
+/** Return the reason for a waiting job that fails because `member` is dead or removed. The caller
+ *  frees it. The result is NULL when memory is out. */
+char *msg_dependency_reason(const char *set, const msg_oid *member, bool is_removed);
 
 /** Refuse a message whose part_of, wait_for or on_failure does not fit its other fields. Call it
  *  after the lifetime is set. Errors: MSG_INVALID. */

@@ -26,13 +26,14 @@ struct msg_admin_ops {
    *  those of `validate`; MSG_UNSUPPORTED if a new topic would move the job to another collection
    *  or shard. */
   int (*update)(msg_session *, const msg_actor *, const msg_oid *id, const msg_update *, msg_err *);
-  /** Remove the message and free its key. Errors: MSG_NOTFOUND, which leaves the key taken. */
+  /** Remove the message, free its key, and bury the jobs that wait for its set.
+   *  Errors: MSG_NOTFOUND, which leaves the key taken. */
   int (*remove)(msg_session *, const msg_actor *, const msg_oid *id, msg_expect, msg_err *);
   /** Refuses an edit that transaction.apply could not make for the message as it was scanned, whose
    *  value may be left out. This asks the server only until the user's right is proved. Only with
    *  MSG_CAP_SERVER. Errors: those of `update`; MSG_AUTH. */
   int (*check_edit)(msg_session *, const msg_edit *, const msg_message *scanned, msg_err *);
-  /** Remove everything of the topic(s) that is not claimed. */
+  /** Remove everything of the topic(s) that is not claimed, as `remove` does. */
   int (*purge)(msg_session *, const msg_actor *, const msg_pattern *, int64_t *count, msg_err *);
   /** Dead letters back to ready, attempts 0. */
   int (*redrive)(msg_session *, const msg_actor *, const msg_pattern *, int64_t *count, msg_err *);

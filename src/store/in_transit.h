@@ -1,6 +1,6 @@
 /* in_transit.h - the reason with which sql/migrate_bridge.sql parks a job that it is moving.
  *
- * admin.remove frees a message's key, but not that of such a dead letter: the job lives on in the
+ * A removal frees a message's key, but not that of such a dead letter: the job lives on in the
  * other store, so a repeated send is still a duplicate. */
 #ifndef MSG_STORE_IN_TRANSIT_H
 #define MSG_STORE_IN_TRANSIT_H

@@ -276,8 +276,8 @@ typedef struct msg_unit {
   size_t signal_count;
   msg_edit *edits; /* These are in order, and name distinct messages. */
   size_t edit_count;
-  /* The host's transaction has sent these jobs and removed them again, so only their runs remain.
-   * `reason` is the error of such a run. */
+  /* The host's transaction has removed these jobs, which fails their sets after the sends. Those
+   * that are `exclusive` were never stored and get runs, with `reason` as the error. */
   const msg_message **cancelled;
   size_t cancelled_count;
   const msg_receipt *receipt; /* NULL unless the unit comes from the outbox */

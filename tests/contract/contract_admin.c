@@ -360,6 +360,41 @@ static void purge_all_but_claims(void **state) {
   assert_int_equal(contract_count(k), 1);
 }
 
+static bool is_key_free(contract *k, const char *key) {
+  const int64_t before = contract_count(k);
+  PUT(.topic = "t", .exclusive = true, .key = key);
+  return contract_count(k) > before;
+}
+
+static void purge_frees_only_the_keys_of_its_jobs(void **state) {
+  contract *k = *state;
+  msg_oid done = PUT(.topic = "t", .text = "1", .exclusive = true, .key = "done");
+  msg_oid dead = PUT(.topic = "t", .text = "2", .exclusive = true, .key = "dead");
+  PUT(.topic = "t", .text = "3", .exclusive = true, .key = "claimed");
+  assert_string_equal(contract_claimed(k, "a", "t", 3), "1 2 3");
+  assert_true(contract_settle(k, "a", MSG_SETTLE_ACK, &done, NULL, 0));
+  assert_true(contract_settle(k, "a", MSG_SETTLE_REJECT, &dead, NULL, 0));
+  PUT(.topic = "t", .exclusive = true, .key = "ready");
+  PUT(.topic = "t", .exclusive = true);
+  PUT(.topic = "t", .exclusive = true, .key = "delayed", .delay_ms = 100000);
+  assert_int_equal(purge(k, "t"), 4);
+  assert_true(is_key_free(k, "dead") && is_key_free(k, "ready") && is_key_free(k, "delayed"));
+  assert_false(is_key_free(k, "done") || is_key_free(k, "claimed"));
+}
+
+static void drop_frees_only_the_keys_of_its_jobs(void **state) {
+  contract *k = *state;
+  const msg_oid ids[] = {PUT(.topic = "t", .text = "1", .exclusive = true, .key = "claimed"),
+                         PUT(.topic = "t", .exclusive = true, .key = "ready"),
+                         PUT(.topic = "t", .exclusive = true)};
+  assert_string_equal(contract_claimed(k, "a", "t", 1), "1");
+  int64_t dropped = 0;
+  OK(k->s->ops->flow.drop(k->s, "t", ids, 3, 0, &dropped, &k->err));
+  assert_int_equal(dropped, 2);
+  assert_true(is_key_free(k, "ready"));
+  assert_false(is_key_free(k, "claimed"));
+}
+
 static void redrive_of_dead_letters(void **state) {
   contract *k = *state;
   msg_message m;
@@ -416,6 +451,8 @@ static const struct CMUnitTest tests[] = {
     cmocka_unit_test(a_batch_does_what_single_edits_do),
     cmocka_unit_test(a_durable_read_shows_what_was_stored),
     cmocka_unit_test(purge_all_but_claims),
+    cmocka_unit_test(purge_frees_only_the_keys_of_its_jobs),
+    cmocka_unit_test(drop_frees_only_the_keys_of_its_jobs),
     cmocka_unit_test(redrive_of_dead_letters),
     cmocka_unit_test(redrive_into_a_busy_group),
 };

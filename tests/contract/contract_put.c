@@ -278,11 +278,8 @@ static void put_remembers_a_key_after_the_message(void **state) {
   OK(k->s->ops->admin.remove(k->s, &actor, &first, MSG_EXPECT_ANY,
                              &k->err)); /* This frees the key. */
   assert_false(put_key(k, "t", "k", now_ms + 100000, &first));
-  msg_pattern *topic = NULL;
-  int64_t purged = 0;
-  OK(msg_pattern_new("t", &topic, &k->err));
-  OK(k->s->ops->admin.purge(k->s, &actor, topic, &purged, &k->err));
-  msg_pattern_free(topic);
+  contract_claimed(k, "a", "t", 1);
+  assert_true(contract_settle(k, "a", MSG_SETTLE_ACK, &first, NULL, 0));
   assert_true(put_key(k, "t", "k", now_ms + 100000, &id));
   assert_memory_equal(&first, &id, sizeof id);
   assert_int_equal(contract_count(k), 0);

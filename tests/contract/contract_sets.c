@@ -1,4 +1,6 @@
 /* contract_sets.c - the contract of part_of, wait_for and admin.sets. */
+#include <string.h>
+
 #include "base/str.h"
 #include "contract/contract.h"
 
@@ -60,6 +62,68 @@ static void a_dead_member_kills_the_jobs_that_do_not_run_on_failure(void **state
   assert_sets(k, NULL, "s 0 1 0;");
 }
 
+static void cancel(contract *k, const msg_oid *id) {
+  const msg_actor actor = contract_actor(k, "operator");
+  OK(k->s->ops->admin.remove(k->s, &actor, id, MSG_EXPECT_UNFINISHED_JOB, &k->err));
+}
+
+static void delete_job(contract *k, const msg_oid *id) {
+  const msg_actor actor = contract_actor(k, "operator");
+  OK(k->s->ops->admin.remove(k->s, &actor, id, MSG_EXPECT_ANY, &k->err));
+}
+
+static int64_t purge(contract *k, const char *topics) {
+  const msg_actor actor = contract_actor(k, "operator");
+  msg_pattern *pattern = contract_pattern(topics);
+  int64_t count = 0;
+  OK(k->s->ops->admin.purge(k->s, &actor, pattern, &count, &k->err));
+  msg_pattern_free(pattern);
+  return count;
+}
+
+static void purge_member(contract *k, const msg_oid *id) {
+  (void)id;
+  assert_int_equal(purge(k, "a"), 1);
+}
+
+static void assert_killed_by(contract *k, const msg_oid *job, const msg_oid *member) {
+  char hex[MSG_OID_HEX + 1];
+  msg_message m;
+  msg_oid_hex(member, hex);
+  OK(k->s->ops->get(k->s, job, &m, &k->err));
+  assert_int_equal(m.state, MSG_STATE_DEAD);
+  assert_non_null(strstr(m.reason, hex));
+  msg_message_clear(&m);
+}
+
+static void a_removed_member_kills_the_jobs_that_do_not_run_on_failure(void **state) {
+  contract *k = *state;
+  contract_needs(k, MSG_CAP_WHOLE);
+  void (*const ways[])(contract *, const msg_oid *) = {cancel, delete_job, purge_member};
+  for (size_t i = 0; i < sizeof ways / sizeof *ways; i++) {
+    msg_oid member = JOB(.topic = "a", .part_of = "s");
+    msg_oid fails = JOB(.topic = "t", .text = "fails", .wait_for = "s", .part_of = "next");
+    msg_oid last = JOB(.topic = "t", .text = "last", .wait_for = "next");
+    JOB(.topic = "cleanup", .text = "runs", .wait_for = "s", .runs_on_failure = true);
+    ways[i](k, &member);
+    assert_killed_by(k, &fails, &member);
+    assert_killed_by(k, &last, &fails);
+    assert_string_equal(contract_claimed(k, "w", "*", 9), "runs");
+    assert_int_equal(purge(k, "t"), 2);
+  }
+}
+
+static void a_purge_removes_a_whole_workflow(void **state) {
+  contract *k = *state;
+  contract_needs(k, MSG_CAP_WHOLE);
+  JOB(.topic = "a", .part_of = "s");
+  JOB(.topic = "b", .wait_for = "s", .part_of = "next");
+  JOB(.topic = "c", .wait_for = "next");
+  JOB(.topic = "c", .wait_for = "s", .runs_on_failure = true);
+  assert_int_equal(purge(k, "*"), 4);
+  assert_int_equal(contract_count(k), 0);
+}
+
 static void a_member_is_never_the_oldest_to_drop(void **state) {
   contract *k = *state;
   contract_needs(k, MSG_CAP_WHOLE);
@@ -76,6 +140,8 @@ static void a_member_is_never_the_oldest_to_drop(void **state) {
 static const struct CMUnitTest tests[] = {
     cmocka_unit_test(a_job_waits_for_the_members_in_every_topic),
     cmocka_unit_test(a_dead_member_kills_the_jobs_that_do_not_run_on_failure),
+    cmocka_unit_test(a_removed_member_kills_the_jobs_that_do_not_run_on_failure),
+    cmocka_unit_test(a_purge_removes_a_whole_workflow),
     cmocka_unit_test(a_member_is_never_the_oldest_to_drop),
 };
 const contract_group contract_sets = {"sets", tests, sizeof tests / sizeof *tests};

@@ -241,10 +241,12 @@ class Local(Dashboard):
 
     def test_cancelling_the_last_members_names_the_jobs_that_it_starts(self):
         members = [sqlite_msg.enqueue(self.db, "member", n, part_of="s") for n in range(2)]
-        waiting = sqlite_msg.enqueue(self.db, "zip", 1, wait_for="s")
+        waiting = sqlite_msg.enqueue(self.db, "zip", 1, wait_for="s", on_failure="run")
+        failing = sqlite_msg.enqueue(self.db, "erase", 1, wait_for="s")
         self.assertRegex(self.get("/confirm/cancel?topic=member"), f"(?s)starts 1 waiting job.*{waiting}")
         self.assertNotIn("waiting job", self.get("/confirm/cancel"))
-        self.assertEqual(self.said("cancel", members[0]), "Cancelled 1 job.\n")
+        self.assertIn("1 job that waited for a cancelled job is dead", self.said("cancel", members[0]))
+        self.assertEqual(self.state(failing), "dead")
         self.assertIn(f"1 waiting job: {waiting} (zip)", self.said("cancel", members[1], answer=str, status=1))
         self.assertEqual(self.state(waiting), "blocked")
         self.assertIn(waiting, self.said("cancel", members[1]))

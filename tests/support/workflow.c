@@ -99,8 +99,18 @@ static void fail_and_revive_a_set(sqlite3 *db) {
                "UPDATE msg_jobs SET state = 'ready' WHERE wait_for = 'file'");
   expect(db, "SELECT unfinished || dead || waiting FROM msg_sets WHERE name = 'file'", "101");
   host_run(db, "DELETE FROM msg_jobs WHERE part_of = 'file'");
+  expect(db, "SELECT reason LIKE '%cancelled' FROM msg_jobs WHERE topic = 'report'", "1");
+  host_run(db, "UPDATE msg_jobs SET state = 'ready' WHERE wait_for = 'file'");
   expect(db, "SELECT topic FROM msg_claim('report', 1, '1h', '1m')", "report");
   expect(db, "SELECT detail FROM msg_runs WHERE topic = 'parse' AND outcome = 'dead'", "trace");
+}
+
+static void cancel_members_beside_sends(sqlite3 *db) {
+  host_run(db, "INSERT INTO msg_jobs(topic, part_of) VALUES ('copy', 'stored'); BEGIN;"
+               "INSERT INTO msg_jobs(topic, part_of, wait_for) VALUES ('copy', 'unsent', NULL),"
+               " ('erase', NULL, 'stored'), ('erase', NULL, 'unsent');"
+               "DELETE FROM msg_jobs WHERE topic = 'copy'; COMMIT");
+  expect(db, "SELECT group_concat(state) FROM msg_jobs WHERE topic = 'erase'", "dead,dead");
 }
 
 static void write_in_bulk(sqlite3 *db) {
@@ -349,6 +359,7 @@ void workflow_run(const char *target, const char *layout) {
   finish_a_set_from_several_threads(path, target, layout);
   enqueue_a_successor(db);
   fail_and_revive_a_set(db);
+  cancel_members_beside_sends(db);
   write_in_bulk(db);
   acknowledge_a_lapsed_lease(db);
   cancel_a_running_job(db);

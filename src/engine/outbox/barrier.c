@@ -58,6 +58,8 @@ static bool names_row(const msg_channel *channel, const msg_barrier *barrier,
   if (barrier->keyed) /* A settlement does not name the key of the job that it finishes. */
     return (settles && barrier->keyed->keeps) ||
            msg_record_has_key(row->body, row->size, barrier->keyed->key);
+  if (barrier->removes && msg_record_waits(row->body, row->size))
+    return true;
   msg_oid id;
   switch (barrier->kind) {
   case MSG_BARRIER_SETTLEMENTS: return settles || edits;

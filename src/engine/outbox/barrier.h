@@ -48,6 +48,7 @@ typedef struct msg_barrier {
   const msg_message *keyed;
   const msg_settle_item *items;
   size_t n;
+  bool removes;    /* The call also follows the sends of waiting jobs, which a removal may fail. */
   bool no_wait;    /* The timeout is 0 instead of write_timeout_ms. */
   bool is_patient; /* Each delivery restarts the timeout, whatever the kind. */
 } msg_barrier;

@@ -22,11 +22,17 @@ static msg_write **step_bucket(const msg_buffer *b, const msg_oid *id, const cha
   return key_bucket(b, hex, name);
 }
 
+static msg_write **set_bucket(const msg_buffer *b, const char *set) {
+  return &b->buckets[MSG_BY_AWAITED_SET * b->cap + msg_hash_text(MSG_HASH_INIT, set) % b->cap];
+}
+
 /* Returns NULL if the index does not list the write. */
 static msg_write **bucket_of(const msg_buffer *b, const msg_write *w, int index) {
   const msg_message *m = &w->record.message;
   const msg_change *c = &w->record.change;
   const msg_step *step = &w->record.step;
+  if (index == MSG_BY_AWAITED_SET)
+    return m->wait_for ? set_bucket(b, m->wait_for) : NULL;
   if (step->name)
     return index == MSG_BY_KEY ? step_bucket(b, &step->id, step->name) : NULL;
   if (index == MSG_BY_ID)
@@ -164,6 +170,13 @@ const msg_write *msg_buffer_find_revival(const msg_buffer *buffer, const msg_sto
   while (w && (!w->record.edit.update.makes_ready || w->scanned->state != MSG_STATE_DEAD))
     w = find_keyed(buffer, store, m, w, MSG_RECORD_EDIT);
   return w;
+}
+
+bool msg_buffer_awaits(const msg_buffer *buffer, const msg_store *store, const char *set) {
+  const msg_write *w = buffer->cap ? *set_bucket(buffer, set) : NULL;
+  while (w && (w->store != store || w->is_obsolete || !equals(w->record.message.wait_for, set)))
+    w = w->chain[MSG_BY_AWAITED_SET];
+  return w != NULL;
 }
 
 const msg_change *msg_buffer_find_change(const msg_buffer *buffer, const msg_store *store,

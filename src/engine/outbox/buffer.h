@@ -1,4 +1,4 @@
-/* buffer.h - the writes of the host's open transaction, in order, hashed by id and by key.
+/* buffer.h - the writes of the host's open transaction, in order, hashed by id, key and set.
  * A buffer belongs to one connection and needs no lock. */
 #ifndef MSG_ENGINE_OUTBOX_BUFFER_H
 #define MSG_ENGINE_OUTBOX_BUFFER_H
@@ -6,7 +6,7 @@
 #include "engine/outbox/record.h"
 #include "store/store.h"
 
-enum msg_buffer_index { MSG_BY_ID, MSG_BY_KEY, MSG_BUFFER_INDEXES };
+enum msg_buffer_index { MSG_BY_ID, MSG_BY_KEY, MSG_BY_AWAITED_SET, MSG_BUFFER_INDEXES };
 
 typedef struct msg_write {
   msg_record record;
@@ -18,6 +18,7 @@ typedef struct msg_write {
   bool needs_check;       /* Even the COMMIT of an offline node must check this claim. */
   bool applied;           /* it was sent directly, so a rollback has to undo it */
   bool is_obsolete;       /* A later write has dropped this one, or it has no record. */
+  bool follows_discard;   /* It fails the set of a member that is deleted from the outbox. */
   bool knows_key;         /* The store was asked whether this send is a duplicate. */
   msg_oid
       duplicate_of; /* Unless this is zero, that message will probably make the store drop it. */
@@ -67,6 +68,8 @@ msg_write *msg_buffer_find_key(const msg_buffer *buffer, const msg_store *store,
 /** Finds an edit that revives a dead letter with the topic and key of `m`, or returns NULL. */
 const msg_write *msg_buffer_find_revival(const msg_buffer *buffer, const msg_store *store,
                                          const msg_message *m);
+/** Tells whether the transaction sends a job that waits for the set. */
+bool msg_buffer_awaits(const msg_buffer *buffer, const msg_store *store, const char *set);
 /** Finds the newest change of a named record. Returns NULL if there is none. */
 const msg_change *msg_buffer_find_change(const msg_buffer *buffer, const msg_store *store,
                                          const char *kind, const char *name);

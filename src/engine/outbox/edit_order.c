@@ -1,6 +1,6 @@
 /* edit_order.c - the order in which the edits of a transaction are delivered.
  *
- * A server decides about the waiting jobs after each edit. A waiting job would therefore start if
+ * A server decides about the waiting jobs after each edit. A waiting job would therefore die or start if
  * its members were removed before it, and would die again if it were revived before them. */
 #include "base/mem.h"
 #include "engine/outbox/edits.h"
@@ -67,8 +67,11 @@ static bool may_unblock_others(const msg_channel *channel, const msg_write *w) {
 /* An edit would otherwise be skipped for a change that its own transaction has caused. */
 static void widen_expectation(const msg_channel *channel, msg_write *w, size_t unblockers) {
   msg_expect *expect = &w->record.edit.update.expect;
-  if (w->scanned->state == MSG_STATE_BLOCKED && unblockers > may_unblock_others(channel, w))
+  if (w->scanned->state == MSG_STATE_BLOCKED && unblockers > may_unblock_others(channel, w)) {
     expect->refused &= ~(1U << MSG_STATE_READY | 1U << MSG_STATE_DELAYED);
+    if (w->record.edit.removes && w->scanned->wait_for) /* In a cycle, a member has to go first. */
+      expect->refused &= ~(1U << MSG_STATE_DEAD);
+  }
   if (msg_buffer_find_id(&channel->txn->buffer, channel->store, &w->scanned->id, true)) {
     expect->refused &= 1U << MSG_STATE_PROCESSED | 1U << MSG_STATE_EXPIRED;
     expect->token = (msg_oid){0};

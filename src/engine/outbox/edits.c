@@ -13,6 +13,27 @@ enum {
 static int add_edit(const msg_call *call, const msg_edit *edit, const msg_message *scanned,
                     bool is_checked, msg_err *err);
 
+/* --- records of cancelled jobs --------------------------------------------------------------- */
+
+/* Such a record is delivered after the transaction's sends, and holds its set until then. */
+static int add_cancelled(msg_write w, const msg_message *job, msg_err *err) {
+  w.record.is_cancelled = true;
+  w.store = w.channel->store;
+  return msg_message_copy(&w.record.message, job) == MSG_OK
+             ? msg_buffer_add(&w.channel->txn->buffer, &w, err)
+             : msg_err_nomem(err);
+}
+
+static int fail_set(msg_write w, const msg_message *member, msg_err *err) {
+  const msg_message job = {
+      .id = member->id, .topic = member->topic, .sender = "", .part_of = member->part_of};
+  return add_cancelled(w, &job, err);
+}
+
+int msg_channel_fail_set(msg_channel *channel, const msg_message *member, msg_err *err) {
+  return fail_set((msg_write){.channel = channel, .follows_discard = true}, member, err);
+}
+
 /* --- messages that the transaction has sent -------------------------------------------------- */
 
 static int update_send(msg_channel *channel, msg_write *send, const msg_update *update,
@@ -69,21 +90,20 @@ static int remove_send(const msg_call *call, msg_write *send, const msg_edit *ed
   int rc = msg_buffer_change(&channel->txn->buffer, send, NULL, err);
   if (rc == MSG_OK && m->replaces)
     rc = remove_replaced(call, m, err);
-  if (rc != MSG_OK || !edit->records || !m->exclusive ||
-      msg_policies_current_keep_ms(channel->node, m->topic) == 0)
+  if (rc != MSG_OK)
     return rc;
+  if (!edit->records || !m->exclusive || msg_policies_current_keep_ms(channel->node, m->topic) == 0)
+    return m->part_of ? fail_set((msg_write){.channel = channel}, m, err) : MSG_OK;
   const msg_message run = {.id = m->id,
                            .topic = m->topic,
                            .value = m->value,
                            .sender = m->sender,
+                           .part_of = m->part_of,
                            .reason = edit->is_replaced ? MSG_RUN_REPLACED : NULL,
                            .exclusive = true,
                            .timestamp_ms = m->timestamp_ms,
                            .attempts = m->attempts};
-  msg_write w = {.record.is_cancelled = true, .channel = channel, .store = channel->store};
-  return msg_message_copy(&w.record.message, &run) == MSG_OK
-             ? msg_buffer_add(&channel->txn->buffer, &w, err)
-             : msg_err_nomem(err);
+  return add_cancelled((msg_write){.channel = channel}, &run, err);
 }
 
 /* --- stored messages ------------------------------------------------------------------------- */
@@ -172,6 +192,10 @@ static int edit_stored(msg_channel *channel, const msg_edit *edit, const msg_mes
   /* A release would let another worker take the job before its removal. */
   if (rc == MSG_OK && edit->removes && settle && !msg_record_ends_job(&settle->record))
     rc = msg_buffer_change(buffer, settle, NULL, err);
+  /* The removal is delivered before the sends, so the store cannot bury those by itself. */
+  if (rc == MSG_OK && edit->removes && scanned->part_of && scanned->state != MSG_STATE_PROCESSED &&
+      msg_buffer_awaits(buffer, channel->store, scanned->part_of))
+    rc = fail_set((msg_write){.channel = channel}, scanned, err);
   if (rc != MSG_OK)
     return rc;
   msg_write w = {.channel = channel, .store = channel->store};

@@ -15,6 +15,8 @@
  *  those of admin.check_edit. */
 int msg_channel_edit(const msg_call *call, const msg_actor *actor, const msg_edit *edit,
                      const msg_message *scanned, bool is_checked, msg_err *err);
+/** Buffers the failure of the set of a member that is deleted from the outbox. */
+int msg_channel_fail_set(msg_channel *channel, const msg_message *member, msg_err *err);
 /** Confirms that the unapplied edits with `is_checked` can still be made. Errors: MSG_LOCKED. */
 int msg_channel_check_edits(msg_channel *channel, msg_err *err);
 /** Returns MSG_LOCKED with the error for such an edit. */

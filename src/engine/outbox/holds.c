@@ -107,6 +107,61 @@ int msg_holds_of_discarded(const msg_backlog *b, const msg_row_keys *discarded, 
   return added ? MSG_OK : msg_err_nomem(err);
 }
 
+/* This collects what a discard means for the sets. */
+typedef struct discard {
+  const msg_row_keys *rows;
+  msg_list *members;
+  msg_texts failed;  /* This has the set of each of `members`. */
+  msg_texts awaited; /* Jobs that stay in the outbox wait for these sets, and fail with them. */
+} discard;
+
+static int note_discard(discard *d, const msg_entry *entry) {
+  char set[MSG_KEY_MAX + 1];
+  const bool is_gone = msg_row_keys_have(d->rows, &entry->row);
+  if (is_gone ? !msg_record_part_of(entry->body, entry->row.size, set) ||
+                    msg_texts_have(&d->failed, set)
+              : !msg_record_waits(entry->body, entry->row.size))
+    return MSG_OK;
+  msg_record record;
+  int rc = msg_record_decode(entry->body, entry->row.size, &record, NULL);
+  if (rc != MSG_OK)
+    return rc == MSG_NOMEM ? rc : MSG_OK;
+  if (!is_gone && !record.message.runs_on_failure)
+    rc = msg_texts_add(&d->awaited, record.message.wait_for);
+  if (is_gone && !msg_record_only_fails_set(&record)) {
+    const msg_message *m = &record.message;
+    const msg_message member = {.id = m->id, .topic = m->topic, .part_of = m->part_of};
+    msg_message *copy = msg_list_add(d->members);
+    rc = copy && msg_message_copy(copy, &member) == MSG_OK ? msg_texts_add(&d->failed, set)
+                                                           : MSG_NOMEM;
+  }
+  msg_record_clear(&record);
+  return rc;
+}
+
+int msg_discarded_members(const msg_backlog *b, const msg_row_keys *discarded, msg_list *members,
+                          msg_err *err) {
+  discard d = {.rows = discarded, .members = members};
+  int rc = MSG_OK;
+  msg_mutex_lock(b->mtx);
+  for (const msg_entry *e = b->refused.first; rc == MSG_OK && e; e = e->next)
+    rc = note_discard(&d, e);
+  for (const msg_entry *e = b->waiting.first; rc == MSG_OK && e; e = e->next)
+    rc = note_discard(&d, e);
+  msg_mutex_unlock(b->mtx);
+  if (rc != MSG_OK)
+    rc = msg_err_nomem(err);
+  for (size_t i = 0; rc == MSG_OK && i < d.failed.n; i++)
+    if (msg_texts_have(&d.awaited, d.failed.at[i]))
+      rc = msg_err_set(err, MSG_MISUSE,
+                       "commit: a job in msg_pending waits for the set '%s', and would start "
+                       "without the member that you have deleted there: delete that job too",
+                       msg_show(d.failed.at[i]).s);
+  msg_texts_clear(&d.failed);
+  msg_texts_clear(&d.awaited);
+  return rc;
+}
+
 bool msg_record_ends_hold(const msg_record *record) {
   return record->change.kind && strcmp(record->change.kind, MSG_HOLD_KIND) == 0;
 }

@@ -34,6 +34,11 @@ void msg_holds_clear(msg_holds *holds);
 /** Adds the names of the holds that end when the rows with these sorted keys are discarded. */
 int msg_holds_of_discarded(const msg_backlog *b, const msg_row_keys *discarded, msg_texts *names,
                            msg_err *err);
+/** Appends one discarded member of each set to `members`. The keys must be sorted.
+ *  Errors: MSG_NOMEM; MSG_MISUSE if a job that would fail with such a set stays in the outbox,
+ *  because it could be stored after that failure. */
+int msg_discarded_members(const msg_backlog *b, const msg_row_keys *discarded, msg_list *members,
+                          msg_err *err);
 /** Returns whether the record removes the hold of discarded members. */
 bool msg_record_ends_hold(const msg_record *record);
 

@@ -371,6 +371,11 @@ bool msg_record_part_of(const void *body, size_t size, char set[MSG_KEY_MAX + 1]
   return msg_utf8_valid(set, length);
 }
 
+bool msg_record_waits(const void *body, size_t size) {
+  uint32_t length;
+  return find_field(body, size, WAIT_FOR_TAG, &length) != NULL;
+}
+
 bool msg_record_is_plain(const void *body, size_t size) {
   static const int TAGS[] = {KIND_TAG, PART_OF_TAG, WAIT_FOR_TAG,
                              STEP_TAG, EDIT_TAG,    CANCELLED_TAG};

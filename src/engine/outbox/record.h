@@ -22,7 +22,9 @@ typedef struct msg_record {
   /* The stored format marks an event that has a group. */
   bool is_grouped_event;
   bool reports_drop; /* See msg_put. */
-  bool is_cancelled; /* The transaction has removed this job again, so only its run is stored. */
+  /* The transaction has removed this job. The record fails the job's set, if it has one, and stores
+   * its run, if it is `exclusive`. */
+  bool is_cancelled;
   bool is_edit;
   msg_edit edit;        /* This lacks the id and the content, which msg_record_edit adds. */
   bool is_checked;      /* COMMIT fails unless the edit can be made. This is not stored. */
@@ -71,6 +73,10 @@ static inline bool msg_record_ends_job(const msg_record *record) {
          (record->how.verb == MSG_SETTLE_ACK || record->how.verb == MSG_SETTLE_REJECT);
 }
 
+static inline bool msg_record_only_fails_set(const msg_record *record) {
+  return record->is_cancelled && !record->message.exclusive;
+}
+
 /** Returns the edit of a record, from which it borrows. */
 msg_edit msg_record_edit(const msg_record *record);
 
@@ -88,8 +94,10 @@ bool msg_record_settles(const void *body, size_t size);
 bool msg_record_is_edit(const void *body, size_t size);
 /** Tells whether a stored send or edit has this key, on any topic. */
 bool msg_record_has_key(const void *body, size_t size, const char *key);
-/** Reads only the set that a stored send adds to. Returns false if the record is no member. */
+/** Reads only the set that a stored record adds to or fails. Returns false if it has none. */
 bool msg_record_part_of(const void *body, size_t size, char set[MSG_KEY_MAX + 1]);
+/** Tells whether a stored send waits for a set. */
+bool msg_record_waits(const void *body, size_t size);
 /** Tells whether a stored record is a settlement, or a send without a set. */
 bool msg_record_is_plain(const void *body, size_t size);
 

@@ -157,9 +157,11 @@ static void gather_locked(const msg_relay *r, const msg_entry *entry, delivery *
                   topics.n == MSG_BATCH_TOPICS || row->created_ms - ahead_ms >= keys_until_ms ||
                   d->batches >= msg_retry_most_parts(&r->retry);
       bool mixes = d->writers > 1 || msg_oid_cmp(&row->writer, &receipt->writer) != 0;
+      /* A set fails after all sends of its unit, which must not include later transactions. */
+      const bool may_fail_set = d->n > 0 && d->records[d->n - 1].is_cancelled;
       /* The store makes a unit's edits first, and each of its messages can have only one. The holds
        * that precede the edits must all belong to their transaction, or some might never end. */
-      if (single || msg_record_is_edit(row->body, row->size) ||
+      if (single || may_fail_set || msg_record_is_edit(row->body, row->size) ||
           (d->n > 0 && d->records->is_edit && row->created_ms != d->first.created_ms) ||
           (full && !joins_sends(d, &last->row, row)) ||
           (mixes && !(may_mix && is_plain_transaction(entry))) || !(receipt = receipt_for(d, row)))

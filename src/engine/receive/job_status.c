@@ -122,7 +122,8 @@ static int look_at_own_removal(msg_channel *channel, search *s) {
   const msg_buffer *buffer = &channel->txn->buffer;
   const msg_write *w =
       msg_buffer_find_unapplied(buffer, channel->store, s->id, MSG_RECORD_CANCELLED);
-  if (!w && msg_buffer_removes(buffer, channel->store, s->id))
+  if ((!w || msg_record_only_fails_set(&w->record)) &&
+      msg_buffer_removes(buffer, channel->store, s->id))
     w = msg_buffer_find_unapplied(buffer, channel->store, s->id, MSG_RECORD_EDIT);
   if (!w)
     return MSG_OK;

@@ -273,6 +273,18 @@ static int end_holds(msg_channel *channel, msg_channel_file *f, msg_err *err) {
   return rc;
 }
 
+/* Buffers the failure of each set that loses a member with the file's discarded rows. */
+static int fail_sets(msg_channel *channel, const msg_channel_file *f, msg_err *err) {
+  msg_list members = MSG_LIST_INIT;
+  int rc = f->discarded.n > 0
+               ? msg_discarded_members(msg_relay_backlog(f->relay), &f->discarded, &members, err)
+               : MSG_OK;
+  for (size_t i = 0; rc == MSG_OK && i < members.n; i++)
+    rc = msg_channel_fail_set(channel, &members.at[i], err);
+  msg_list_clear(&members);
+  return rc;
+}
+
 /* --- the host's transaction ---------------------------------------------------------------- */
 
 int msg_txn_prepare(msg_txn *txn, msg_err *err) {
@@ -292,6 +304,8 @@ int msg_txn_prepare(msg_txn *txn, msg_err *err) {
         rc = discard(c, f, err);
       if (rc == MSG_OK)
         rc = end_holds(c, f, err);
+      if (rc == MSG_OK)
+        rc = fail_sets(c, f, err);
     }
   }
   if (rc != MSG_OK)

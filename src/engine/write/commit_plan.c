@@ -25,7 +25,8 @@ static void add_write(msg_commit_plan *p, const msg_write *w) {
   p->lone_edit = r->is_edit ? r : NULL;
   p->needs_server |=
       r->settles || r->is_checked || m->id_given || msg_record_kind(r) == MSG_RECORD_STEP;
-  if (!msg_record_ends_hold(r)) /* A discard also has to work during an outage. */
+  /* A discard also has to work during an outage. */
+  if (!msg_record_ends_hold(r) && !w->follows_discard)
     p->offline &= settings->offline && !r->change.kind && !w->needs_check && !r->is_checked;
 }
 

@@ -81,21 +81,24 @@ static int call_store(msg_use *u, const msg_call *call, const edit *e, msg_err *
 }
 
 /* Returns MSG_NOTFOUND if the open transaction ends the job, or the outbox acknowledges it. */
-static int await_outbox(const msg_call *call, const msg_oid *id, msg_err *err) {
+static int await_outbox(const msg_call *call, const edit *e, msg_err *err) {
   msg_channel *channel = call->channel;
+  const msg_oid *id = e->id;
+  const msg_barrier barrier = {id ? MSG_BARRIER_JOB : MSG_BARRIER_SETTLEMENTS, .job = id,
+                               .removes =
+                                   e->kind != UPDATE && e->kind != REDRIVE && !call->buffered};
   if (!channel)
     return MSG_OK;
-  if (!id)
-    return msg_barrier_wait(channel, call, (msg_barrier){.kind = MSG_BARRIER_SETTLEMENTS}, err);
-  const msg_write *own = msg_buffer_find_id(&channel->txn->buffer, channel->store, id, true);
+  const msg_write *own =
+      id ? msg_buffer_find_id(&channel->txn->buffer, channel->store, id, true) : NULL;
   if (own && msg_record_ends_job(&own->record))
     return MSG_NOTFOUND;
-  return msg_barrier_wait(channel, call, (msg_barrier){MSG_BARRIER_JOB, .job = id}, err);
+  return msg_barrier_wait(channel, call, barrier, err);
 }
 
 static int store_in_order(msg_use *u, const msg_call *call, const edit *e, msg_err *err) {
   msg_policies *policies = NULL;
-  int rc = await_outbox(call, e->id, err);
+  int rc = await_outbox(call, e, err);
   if (rc == MSG_OK && e->records && !call->buffered)
     rc = msg_policies_require(u->node, call, &policies, err);
   u->actor.policies = policies;

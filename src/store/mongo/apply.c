@@ -7,6 +7,7 @@
 #include "store/mongo/admin/records.h"
 #include "store/mongo/apply.h"
 #include "store/mongo/catalog/lease_migration.h"
+#include "store/mongo/catalog/set_catalog.h"
 #include "store/mongo/catalog/settle_split.h"
 #include "store/mongo/client/events.h"
 #include "store/mongo/client/fail.h"
@@ -37,7 +38,8 @@ struct applying {
   msg_mongo_split settled; /* The items of all its settlements, by collection. */
   bool has_edits;          /* The transaction also makes the edits. */
   msg_mongo_edited edited;
-  bool worked; /* the work was done: what fails then is the commit */
+  msg_mongo_burial burial; /* This is for the cancelled sends. */
+  bool worked;             /* the work was done: what fails then is the commit */
 };
 
 /* Gives a run to each id that a sender knows, although no job is stored under it. */
@@ -55,6 +57,14 @@ static int record_unstored(msg_mongo_session *s, msg_mongo_use *u, const msg_uni
   const int rc = msg_mongo_runs_add_unstored(s, u, sends, n, err);
   bson_free(sends);
   return rc;
+}
+
+static int fail_sets(msg_mongo_session *s, msg_mongo_use *u, struct applying *a, msg_err *err) {
+  int rc = MSG_OK;
+  msg_mongo_burial_finish(s, u, &a->burial, false);
+  for (size_t i = 0; rc == MSG_OK && s->queue->uses_sets && i < a->unit->cancelled_count; i++)
+    rc = msg_mongo_burial_add(&a->burial, a->unit->cancelled[i], err);
+  return rc == MSG_OK ? msg_mongo_burial_write(s, u, &a->burial, err) : rc;
 }
 
 static int work(msg_mongo_session *s, msg_mongo_use *u, void *arg, msg_err *err) {
@@ -85,6 +95,8 @@ static int work(msg_mongo_session *s, msg_mongo_use *u, void *arg, msg_err *err)
     rc = msg_mongo_signals_add(s, u, a->unit, err);
   if (rc == MSG_OK)
     rc = record_unstored(s, u, a->unit, err);
+  if (rc == MSG_OK)
+    rc = fail_sets(s, u, a, err);
   if (rc == MSG_OK && receipt && !u->attempt.session)
     rc = msg_mongo_outbox_receipt_write(s, u, receipt, err);
   a->worked = a->worked || rc == MSG_OK; /* An earlier run may have committed. */
@@ -120,6 +132,11 @@ static int prepare(msg_mongo_session *s, msg_mongo_use *u, struct applying *a, m
   int rc = unit->edit_count > 0 ? msg_mongo_migrate_leases(s, u, err) : MSG_OK;
   if (rc == MSG_OK && unit->edit_count > 0 && unit->receipt)
     rc = msg_mongo_edit_in_parts(s, u, unit, err);
+  bool fails_sets = false;
+  for (size_t i = 0; i < unit->cancelled_count; i++)
+    fails_sets = fails_sets || unit->cancelled[i]->part_of;
+  if (rc == MSG_OK && fails_sets)
+    rc = msg_mongo_sets_detect(s, u, err);
   if (rc == MSG_OK)
     rc = msg_mongo_routes_of(s, unit->puts, unit->put_count, &a->routes, err);
   if (rc == MSG_OK)
@@ -195,6 +212,7 @@ static int write_unit(msg_mongo_session *s, const msg_actor *actor, msg_unit *un
     msg_mongo_settle_follow_up(s, &u, unit, &a.settled);
     msg_mongo_note_applied(s, unit);
   }
+  msg_mongo_burial_finish(s, &u, &a.burial, rc == MSG_OK);
   msg_mongo_edit_finish(s, &u, &a.edited, rc == MSG_OK);
   if (rc == MSG_OK && edits_directly && !a.has_edits) {
     rc = msg_mongo_edit_in_parts(s, &u, unit, err);

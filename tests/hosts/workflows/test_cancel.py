@@ -54,7 +54,7 @@ class Cancel(Case):
     def test_it_frees_the_key_the_group_and_the_set(self):
         jobs = [self.app.enqueue("t", key="k", group="g"), self.app.enqueue("t", part_of="s")]
         self.app.enqueue("t", "follower", group="g")
-        self.app.enqueue("t", "waiting", wait_for="s")
+        self.app.enqueue("t", "waiting", wait_for="s", on_failure="run")
         self.assertEqual([self.cancel(job) for job in jobs], [1, 1])
         self.app.enqueue("t", "again", key="k")
         self.assertCountEqual([each["value"] for each in self.app.claims("t")], ["follower", "waiting", "again"])
@@ -122,7 +122,7 @@ class Cancel(Case):
         self.app.rows("BEGIN")
         self.assertEqual(self.cancel(job), 1)
         self.app.rows("COMMIT")
-        until(lambda: self.status(waiting) == "ready")
+        until(lambda: self.status(waiting) == "dead")
 
     @local_only("On MongoDB any node's sweep may make such a job a dead letter first.")
     def test_a_delete_removes_the_jobs_whose_last_lease_has_ended(self):

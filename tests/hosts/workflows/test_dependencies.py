@@ -92,13 +92,6 @@ class Waiting(Sets):
         self.assertEqual(self.q.one("SELECT msg_ack(?)", claims), 6)
         self.expect(job, "ready")
 
-    def test_a_cancelled_member_leaves_the_set(self):
-        for cancel in "DELETE FROM msg_jobs WHERE topic = 'm'", "SELECT msg_purge('m')":
-            self.add("m", part_of="s")
-            job = self.add("w", wait_for="s")
-            self.q.rows(cancel)
-            self.expect(job, "ready")
-
     def test_a_set_belongs_to_its_queue(self):
         self.db("other", {"queue": "other"}).enqueue("m", part_of="s")
         self.expect(self.add("w", wait_for="s"), "ready")
@@ -347,10 +340,11 @@ class Transactions(Sets):
     @local_only("it stops SQLite's virtual machine")
     def test_an_interrupt_never_separates_the_decision_from_its_cause(self):
         self.q.rows("PRAGMA synchronous = off")
-        for script in (
-            "SELECT msg_ack('{}')",
-            "INSERT INTO msg_acks(id) VALUES ('{}')",
-            "BEGIN; SELECT msg_ack('{}'); COMMIT",
+        for script, outcome in (
+            ("SELECT msg_ack('{}')", "ready"),
+            ("INSERT INTO msg_acks(id) VALUES ('{}')", "ready"),
+            ("BEGIN; SELECT msg_ack('{}'); COMMIT", "ready"),
+            ("SELECT msg_cancel('{}')", "dead"),
         ):
             for stop in itertools.count(0, 7):
                 self.add("m", part_of="s")
@@ -365,7 +359,7 @@ class Transactions(Sets):
                 self.q.con.set_progress_handler(None, 0)
                 self.q.con.rollback()
                 states = self.q.state(member), self.q.state(job)
-                self.assertIn(states, [("claimed", "blocked"), (None, "ready")], (script, stop))
+                self.assertIn(states, [("claimed", "blocked"), (None, outcome)], (script, stop))
                 self.q.rows("DELETE FROM msg_jobs")
                 if next(steps) <= stop:
                     break
@@ -457,6 +451,129 @@ class Failures(Sets):
         self.add("m", part_of="s")
         self.revive(job)
         self.assert_blocked(job)
+
+
+class Removals(Sets):
+    WAYS = (
+        "SELECT msg_cancel(id) FROM msg_jobs WHERE topic = 'm'",
+        "DELETE FROM msg_jobs WHERE topic = 'm'",
+        "BEGIN; INSERT INTO app VALUES (1); DELETE FROM msg_jobs WHERE topic = 'm'; COMMIT",
+        "SELECT msg_purge('m')",
+    )
+
+    def setUp(self):
+        super().setUp()
+        self.q.rows("CREATE TABLE app(x)")
+
+    def run_script(self, script):
+        for sql in script.split(";"):
+            self.q.rows(sql)
+
+    def keep_history(self):
+        self.q.rows("INSERT INTO msg_policies(topic, keep_ms) VALUES ('*', '1d')")
+
+    def assert_cancelled_by(self, job, member):
+        self.assertEqual(self.q.state(job), "dead")
+        self.assertEqual(self.column("reason", job), f"job {member} of the set 's' was cancelled")
+
+    def test_a_removed_member_kills_the_job_and_a_revival_goes_on_without_it(self):
+        for script in self.WAYS:
+            member = self.add("m", part_of="s")
+            self.add("n", part_of="s")
+            job = self.add("w", wait_for="s")
+            cleanup = self.add("cleanup", wait_for="s", on_failure="run")
+            self.run_script(script)
+            self.assert_cancelled_by(job, member)
+            self.revive(job)
+            for waiting in job, cleanup:
+                self.assert_blocked(waiting)
+            self.finish("n")
+            for waiting in job, cleanup:
+                self.expect(waiting, "ready")
+            self.q.rows("DELETE FROM msg_jobs")
+
+    def test_the_death_is_recorded_and_frees_the_group(self):
+        self.keep_history()
+        member = self.add("m", part_of="s")
+        job = self.add("w", wait_for="s", group="g")
+        last = self.add("w", group="g")
+        self.take("m")
+        self.assertEqual(self.q.one("SELECT msg_cancel(?)", member), 1)
+        runs = self.q.rows("SELECT outcome, error FROM msg_runs WHERE id = ?", job)
+        self.assertEqual(runs, [("dead", self.column("reason", job))])
+        self.assertEqual(self.take("w"), last)
+
+    def test_one_statement_removes_a_workflow_without_a_death(self):
+        self.keep_history()
+        for sql in "DELETE FROM msg_jobs", "SELECT msg_purge('*')":
+            self.q.rows(
+                "INSERT INTO msg_jobs(topic, part_of, wait_for)"
+                " VALUES ('a', 's', NULL), ('b', 't', 's'), ('c', NULL, 't')"
+            )
+            self.q.rows(sql)
+            self.assertEqual(self.q.rows("SELECT * FROM msg_jobs"), [])
+        self.assertEqual(self.q.column("SELECT outcome FROM msg_runs"), ["cancelled"] * 6)
+
+    def test_one_statement_removes_a_cycle(self):
+        self.q.rows(
+            "INSERT INTO msg_jobs(topic, part_of, wait_for)"
+            " VALUES ('c', NULL, 's'), ('a', 's', 't'), ('b', 't', 's')"
+        )
+        self.q.rows("DELETE FROM msg_jobs WHERE state = 'blocked'")
+        self.assertEqual(self.q.rows("SELECT * FROM msg_jobs"), [])
+
+    def test_one_transaction_cancels_a_workflow_and_sends_it_again(self):
+        old = self.add("m", part_of="s"), self.add("w", wait_for="s")
+        self.q.rows("BEGIN")
+        self.assertEqual([self.q.one("SELECT msg_cancel(?)", job) for job in old], [1, 1])
+        job = self.add("w", wait_for="s")
+        self.add("m", part_of="s")
+        self.q.rows("COMMIT")
+        self.assert_blocked(job)
+
+    def test_the_transaction_may_have_sent_the_member_or_the_job(self):
+        for has_history, stored in itertools.product([False, True], ["", "m", "w"]):
+            if has_history and not stored:
+                self.keep_history()
+            sends = {"m": {"part_of": "s"}, "w": {"wait_for": "s"}}
+            self.add("n", part_of="s")
+            jobs = {topic: self.add(topic, **sends.pop(topic)) for topic in stored}
+            self.q.rows("BEGIN")
+            jobs |= {topic: self.add(topic, **options) for topic, options in sends.items()}
+            self.finish("n")
+            self.assertEqual(self.q.one("SELECT msg_cancel(?)", jobs["m"]), 1)
+            self.q.rows("COMMIT")
+            self.assert_cancelled_by(jobs["w"], jobs["m"])
+            runs = self.q.column("SELECT outcome FROM msg_runs WHERE id = ?", jobs["m"])
+            self.assertEqual(runs, ["cancelled"] * has_history)
+            self.q.rows("DELETE FROM msg_jobs")
+
+    def test_a_member_that_is_rejected_and_deleted_at_once_kills_the_job(self):
+        self.add("m", part_of="s")
+        job = self.add("w", wait_for="s")
+        self.q.rows("BEGIN")
+        self.kill("m")
+        self.run_script("DELETE FROM msg_jobs WHERE topic = 'm'; COMMIT")
+        self.assertEqual(self.q.state(job), "dead")
+
+    def test_one_transaction_deletes_a_dead_member_and_revives_the_job(self):
+        self.add("m", part_of="s")
+        job = self.add("w", wait_for="s")
+        self.kill("m")
+        self.expect(job, "dead")
+        self.run_script("BEGIN; DELETE FROM msg_jobs WHERE topic = 'm'")
+        self.revive(job)
+        self.q.rows("COMMIT")
+        self.expect(job, "ready")
+
+    def test_a_removal_that_is_rolled_back_kills_nothing(self):
+        self.add("m", part_of="s")
+        job = self.add("w", wait_for="s")
+        self.run_script("BEGIN; SAVEPOINT a; DELETE FROM msg_jobs WHERE topic = 'm'; ROLLBACK TO a")
+        self.finish("m")
+        self.q.rows("COMMIT")
+        self.expect(job, "ready")
+        self.assertIsNone(self.column("reason", job))
 
 
 class Refusals(Sets):
@@ -554,7 +671,7 @@ class Model:
                     continue
                 members = [m for m in self.jobs.values() if m["part_of"] == job["wait_for"]]
                 dead = [m for m in members if m["state"] == "dead"]
-                if dead and job["on_failure"] != "run":
+                if job.pop("fails", False) or (dead and job["on_failure"] != "run"):
                     job["state"], changed = "dead", True
                 elif len(dead) == len(members):
                     job["state"] = "ready"
@@ -605,7 +722,10 @@ class RandomGraphs(Sets):
         else:
             sql = "SELECT msg_ack(?)" if action == "ack" else "DELETE FROM msg_jobs WHERE id = ?"
             self.q.rows(sql, key)
-            del model.jobs[key]
+            part_of = model.jobs.pop(key)["part_of"]
+            for job in model.jobs.values():
+                if action == "cancel" and job["state"] == "blocked" and job["wait_for"] == part_of:
+                    job["fails"] = job["on_failure"] != "run"
 
     def transaction(self, rng, model):
         """MongoDB revives and cancels at once, so there only settlements join the sends."""

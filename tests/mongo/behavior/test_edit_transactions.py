@@ -147,7 +147,9 @@ class Sets:
             statements = [f"DELETE FROM msg_jobs WHERE id = '{member}'",
                           f"INSERT INTO msg_jobs(topic, value, part_of) VALUES ('t', 2, '{name}')"]
             commit(self.me, *statements[::order])
-            self.assertEqual((self.other.state(waiting), self.values()), ("blocked", [2]))
+            self.assertEqual((self.other.state(waiting), self.values()), ("dead", [2]))
+            self.other.rows("UPDATE msg_jobs SET state = 'ready' WHERE id = ?", waiting)
+            self.assertEqual(self.other.state(waiting), "blocked")
             self.assertEqual(self.other.one("SELECT msg_ack(id, token) FROM msg_claim('t')"), 1)
             self.assertEqual(self.other.state(waiting), "ready")
 

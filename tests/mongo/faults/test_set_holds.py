@@ -57,6 +57,11 @@ class Holds(Case):
         self.assertIsNotNone(self.other.claim("w", HOUR_MS, 15000))
         self.assertEqual(self.holds(), 0)
 
+    def assert_failed(self):
+        states = "SELECT DISTINCT state FROM msg_jobs WHERE topic = 'w'"
+        support.until(lambda: self.holds() == 0)
+        self.assertEqual(self.other.column(states), ["dead"])
+
     def assert_late_member_counts(self):
         member = self.other.claim("m", HOUR_MS, 15000)
         self.assertEqual((member["value"], self.holds()), ("late", 0))
@@ -107,10 +112,20 @@ class Interruptions(Holds):
         self.other.rows(MEMBER)
         self.other.rows(WAITER)
         self.kill_in_commit(self.worker(), "DELETE FROM msg_jobs WHERE topic = 'm'", LATE_MEMBER)
+        self.other.rows("UPDATE msg_jobs SET state = 'ready' WHERE topic = 'w'")
         self.assert_held()
         self.repaired = True
         self.db()
         self.assert_late_member_counts()
+
+    def test_a_kill_before_the_failure_of_a_set_whose_member_was_never_stored(self):
+        removal = "DELETE FROM msg_jobs WHERE topic = 'm'"
+        late = "INSERT INTO msg_jobs(topic, value) VALUES ('other', 'late')"
+        self.kill_in_commit(self.worker(), MEMBER, WAITER, removal, FULL_BATCH, late)
+        self.assert_held()
+        self.repaired = True
+        self.db()
+        self.assert_failed()
 
     def test_an_offline_discard_ends_the_hold_after_its_process_has_gone(self):
         self.kill_in_commit(self.worker(), WAITER, FULL_BATCH, LATE_MEMBER)
@@ -119,7 +134,17 @@ class Interruptions(Holds):
         self.assertEqual(operator.rows("SELECT * FROM msg_pending"), [])
         operator.kill()
         self.db()
-        self.assert_released()
+        self.assert_failed()
+
+    def test_a_removal_does_not_overtake_a_waiting_job(self):
+        member = self.other.enqueue("m", part_of="s")
+        db = self.db(None, OFFLINE)
+        online = self.db(None, {"write_timeout_ms": 1000})
+        db.enqueue("w", "late", wait_for="s")
+        self.assertFails("msg: UNAVAILABLE", online.rows, "SELECT msg_cancel(?)", member)
+        self.repaired = True
+        self.assertEqual(db.one("SELECT msg_cancel(?)", member), 1)
+        self.assert_failed()
 
     def test_nothing_of_a_set_overtakes_the_outbox(self):
         db = self.db(None, OFFLINE)
@@ -178,6 +203,12 @@ class Refusals(Holds):
         self.admin.delete(self.database, collection, {"_id": document})
         self.assert_released()
 
+    def test_a_member_is_not_discarded_without_the_job_that_waits_behind_it(self):
+        commit(self.node, LATE_MEMBER, WAITER)
+        self.assertFails("delete that job too", self.node.rows, "DELETE FROM msg_pending WHERE topic = 'm'")
+        self.node.rows("DELETE FROM msg_pending")
+        self.assertEqual(self.other.rows("SELECT * FROM msg_sets"), [])
+
     def test_the_hold_ends_with_the_last_discarded_member(self):
         commit(self.node, MEMBER, LATE_MEMBER, "SELECT msg_enqueue('m', 'no member')")
         self.node.rows("DELETE FROM msg_pending WHERE value = 'early'")
@@ -187,7 +218,7 @@ class Refusals(Holds):
         self.assert_held()
         self.node.rows("DELETE FROM msg_pending WHERE value = 'late'")
         self.assertEqual(self.node.column("SELECT value FROM msg_pending"), ["no member"])
-        self.assert_released()
+        self.assert_failed()
 
 
 if __name__ == "__main__":

@@ -111,7 +111,7 @@ def _require_delivery(db: Database, ids: str) -> None:
 def _members_first(jobs: list[SelectedJob]) -> list[str]:
     """Return the ids oldest first, but a job that waits for a set after the members of that set.
 
-    A waiting job dies again if it is revived before its set's members, and runs if they are cancelled before it.
+    A waiting job dies again if it is revived before its set's members, and dies or runs if they are cancelled first.
     """
     sets: TopologicalSorter[str] = TopologicalSorter()
     for job in jobs:

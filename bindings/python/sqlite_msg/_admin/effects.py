@@ -18,6 +18,7 @@ NOTES = {
     "died": "{jobs} died again at once, because the set that {they} waited for has a dead member. "
     "Retry or cancel that member first.",
     "dependent": "{jobs} that waited for a retried job {are} still dead. Retry {them} too.",
+    "failed": "{jobs} that waited for a cancelled job {are} dead. Retry {them} to go on without that job.",
     "changed": "{jobs} had finished or changed meanwhile.",
     "paused": "{jobs} will not run while {their} topic is paused.",
     "backoff": "{jobs} still in backoff {are} not included.",
@@ -83,10 +84,11 @@ def _topics_without_history(db: Database, which: Filter) -> list[str]:
 def notes_after(db: Database, selection: Selection, changed: int) -> dict[str, int]:
     """Count the jobs on which an action had no effect. Those that `died` are among the `changed`."""
     notes = {"died": 0, "changed": len(selection.confirmed or selection.jobs) - changed}
-    if selection.action == "cancel":
-        return notes
     # A job that has died for its set has no attempt, unlike one that a worker has run and rejected.
     sql = "SELECT id FROM msg_jobs WHERE wait_for = ? AND +state = 'dead' AND attempts = 0"
+    if selection.action == "cancel":
+        sets = {job.part_of for job in selection.jobs if job.part_of}
+        return notes | {"failed": sum(len(db.rows(sql, name)) for name in sets)}
     retried = {job.id for job in selection.jobs if job.wait_for}
     revived_sets = {job.part_of for job in selection.jobs if job.part_of}
     notes["dependent"] = 0
@@ -101,14 +103,14 @@ def notes_after(db: Database, selection: Selection, changed: int) -> dict[str, i
 
 
 def jobs_started(db: Database, selection: Selection) -> list[Row]:
-    """Return the waiting jobs that a cancellation releases, because it removes the last members of their set."""
+    """Return the jobs that run on failure, and whose set loses its last unfinished members by a cancellation."""
     removed = Counter(job.part_of for job in selection.jobs if job.part_of and job.state != "dead")
     if selection.action != "cancel" or not removed:
         return []
     sets = db.rows("SELECT name, unfinished FROM msg_sets WHERE waiting > 0")
     emptied = [row["name"] for row in sets if 0 < row["unfinished"] <= removed[row["name"]]]
     cancelled = {job.id for job in selection.jobs}
-    sql = "SELECT id, topic, wait_for FROM msg_jobs WHERE wait_for = ? AND +state = 'blocked'"
+    sql = "SELECT id, topic, wait_for FROM msg_jobs WHERE wait_for = ? AND +state = 'blocked' AND on_failure = 'run'"
     return [row for name in emptied for row in db.rows(sql, name) if row["id"] not in cancelled]
 
 

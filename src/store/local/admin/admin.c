@@ -4,10 +4,10 @@
 #include "base/clock.h"
 #include "base/mem.h"
 #include "base/texts.h"
-#include "store/in_transit.h"
 #include "store/local/admin/redrive.h"
 #include "store/local/db/reading.h"
 #include "store/local/delivery/candidates.h"
+#include "store/local/lifecycle/cancel.h"
 #include "store/local/lifecycle/move.h"
 #include "store/local/lifecycle/runs.h"
 #include "store/local/lifecycle/sets.h"
@@ -24,17 +24,11 @@ struct removing {
 };
 
 static int remove_work(msg_local_session *s, void *arg, msg_err *err) {
-  static const char sql_free_key[] =
-      "DELETE FROM @.msg_store_key WHERE (queue, topic, key, id) ="
-      " (SELECT m.queue, m.topic, m.key, m.id FROM @.msg_store_message AS m WHERE m.seq = ?1"
-      " AND m.reason IS NOT '" MSG_REASON_IN_TRANSIT "')";
   const struct removing *r = arg;
   msg_local_item item;
   int rc = msg_local_item_find(s, r->id, &item, err);
   if (rc == MSG_OK && !msg_local_item_meets(&item, r->expect, r->now_ms))
     return MSG_NOTFOUND;
-  if (rc == MSG_OK)
-    rc = msg_local_exec(s, sql_free_key, NULL, err, "i", item.seq);
   if (rc != MSG_OK)
     return rc;
   return msg_local_item_cancel(s, &item, NULL, msg_policies_keep_ms(r->policies, item.topic),
@@ -59,6 +53,7 @@ struct pass {
   const msg_policies *policies;
   int64_t now_ms;
   int64_t count;
+  bool has_sets;
 };
 
 typedef int (*on_topic)(msg_local_session *s, struct pass *p, const char *sql, const char *topic,
@@ -114,12 +109,9 @@ static const struct {
 } PURGES[] = {PURGE("mortal", "state = 2"), PURGE("dead", "state = 7"), PURGE("live", "state = 8"),
               PURGE("other", MSG_LOCAL_OTHER)};
 
-static int record_topic(msg_local_session *s, struct pass *p, const char *sql, const char *topic,
+static int cancel_topic(msg_local_session *s, struct pass *p, const char *sql, const char *topic,
                         msg_err *err) {
-  const msg_local_ending ending = {MSG_OUTCOME_CANCELLED, p->now_ms, MSG_RUN_PURGED,
-                                   .keep_ms = msg_policies_keep_ms(p->policies, topic)};
-  if (ending.keep_ms == 0)
-    return MSG_OK;
+  const int64_t keep_ms = msg_policies_keep_ms(p->policies, topic);
   sqlite3_stmt *stmt = NULL;
   msg_local_seqs seqs = {0};
   int rc = msg_local_bound(s, sql, &stmt, err, "tt", s->queue, topic);
@@ -127,18 +119,17 @@ static int record_topic(msg_local_session *s, struct pass *p, const char *sql, c
     rc = msg_local_seqs_read(s, stmt, &seqs, err);
   for (size_t i = 0, n; rc == MSG_OK && i < seqs.n; i += n) {
     n = msg_local_seqs_run(&seqs.at[i], seqs.n - i);
-    rc = msg_local_runs_add(s, &ending, seqs.at[i], seqs.at[i + n - 1], err);
+    rc = msg_local_seqs_cancel(s, seqs.at[i], seqs.at[i + n - 1], p->has_sets, MSG_RUN_PURGED,
+                               keep_ms, p->now_ms, err);
   }
   msg_free(seqs.at);
   return rc;
 }
 
-static int record_purge(msg_local_session *s, struct pass *p, msg_err *err) {
-  if (!msg_policies_keep_history(p->policies))
-    return MSG_OK;
-  int rc = each_topic(s, p, MSG_LOCAL_TOPICS_READY, READY_SEQS, record_topic, err);
+static int cancel_purged(msg_local_session *s, struct pass *p, msg_err *err) {
+  int rc = each_topic(s, p, MSG_LOCAL_TOPICS_READY, READY_SEQS, cancel_topic, err);
   for (size_t i = 0; rc == MSG_OK && i < sizeof PURGES / sizeof PURGES[0]; i++)
-    rc = each_topic(s, p, PURGES[i].topics, PURGES[i].seqs, record_topic, err);
+    rc = each_topic(s, p, PURGES[i].topics, PURGES[i].seqs, cancel_topic, err);
   return rc;
 }
 
@@ -187,11 +178,9 @@ static int purge_work(msg_local_session *s, void *arg, msg_err *err) {
       "SELECT seq FROM " IN_TOPIC("other", MSG_LOCAL_OTHER) " AND state IN (3, 9)";
   struct pass *p = arg;
   p->count = 0;
-  bool has_sets;
-  int rc = msg_local_sets_exist(s, &has_sets, err);
-  if (rc != MSG_OK || (has_sets && (rc = msg_local_will_change_sets(s, err)) != MSG_OK))
-    return rc;
-  rc = record_purge(s, p, err);
+  int rc = msg_local_sets_exist(s, &p->has_sets, err);
+  if (rc == MSG_OK)
+    rc = cancel_purged(s, p, err);
   if (rc == MSG_OK)
     rc = each_topic(s, p, sql_topics, sql_lanes, purge_lanes, err);
   if (rc == MSG_OK)

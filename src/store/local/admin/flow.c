@@ -4,6 +4,7 @@
 
 #include "base/clock.h"
 #include "store/local/admin/depth.h"
+#include "store/local/lifecycle/cancel.h"
 #include "store/local/lifecycle/lease.h"
 #include "store/local/lifecycle/move.h"
 #include "store/local/lifecycle/sets.h"

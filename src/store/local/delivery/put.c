@@ -9,6 +9,7 @@
 #include "store/local/db/reading.h"
 #include "store/local/db/reset.h"
 #include "store/local/delivery/subscriptions.h"
+#include "store/local/lifecycle/cancel.h"
 #include "store/local/lifecycle/counters.h"
 #include "store/local/lifecycle/lease.h"
 #include "store/local/lifecycle/move.h"

@@ -390,10 +390,3 @@ int msg_local_item_drop(msg_local_session *s, const msg_local_item *item, int64_
                         item->seq);
   return rc == MSG_OK && is_head(item) ? promote(s, item, now_ms, err) : rc;
 }
-
-int msg_local_item_cancel(msg_local_session *s, const msg_local_item *item, const char *error,
-                          int64_t keep_ms, int64_t now_ms, msg_err *err) {
-  const msg_local_ending ending = {MSG_OUTCOME_CANCELLED, now_ms, error, .keep_ms = keep_ms};
-  int rc = msg_local_runs_add(s, &ending, item->seq, item->seq, err);
-  return rc == MSG_OK ? msg_local_item_drop(s, item, now_ms, err) : rc;
-}

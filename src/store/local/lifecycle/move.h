@@ -65,9 +65,6 @@ int msg_local_item_bury(msg_local_session *s, const msg_local_item *item, const 
 /** Dead, for `reason`. Dead letters do not expire. */
 int msg_local_item_set_dead(msg_local_session *s, const msg_local_item *item, const char *reason,
                             int64_t now_ms, msg_err *err);
-/** Record the job as cancelled for keep_ms, unless that is 0, and call msg_local_item_drop. */
-int msg_local_item_cancel(msg_local_session *s, const msg_local_item *item, const char *error,
-                          int64_t keep_ms, int64_t now_ms, msg_err *err);
 /** Gone. */
 int msg_local_item_drop(msg_local_session *s, const msg_local_item *item, int64_t now_ms,
                         msg_err *err);

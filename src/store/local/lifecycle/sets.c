@@ -97,10 +97,52 @@ int msg_local_sets_fill(msg_local_session *s, msg_message *job, msg_err *err) {
   return nomem ? msg_err_nomem(err) : rc;
 }
 
-/* ---- deciding ---- */
+/* ---- removed members ---- */
 
 #define MEMBERS " FROM @.msg_store_dependency INDEXED BY msg_store_dependency_member WHERE "
 #define WAITERS " FROM @.msg_store_dependency INDEXED BY msg_store_dependency_waiter WHERE "
+#define FAILING "queue = ?1 AND wait_for = ?2 AND waiting = 1 AND runs_on_failure = 0"
+
+static int fail_waiters(msg_local_session *s, const char *queue, const char *set,
+                        const msg_oid *member, msg_err *err) {
+  static const char sql_reason[] =
+      "UPDATE @.msg_store_message SET reason = ?3 WHERE seq IN (SELECT seq" WAITERS FAILING ")";
+  static const char sql_mark[] =
+      "UPDATE @.msg_store_dependency"
+      " INDEXED BY msg_store_dependency_waiter SET waiting = 2 WHERE " FAILING;
+  char *reason = msg_dependency_reason(set, member, true);
+  int64_t count = 0;
+  int rc = reason ? msg_local_exec(s, sql_reason, &count, err, "ttt", queue, set, reason)
+                  : msg_err_nomem(err);
+  msg_free(reason);
+  return rc == MSG_OK && count > 0 ? msg_local_exec(s, sql_mark, NULL, err, "tt", queue, set) : rc;
+}
+
+int msg_local_sets_fail(msg_local_session *s, int64_t first, int64_t last, msg_err *err) {
+  /* clang-format off */
+  static const char sql[] =
+      "SELECT queue, part_of, " MSG_LOCAL_MESSAGE("id", "d.seq") " FROM @.msg_store_dependency AS d"
+      " NOT INDEXED WHERE d.seq BETWEEN ?1 AND ?2 AND part_of NOT NULL";
+  /* clang-format on */
+  sqlite3_stmt *stmt = NULL;
+  int rc = msg_local_will_change_sets(s, err);
+  if (rc == MSG_OK)
+    rc = msg_local_bound(s, sql, &stmt, err, "ii", first, last);
+  while (rc == MSG_OK && (rc = msg_local_row(s, stmt, err)) == MSG_OK) {
+    const char *queue = (const char *)sqlite3_column_text(stmt, 0);
+    const char *set = (const char *)sqlite3_column_text(stmt, 1);
+    const char *hex = (const char *)sqlite3_column_text(stmt, 2);
+    msg_oid member = {0};
+    if (hex)
+      msg_oid_parse(hex, &member);
+    rc = queue && set && hex ? fail_waiters(s, queue, set, &member, err) : msg_err_nomem(err);
+  }
+  msg_local_done(s, stmt);
+  return rc == MSG_NOTFOUND ? MSG_OK : rc;
+}
+
+/* ---- deciding ---- */
+
 #define FIRST_MEMBER(dead)                                                                         \
   "(SELECT seq" MEMBERS "queue = u.queue AND part_of = u.name AND dead = " dead ")"
 
@@ -167,7 +209,8 @@ static int decide_waiters(msg_local_session *s, const changed_set *set, bool run
   if (decision == MSG_DECISION_WAIT)
     return MSG_OK;
   char *reason = NULL;
-  if (decision == MSG_DECISION_FAIL && !(reason = msg_dependency_reason(set->name, &set->dead)))
+  if (decision == MSG_DECISION_FAIL &&
+      !(reason = msg_dependency_reason(set->name, &set->dead, false)))
     return msg_err_nomem(err);
   sqlite3_stmt *stmt = NULL;
   msg_local_seqs waiters = {0};
@@ -184,12 +227,44 @@ static int decide_waiters(msg_local_session *s, const changed_set *set, bool run
   return rc;
 }
 
+/* Buries the next job that msg_local_sets_fail has marked. Returns MSG_NOTFOUND if there is none. */
+static int bury_next_failed(msg_local_session *s, const changed_set *set, bool *locked,
+                            msg_err *err) {
+  /* clang-format off */
+  static const char sql[] =
+      "SELECT seq, coalesce(" MSG_LOCAL_MESSAGE("reason", "msg_store_dependency.seq") ", '')"
+      WAITERS "queue = ?1 AND wait_for = ?2 AND waiting = 2";
+  /* clang-format on */
+  sqlite3_stmt *stmt = NULL;
+  char *reason = NULL;
+  int64_t seq = 0;
+  bool nomem = false;
+  int rc = msg_local_bound(s, sql, &stmt, err, "tt", set->queue, set->name);
+  if (rc == MSG_OK && (rc = msg_local_row(s, stmt, err)) == MSG_OK) {
+    seq = sqlite3_column_int64(stmt, 0);
+    reason = msg_local_column_dup(stmt, 1, &nomem);
+  }
+  msg_local_done(s, stmt);
+  if (rc == MSG_OK && (rc = lock_for_commit(s, locked, err)) == MSG_OK)
+    rc = reason ? end_wait(s, seq, reason, err) : msg_err_nomem(err);
+  msg_free(reason);
+  return rc;
+}
+
+static int bury_failed(msg_local_session *s, const changed_set *set, bool *locked, msg_err *err) {
+  int rc = MSG_OK;
+  while (rc == MSG_OK)
+    rc = bury_next_failed(s, set, locked, err);
+  return rc == MSG_NOTFOUND ? MSG_OK : rc;
+}
+
 /* A job that is buried here changes its own set, which a later call then decides. */
 static int decide_next_set(msg_local_session *s, bool *locked, msg_err *err) {
   static const char sql[] = "DELETE FROM @.msg_store_undecided WHERE queue = ?1 AND name = ?2";
   changed_set set = {0};
   int rc;
   if ((rc = read_next_set(s, &set, err)) != MSG_OK ||
+      (rc = bury_failed(s, &set, locked, err)) != MSG_OK ||
       (rc = decide_waiters(s, &set, false, locked, err)) != MSG_OK ||
       (rc = decide_waiters(s, &set, true, locked, err)) != MSG_OK)
     goto done;
@@ -225,7 +300,7 @@ int msg_local_sets_undecided(msg_local_session *s, bool *undecided, msg_err *err
   "SELECT part_of AS name, sum(NOT dead) AS unfinished, sum(dead) AS dead, 0 AS waiting" \
   MEMBERS "queue = ?1 AND part_of " condition " GROUP BY part_of" \
   " UNION ALL SELECT wait_for, 0, 0, count(*)" \
-  WAITERS "queue = ?1 AND wait_for " condition " AND waiting = 1 AND " \
+  WAITERS "queue = ?1 AND wait_for " condition " AND waiting > 0 AND " \
   MSG_LOCAL_MESSAGE("delete_at <= ?3", "msg_store_dependency.seq") " IS NOT TRUE" \
   " GROUP BY wait_for) GROUP BY name ORDER BY name"
 /* clang-format on */

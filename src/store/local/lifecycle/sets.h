@@ -6,6 +6,9 @@
  * msg_store_undecided which sets a transaction has changed. The last step before the commit decides
  * about the jobs that wait for those sets. A sweep finds what was left undecided.
  *
+ * The removal of a member gives the jobs that it fails their reason, and the value 2 in the column
+ * `waiting`. Only the decision buries them, so that the transaction can still remove them too.
+ *
  * The first job that uses a set creates the tables and triggers. */
 #ifndef MSG_LOCAL_SETS_H
 #define MSG_LOCAL_SETS_H
@@ -19,6 +22,9 @@ extern const char msg_local_sets_sql[];
 int msg_local_sets_add(msg_local_session *s, const msg_message *job, msg_err *err);
 /** Fill part_of, wait_for, runs_on_failure and waiting of a job that has MSG_LOCAL_IN_SETS. */
 int msg_local_sets_fill(msg_local_session *s, msg_message *job, msg_err *err);
+/** Fail the jobs that wait for the sets of the messages from `first` to `last`, which the caller is
+ *  about to remove. The tables must exist. */
+int msg_local_sets_fail(msg_local_session *s, int64_t first, int64_t last, msg_err *err);
 /** Tell whether the file has the tables and triggers. */
 int msg_local_sets_exist(msg_local_session *s, bool *exist, msg_err *err);
 /** Tell whether a set has changed since the last decision. */

@@ -5,9 +5,6 @@
  * do that to every attempt, so the batch is then divided, and its last edits are made singly. */
 #include "store/mongo/admin/edit_batch.h"
 
-#include <string.h>
-
-#include "store/in_transit.h"
 #include "store/mongo/admin/update.h"
 #include "store/mongo/admin/update_content.h"
 #include "store/mongo/catalog/lease_migration.h"
@@ -46,21 +43,15 @@ typedef struct part {
   bool needs_payload; /* An edit compares or checks a value or a map. */
   bool is_whole;      /* The edits belong to a larger transaction, so none can be made singly. */
   msg_mongo_affected *affected;
+  msg_mongo_removal *removal; /* Whoever runs the transaction writes and finishes this. */
   msg_mongo_locks locks;
   /* Each attempt of a transaction collects its writes here. */
   msg_mongo_bulk updates;
   msg_mongo_ids removed, replaced; /* The second list is a part of the first. */
-  bson_t *keys;
   int64_t bytes;
 } part;
 
 /* --- one transaction ------------------------------------------------------------------------- */
-
-static int add_removal(part *p, const msg_message *m) {
-  if (m->key && !(m->reason && strcmp(m->reason, MSG_REASON_IN_TRANSIT) == 0))
-    MSG_BSON_APPEND(p->keys, [{"t": Text(m->topic), "k": Text(m->key)}]);
-  return msg_mongo_ids_add(&p->removed, &m->id);
-}
 
 static int add_update(part *p, msg_mongo_target *t, msg_err *err) {
   const int rc = msg_mongo_target_prepare(t, err);
@@ -83,10 +74,12 @@ static int add_write(part *p, const item *one, msg_mongo_target *t, msg_err *err
     return MSG_MISUSE;
   const bool removes = one->edit->removes;
   if (msg_mongo_target_note(t, removes, p->affected) != MSG_OK ||
-      (removes && add_removal(p, m) != MSG_OK) ||
+      (removes && msg_mongo_ids_add(&p->removed, &m->id) != MSG_OK) ||
+      (m->wait_for && m->state == MSG_STATE_DEAD && t->given->makes_ready &&
+       msg_mongo_ids_add(&p->removal->burial.spared, &m->id) != MSG_OK) ||
       (one->edit->is_replaced && msg_mongo_ids_add(&p->replaced, &m->id) != MSG_OK))
     return msg_err_nomem(err);
-  return removes ? MSG_OK : add_update(p, t, err);
+  return removes ? msg_mongo_removal_add(p->removal, m, is_locked, err) : add_update(p, t, err);
 }
 
 static int read_message(void *arg, const bson_t *doc, msg_err *err) {
@@ -129,14 +122,7 @@ static int remove_messages(part *p, msg_mongo_use *u, const msg_mongo_ids *ids, 
 
 static int write_removals(part *p, msg_mongo_use *u, msg_err *err) {
   int rc = remove_messages(p, u, &p->replaced, MSG_RUN_REPLACED, err);
-  if (rc == MSG_OK)
-    rc = remove_messages(p, u, &p->removed, NULL, err);
-  if (rc != MSG_OK || bson_empty(p->keys))
-    return rc;
-  msg_auto_bson *keys = MSG_BSON({
-    "_id": {"$in": [...Doc(p->keys)]}, "msg": {"$in": ObjectIds(p->removed.at, p->removed.n)},
-    "copied": null /* A copy in another layout still needs the key. */});
-  return msg_mongo_update(u, p->at.names.keys, p->what, keys, NULL, NULL, err);
+  return rc == MSG_OK ? remove_messages(p, u, &p->removed, NULL, err) : rc;
 }
 
 /* A delivery that finds no receipt here may still be late, but any later write of one of its
@@ -144,7 +130,6 @@ static int write_removals(part *p, msg_mongo_use *u, msg_err *err) {
 static int edit_work(msg_mongo_session *at, msg_mongo_use *u, void *arg, msg_err *err) {
   part *p = arg;
   p->updates = msg_mongo_bulk_begin(u, at->names.messages, p->what);
-  p->keys = bson_new();
   p->bytes = 0;
   for (size_t i = 0; i < p->n; i++)
     p->items[i]->outcome = NOT_FOUND;
@@ -159,8 +144,14 @@ static int edit_work(msg_mongo_session *at, msg_mongo_use *u, void *arg, msg_err
     rc = write_removals(p, u, err);
   msg_mongo_ids_clear(&p->removed);
   msg_mongo_ids_clear(&p->replaced);
-  bson_destroy(p->keys);
   return rc;
+}
+
+static int part_work(msg_mongo_session *at, msg_mongo_use *u, void *arg, msg_err *err) {
+  part *p = arg;
+  msg_mongo_removal_finish(at, u, p->removal, false);
+  const int rc = edit_work(at, u, p, err);
+  return rc == MSG_OK ? msg_mongo_removal_write(at, u, p->what, p->removal, err) : rc;
 }
 
 /* Keys, runs and groups must follow only the jobs that were written. A bulk write does not say
@@ -172,8 +163,10 @@ static int transact(part *p, msg_mongo_use *u, msg_err *err) {
   u->yields = !p->is_whole;
   if (rc == MSG_OK)
     rc = p->is_whole ? edit_work(&p->at, u, p, err)
-                     : msg_mongo_transact(&p->at, u, p->what, edit_work, p, err);
+                     : msg_mongo_transact(&p->at, u, p->what, part_work, p, err);
   u->yields = false;
+  if (!p->is_whole)
+    msg_mongo_removal_finish(&p->at, u, p->removal, rc == MSG_OK);
   msg_mongo_locks_clear(&p->locks);
   return rc;
 }
@@ -254,6 +247,7 @@ static int edit_round(msg_mongo_session *s, msg_mongo_use *u, const part *common
     part p = *common;
     p.at = msg_mongo_session_at(s, out->spots.at[k].place);
     p.affected = &out->affected[k];
+    p.removal = &out->removal;
     p.items = here;
     p.ids = out->spots.at[k].ids.at;
     p.n = out->spots.at[k].ids.n;
@@ -328,6 +322,8 @@ int msg_mongo_edit_within(msg_mongo_session *s, msg_mongo_use *u, const msg_unit
   if (rc == MSG_OK)
     rc = edit_many(s, u, (part){.policies = policies, .is_whole = true}, unit->edits,
                    unit->edit_count, edited, err);
+  if (rc == MSG_OK)
+    rc = msg_mongo_removal_write(s, u, "delete", &edited->removal, err);
   for (size_t i = 0; i < unit->edit_count; i++)
     edited->may_be_due |= may_be_due(&unit->edits[i]);
   msg_policies_release(policies);
@@ -336,6 +332,7 @@ int msg_mongo_edit_within(msg_mongo_session *s, msg_mongo_use *u, const msg_unit
 
 void msg_mongo_edit_finish(msg_mongo_session *s, msg_mongo_use *u, msg_mongo_edited *edited,
                            bool has_committed) {
+  msg_mongo_removal_finish(s, u, &edited->removal, has_committed);
   for (size_t k = 0; k < edited->spots.n; k++) {
     msg_mongo_session at = msg_mongo_session_at(s, edited->spots.at[k].place);
     if (has_committed)

@@ -2,6 +2,7 @@
 #ifndef MSG_MONGO_ADMIN_EDIT_BATCH_H
 #define MSG_MONGO_ADMIN_EDIT_BATCH_H
 
+#include "store/mongo/admin/removal.h"
 #include "store/mongo/catalog/place_where.h"
 #include "store/mongo/lifecycle/follow_up.h"
 
@@ -14,6 +15,7 @@ int msg_mongo_edit_in_parts(msg_mongo_session *s, msg_mongo_use *u, const msg_un
 typedef struct msg_mongo_edited {
   msg_mongo_spots spots;
   msg_mongo_affected *affected;
+  msg_mongo_removal removal;
   bool may_be_due;
 } msg_mongo_edited;
 

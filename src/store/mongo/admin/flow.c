@@ -5,6 +5,7 @@
 #include <string.h>
 
 #include "store/mongo/admin/count.h"
+#include "store/mongo/admin/removal.h"
 #include "store/mongo/catalog/lease_migration.h"
 #include "store/mongo/catalog/place_catalog.h"
 #include "store/mongo/catalog/place_pipe.h"
@@ -143,7 +144,7 @@ static int exclude_spared(scope *c, msg_err *err) {
   msg_mongo_locks locks = {0};
   int rc =
       msg_mongo_locks_read(&c->u, &c->places, NULL, msg_mongo_now_ms(c->s->store), &locks, err);
-  /* Dropping a member of a set would pass for finishing it. */
+  /* Dropping a member would fail its whole set. */
   MSG_BSON_APPEND(c->filter, {"sq.state": {"$nin": ["claimed", "done", "dead"]},
                               "sq.part_of": null});
   msg_mongo_append_unlocked(c->filter, &locks);
@@ -198,7 +199,9 @@ int msg_mongo_flow_oldest(msg_session *base, const char *topic, const char *send
 typedef struct removal {
   msg_mongo_ending ending;
   size_t n;
+  bool has_keys;
   int64_t deleted;
+  size_t lanes; /* So many lanes have lost a message. */
 } removal;
 
 static int drop_at(msg_mongo_session *at, msg_mongo_use *u, void *arg, msg_err *err) {
@@ -207,8 +210,10 @@ static int drop_at(msg_mongo_session *at, msg_mongo_use *u, void *arg, msg_err *
   int64_t deleted = 0;
   int rc = msg_mongo_groups_find(at, u, r->ending.filter, &dropped.groups, err);
   if (rc == MSG_OK)
-    rc = msg_mongo_end_all(at, u, &r->ending, r->n, &deleted, err);
+    rc = r->has_keys ? msg_mongo_remove_all(at, u, &r->ending, &deleted, err)
+                     : msg_mongo_end_all(at, u, &r->ending, r->n, &deleted, err);
   r->deleted += deleted;
+  r->lanes += deleted > 0 && at->place->kind == MSG_MONGO_LANES;
   if (rc == MSG_OK)
     return msg_mongo_follow_up(at, u, &dropped, err);
   msg_mongo_groups_clear(&dropped.groups);
@@ -221,11 +226,16 @@ static int drop_batch(msg_session *base, const char *topic, const msg_oid *ids, 
   int rc = scope_open(&c, base, topic, err);
   if (rc == MSG_OK && c.places.n > 0)
     rc = exclude_spared(&c, err);
-  bson_t *filter = MSG_BSON({"$and": [Doc(c.filter)], "_id": {"$in": ObjectIds(ids, n)}});
-  removal r = {.ending = {"drop", filter, .error = MSG_RUN_DROPPED, .keep_ms = keep_ms}, .n = n};
-  if (rc == MSG_OK)
+  removal r = {.ending = {"drop", .error = MSG_RUN_DROPPED, .keep_ms = keep_ms}, .n = n};
+  /* Jobs with keys cost more commands, so they are sought only if some ids may be left. */
+  for (int pass = 0; rc == MSG_OK && pass < 2 && (r.deleted < (int64_t)n || r.lanes > 1); pass++) {
+    r.has_keys = pass == 1;
+    msg_auto_bson *filter =
+        MSG_BSON({"$and": [Doc(c.filter)], "_id": {"$in": ObjectIds(ids, n)},
+                                      "sq.key": {"$exists": Bool(r.has_keys)}});
+    r.ending.filter = filter;
     rc = msg_mongo_places_each(c.s, &c.u, &c.places, drop_at, &r, err);
-  bson_destroy(filter);
+  }
   scope_close(&c);
   *dropped += r.deleted < (int64_t)n ? r.deleted : (int64_t)n; /* Lanes hold copies. */
   return rc;

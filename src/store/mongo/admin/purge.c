@@ -4,6 +4,7 @@
 #include "base/mem.h"
 #include "model/coerce.h"
 #include "store/mongo/admin/admin.h"
+#include "store/mongo/admin/removal.h"
 #include "store/mongo/catalog/lease_migration.h"
 #include "store/mongo/catalog/place_catalog.h"
 #include "store/mongo/catalog/place_topics.h"
@@ -17,6 +18,20 @@
 #include "store/mongo/lifecycle/follow_up.h"
 #include "store/mongo/lifecycle/locks.h"
 
+typedef struct acting acting;
+typedef int (*on_topics)(msg_mongo_session *s, msg_mongo_use *u, const acting *w,
+                         const msg_texts *topics, int64_t *count, msg_err *err);
+
+struct acting {
+  const msg_actor *actor;
+  const msg_pattern *pattern;
+  on_topics act;
+  /* A purge removes waiting jobs first, because they would start or die once members are gone. */
+  enum { LAST_OF_CHAINS, WAITING, ALL } pass;
+  int64_t n;
+  msg_mongo_affected affected; /* Sets are decided at the end, when every topic has changed. */
+};
+
 /* ---- steps ---- */
 
 /* One command for a whole topic would show no progress, and so run into the timeout. */
@@ -24,15 +39,19 @@ enum { STEP_MESSAGES = 1000, IDS_PER_REPLY = 20000 };
 
 struct found {
   msg_mongo_ids ids;
-  bson_t *foreign; /* This array has the ids that are no ObjectIds. */
+  msg_mongo_ids linked; /* These have a key or are members, so more than a delete removes them. */
+  bson_t *foreign;      /* This array has the ids that are no ObjectIds. */
 };
 
 static int note_found(void *arg, const bson_t *doc, msg_err *err) {
   struct found *found = arg;
   msg_oid id;
   bson_iter_t it;
+  const bool is_linked = bson_has_field(doc, "sq.key") || bson_has_field(doc, "sq.part_of");
   if (msg_mongo_get_oid(doc, "_id", &id))
-    return msg_mongo_ids_add(&found->ids, &id) == MSG_OK ? MSG_OK : msg_err_nomem(err);
+    return msg_mongo_ids_add(is_linked ? &found->linked : &found->ids, &id) == MSG_OK
+               ? MSG_OK
+               : msg_err_nomem(err);
   if (!bson_iter_init_find(&it, doc, "_id"))
     return MSG_OK;
   char key[MSG_DIGITS_SIZE];
@@ -42,31 +61,46 @@ static int note_found(void *arg, const bson_t *doc, msg_err *err) {
 }
 
 static int write_step(msg_mongo_session *s, msg_mongo_use *u, msg_mongo_ending ending,
-                      const bson_t *ids, int64_t *count, msg_err *err) {
+                      const bson_t *ids, bool is_linked, int64_t *count, msg_err *err) {
   msg_auto_bson *filter = MSG_BSON({"_id": {"$in": [...Doc(ids)]}, "$and": [Doc(ending.filter)]});
   int64_t matched = 0;
   ending.filter = filter;
-  const int rc = msg_mongo_end_all(s, u, &ending, 0, &matched, err);
+  const int rc = is_linked && !ending.change ? msg_mongo_remove_all(s, u, &ending, &matched, err)
+                                             : msg_mongo_end_all(s, u, &ending, 0, &matched, err);
   *count += matched;
+  return rc;
+}
+
+static int write_steps(msg_mongo_session *s, msg_mongo_use *u, msg_mongo_ending ending,
+                       const msg_mongo_ids *all, bool is_linked, int64_t *count, msg_err *err) {
+  int rc = MSG_OK;
+  for (size_t i = 0; rc == MSG_OK && i < all->n; i += STEP_MESSAGES) {
+    msg_auto_bson *ids = MSG_BSON([...ObjectIds(all->at + i, BSON_MIN(all->n - i, STEP_MESSAGES))]);
+    rc = write_step(s, u, ending, ids, is_linked, count, err);
+  }
   return rc;
 }
 
 /* Finds the matching messages first, so that those which arrive later cannot prolong the call. */
 static int write_in_steps(msg_mongo_session *s, msg_mongo_use *u, msg_mongo_ending ending,
                           int64_t *count, msg_err *err) {
-  msg_auto_bson *opts = MSG_BSON({"projection": {"_id": 1}, "batchSize": Int32(IDS_PER_REPLY)});
+  msg_auto_bson *opts =
+      MSG_BSON({
+    "projection": {"_id": 1, If(!ending.change) ...{"sq.key": 1, "sq.part_of": 1}},
+    "batchSize": Int32(IDS_PER_REPLY)});
   msg_auto_bson *foreign = bson_new();
   struct found found = {.foreign = foreign};
   int rc = msg_mongo_each(u, s->names.messages, ending.what, ending.filter, opts, note_found,
                           &found, err);
-  for (size_t i = 0; rc == MSG_OK && i < found.ids.n; i += STEP_MESSAGES) {
-    msg_auto_bson *ids =
-        MSG_BSON([...ObjectIds(found.ids.at + i, BSON_MIN(found.ids.n - i, STEP_MESSAGES))]);
-    rc = write_step(s, u, ending, ids, count, err);
-  }
+  if (rc == MSG_OK)
+    rc = write_steps(s, u, ending, &found.ids, false, count, err);
+  if (rc == MSG_OK)
+    rc = write_steps(s, u, ending, &found.linked, true, count, err);
   msg_mongo_ids_clear(&found.ids);
+  msg_mongo_ids_clear(&found.linked);
   ending.policies = NULL; /* A foreign document can have no run. */
-  return rc == MSG_OK && !bson_empty(foreign) ? write_step(s, u, ending, foreign, count, err) : rc;
+  return rc == MSG_OK && !bson_empty(foreign) ? write_step(s, u, ending, foreign, false, count, err)
+                                              : rc;
 }
 
 /* ---- purge ---- */
@@ -83,8 +117,9 @@ static void append_purged(bson_t *filter, const msg_texts *topics, size_t from, 
   msg_mongo_append_unlocked(filter, locks);
 }
 
-static int purge(msg_mongo_session *s, msg_mongo_use *u, const msg_actor *actor,
-                 const msg_texts *topics, int64_t *count, msg_err *err) {
+static int purge(msg_mongo_session *s, msg_mongo_use *u, const acting *w, const msg_texts *topics,
+                 int64_t *count, msg_err *err) {
+  const msg_actor *actor = w->actor;
   int64_t now_ms = msg_mongo_now_ms(s->store);
   msg_mongo_locks locks = {0};
   msg_mongo_places place = {&s->place, 1, 1};
@@ -97,12 +132,9 @@ static int purge(msg_mongo_session *s, msg_mongo_use *u, const msg_actor *actor,
     for (size_t k = i; k < i + n; k++) /* Without history, a step is a single command. */
       if (msg_policies_keep_ms(actor->policies, topics->at[k]) > 0)
         ending.policies = actor->policies;
-    /* The jobs that wait for sets go first, because they would start once the members are gone. */
-    msg_auto_bson *waiting = MSG_BSON({...Doc(&filter), "sq.wait_for": {"$exists": true}});
-    for (int pass = !s->queue->uses_sets; rc == MSG_OK && pass < 2; pass++) {
-      ending.filter = pass == 0 ? waiting : &filter;
-      rc = write_in_steps(s, u, ending, count, err);
-    }
+    MSG_BSON_APPEND(&filter, {If(w->pass != ALL) "sq.wait_for": {"$exists": true},
+                              If(w->pass == LAST_OF_CHAINS) "sq.part_of": null});
+    rc = write_in_steps(s, u, ending, count, err);
     bson_destroy(&filter);
   }
   msg_mongo_locks_clear(&locks);
@@ -129,9 +161,9 @@ static int redrive_matching(msg_mongo_session *s, msg_mongo_use *u, const bson_t
   return rc == MSG_OK ? followed : rc;
 }
 
-static int redrive(msg_mongo_session *s, msg_mongo_use *u, const msg_actor *actor,
-                   const msg_texts *topics, int64_t *count, msg_err *err) {
-  (void)actor;
+static int redrive(msg_mongo_session *s, msg_mongo_use *u, const acting *w, const msg_texts *topics,
+                   int64_t *count, msg_err *err) {
+  (void)w;
   int rc = MSG_OK;
   for (size_t i = 0; rc == MSG_OK && i < topics->n; i += MSG_MONGO_TOPICS_MAX) {
     size_t n = topics->n - i < MSG_MONGO_TOPICS_MAX ? topics->n - i : MSG_MONGO_TOPICS_MAX;
@@ -143,25 +175,14 @@ static int redrive(msg_mongo_session *s, msg_mongo_use *u, const msg_actor *acto
 
 /* ---- the verbs ---- */
 
-typedef int (*on_topics)(msg_mongo_session *s, msg_mongo_use *u, const msg_actor *actor,
-                         const msg_texts *topics, int64_t *count, msg_err *err);
-
-struct acting {
-  const msg_actor *actor;
-  const msg_pattern *pattern;
-  on_topics act;
-  int64_t n;
-  msg_mongo_affected affected; /* Sets are decided at the end, when every topic has changed. */
-};
-
 static int act_at(msg_mongo_session *at, msg_mongo_use *u, void *arg, msg_err *err) {
-  struct acting *w = arg;
+  acting *w = arg;
   msg_texts topics = {0};
   int rc = msg_mongo_topics_of(at, u, w->pattern, NULL, &topics, err);
   if (rc == MSG_OK && topics.n) {
     msg_auto_bson *filter = MSG_BSON({"topic": {"$in": Texts(topics.at, topics.n)}});
     msg_mongo_sets_find(at, u, filter, &w->affected.sets);
-    rc = w->act(at, u, w->actor, &topics, &w->n, err);
+    rc = w->act(at, u, w, &topics, &w->n, err);
   }
   msg_texts_clear(&topics);
   return rc;
@@ -170,13 +191,16 @@ static int act_at(msg_mongo_session *at, msg_mongo_use *u, void *arg, msg_err *e
 static int run(msg_session *base, const msg_actor *actor, const char *what,
                const msg_pattern *pattern, on_topics act, int64_t *count, msg_err *err) {
   msg_mongo_session *s = (msg_mongo_session *)base;
-  struct acting w = {.actor = actor, .pattern = pattern, .act = act};
+  acting w = {.actor = actor, .pattern = pattern, .act = act};
   msg_mongo_use u;
   int rc = msg_mongo_take_for_call(s, what, &u, err);
   if (rc != MSG_OK)
     return rc;
   rc = msg_mongo_migrate_leases(s, &u, err);
-  if (rc == MSG_OK && (rc = msg_mongo_sets_detect(s, &u, err)) == MSG_OK)
+  if (rc == MSG_OK)
+    rc = msg_mongo_sets_detect(s, &u, err);
+  w.pass = act == purge && s->queue->uses_sets ? LAST_OF_CHAINS : ALL;
+  for (; rc == MSG_OK && w.pass <= ALL; w.pass++)
     rc = msg_mongo_everywhere(s, &u, act_at, &w, err);
   (void)msg_mongo_follow_up(s, &u, &w.affected, NULL);
   msg_mongo_give(&u);

@@ -4,8 +4,8 @@
 #include <string.h>
 
 #include "base/clock.h"
-#include "store/in_transit.h"
 #include "store/mongo/admin/admin.h"
+#include "store/mongo/admin/removal.h"
 #include "store/mongo/admin/update_content.h"
 #include "store/mongo/catalog/lease_migration.h"
 #include "store/mongo/catalog/place_where.h"
@@ -71,6 +71,15 @@ int msg_mongo_target_note(const msg_mongo_target *w, bool removes, msg_mongo_aff
   return MSG_OK;
 }
 
+static int read_lock(const msg_mongo_target *w, bool *is_locked, msg_err *err) {
+  msg_mongo_places place = {&w->s->place, 1, 1};
+  msg_mongo_locks locks = {0};
+  int rc = msg_mongo_locks_read(w->u, &place, w->id, msg_mongo_now_ms(w->s->store), &locks, err);
+  *is_locked = locks.n > 0;
+  msg_mongo_locks_clear(&locks);
+  return rc;
+}
+
 /* A job is claimed while a Java node has its lock, whatever its document says. The lock is read
  * only if the result depends on it. */
 static int check_expected(const msg_mongo_target *w, msg_expect expect, msg_err *err) {
@@ -79,11 +88,8 @@ static int check_expected(const msg_mongo_target *w, msg_expect expect, msg_err 
   if (!w->m.exclusive || state == MSG_STATE_DEAD ||
       meets == msg_mongo_target_meets(w, MSG_STATE_CLAIMED, expect))
     return meets ? MSG_OK : MSG_NOTFOUND;
-  msg_mongo_places place = {&w->s->place, 1, 1};
-  msg_mongo_locks locks = {0};
-  int rc = msg_mongo_locks_read(w->u, &place, w->id, msg_mongo_now_ms(w->s->store), &locks, err);
-  const bool locked = locks.n > 0;
-  msg_mongo_locks_clear(&locks);
+  bool locked;
+  const int rc = read_lock(w, &locked, err);
   return rc == MSG_OK && meets == locked ? MSG_NOTFOUND : rc;
 }
 
@@ -309,6 +315,7 @@ struct removing {
   const msg_policies *policies;
   const char *error; /* This is the error of the run. */
   msg_mongo_affected affected;
+  msg_mongo_removal removal;
 };
 
 static bson_t *removable(const msg_oid *id) {
@@ -332,22 +339,25 @@ static void append_expected(const struct removing *w, bson_t *filter) {
     append_as_read(&w->read, filter);
 }
 
-static int remove_key(msg_mongo_session *s, msg_mongo_use *u, const msg_message *m, msg_err *err) {
-  if (!m->topic || !m->key || (m->reason && strcmp(m->reason, MSG_REASON_IN_TRANSIT) == 0))
-    return MSG_OK;
-  msg_auto_bson *key = MSG_BSON({
-    "_id": {"t": Text(m->topic), "k": Text(m->key)}, "msg": ObjectId(&m->id),
-    "copied": null /* A copy in another layout still needs the key. */});
-  return msg_mongo_update(u, s->names.keys, "delete", key, NULL, NULL, err);
+static int write_removal(struct removing *w, msg_err *err) {
+  const msg_mongo_target *read = &w->read;
+  const msg_message *m = &read->m;
+  bool is_locked = false;
+  msg_mongo_removal_finish(read->s, read->u, &w->removal, false);
+  int rc = m->exclusive && m->state == MSG_STATE_PROCESSED && (m->key || m->part_of)
+               ? read_lock(read, &is_locked, err)
+               : MSG_OK;
+  if (rc == MSG_OK)
+    rc = msg_mongo_removal_add(&w->removal, m, is_locked, err);
+  return rc == MSG_OK ? msg_mongo_removal_write(read->s, read->u, "delete", &w->removal, err) : rc;
 }
 
-/* The key goes first, because a key without its message would swallow the next send. If the message
- * stays, MSG_NOTFOUND aborts the transaction, which keeps the key too. */
+/* If the message stays, MSG_NOTFOUND aborts the transaction, which undoes the other writes too. */
 static int remove_work(msg_mongo_session *s, msg_mongo_use *u, void *arg, msg_err *err) {
-  const struct removing *w = arg;
+  struct removing *w = arg;
   int64_t deleted = 0;
   int rc = msg_mongo_outbox_receipt_check(s, u, w->read.receipt, err);
-  if (rc != MSG_OK || (rc = remove_key(s, u, &w->read.m, err)) != MSG_OK)
+  if (rc != MSG_OK || (rc = write_removal(w, err)) != MSG_OK)
     return rc;
   msg_auto_bson *filter = removable(w->read.id);
   append_expected(w, filter);
@@ -383,7 +393,7 @@ static int remove_unread_work(msg_mongo_session *s, msg_mongo_use *u, void *arg,
   if (rc == MSG_OK)
     rc = read->there ? check_expected(read, w->expect, err) : MSG_NOTFOUND;
   if (rc == MSG_OK)
-    rc = remove_key(s, u, &read->m, err);
+    rc = write_removal(w, err);
   if (rc == MSG_OK)
     rc = note_followers(w, err);
   if (read->there)
@@ -424,6 +434,7 @@ static int remove_at(msg_mongo_session *s, msg_mongo_use *u, void *arg, msg_err 
     rc = try_remove(&w, &again, err);
   if (rc != MSG_OK)
     msg_mongo_groups_clear(&w.affected.groups);
+  msg_mongo_removal_finish(s, u, &w.removal, rc == MSG_OK);
   (void)msg_mongo_follow_up(s, u, &w.affected, NULL);
   return rc;
 }

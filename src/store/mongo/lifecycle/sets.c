@@ -43,18 +43,20 @@ struct decision {
   size_t n;
   size_t members; /* This counts the results of the latest query for members. */
   bool sweeps;
+  bool removes;           /* The dead member of each set is being removed. */
   msg_policies *policies; /* They say whether a killed job gets a run. */
-  msg_mongo_places places;
-  msg_mongo_ids moved;   /* The first run only finds these jobs. */
-  msg_texts failed_sets; /* These sets have a new dead member. */
-  msg_tally dead_letters;
+  msg_mongo_moves moves;  /* The first run only finds these jobs. */
 };
 
+static void clear_moves(msg_mongo_moves *moves) {
+  msg_mongo_places_clear(&moves->places);
+  msg_mongo_ids_clear(&moves->ids);
+  msg_texts_clear(&moves->failed_sets);
+  msg_tally_clear(&moves->dead_letters);
+}
+
 static void reset(struct decision *d) {
-  msg_mongo_places_clear(&d->places);
-  msg_mongo_ids_clear(&d->moved);
-  msg_texts_clear(&d->failed_sets);
-  msg_tally_clear(&d->dead_letters);
+  clear_moves(&d->moves);
   for (size_t i = 0; i < d->n; i++)
     d->sets[i].unfinished = d->sets[i].dead = false;
 }
@@ -183,13 +185,13 @@ static int find_locked(msg_mongo_session *s, msg_mongo_use *u, struct decision *
 
 static int find_members(msg_mongo_session *s, msg_mongo_use *u, struct decision *d, msg_err *err) {
   char *names[SETS_MAX];
-  int rc = msg_mongo_set_places(s, u, &d->places, err);
-  for (size_t i = 0; rc == MSG_OK && i < d->places.n; i++)
-    rc = sample_members(s, u, d, d->places.at[i], DEAD, err);
-  for (size_t i = 0; rc == MSG_OK && i < d->places.n; i++)
-    rc = sample_members(s, u, d, d->places.at[i], UNFINISHED, err);
-  for (size_t i = 0; rc == MSG_OK && i < d->places.n; i++)
-    rc = find_locked(s, u, d, d->places.at[i], err);
+  int rc = msg_mongo_set_places(s, u, &d->moves.places, err);
+  for (size_t i = 0; rc == MSG_OK && i < d->moves.places.n; i++)
+    rc = sample_members(s, u, d, d->moves.places.at[i], DEAD, err);
+  for (size_t i = 0; rc == MSG_OK && i < d->moves.places.n; i++)
+    rc = sample_members(s, u, d, d->moves.places.at[i], UNFINISHED, err);
+  for (size_t i = 0; rc == MSG_OK && i < d->moves.places.n; i++)
+    rc = find_locked(s, u, d, d->moves.places.at[i], err);
   if (rc != MSG_OK || sets_without(d, UNFINISHED, names).n == 0)
     return rc;
   return msg_mongo_holds_each(s, u, note_hold, d, err);
@@ -198,18 +200,18 @@ static int find_members(msg_mongo_session *s, msg_mongo_use *u, struct decision 
 /* --- moving the waiting jobs ----------------------------------------------------------------- */
 
 static int note_released(void *arg, const bson_t *doc, msg_err *err) {
-  return msg_mongo_note_id(&((struct decision *)arg)->moved, doc, err);
+  return msg_mongo_note_id(&((struct decision *)arg)->moves.ids, doc, err);
 }
 
 static int note_killed(void *arg, const bson_t *doc, msg_err *err) {
   struct decision *d = arg;
   const char *topic = msg_mongo_get_text(doc, "topic");
   const char *part_of = msg_mongo_get_text(doc, "sq.part_of");
-  if (part_of && msg_texts_note(&d->failed_sets, part_of) != MSG_OK)
+  if (part_of && msg_texts_note(&d->moves.failed_sets, part_of) != MSG_OK)
     return msg_err_nomem(err);
   if (topic)
-    msg_tally_add(&d->dead_letters, topic, MSG_FIGURE_DEAD_LETTERED, 1);
-  return msg_mongo_note_id(&d->moved, doc, err);
+    msg_tally_add(&d->moves.dead_letters, topic, MSG_FIGURE_DEAD_LETTERED, 1);
+  return msg_mongo_note_id(&d->moves.ids, doc, err);
 }
 
 static int release(msg_mongo_session *s, msg_mongo_use *u, const bson_t *filter, msg_err *err) {
@@ -223,7 +225,8 @@ static int bury(msg_mongo_session *s, msg_mongo_use *u, struct decision *d, cons
   msg_auto_bson *reasons = bson_new();
   int rc = d->policies ? MSG_OK : msg_mongo_policies_load(s, u, &d->policies, err);
   for (const struct set *set = d->sets; rc == MSG_OK && set < d->sets + d->n; set++) {
-    char *reason = set->dead ? msg_dependency_reason(set->name, &set->dead_member) : NULL;
+    char *reason =
+        set->dead ? msg_dependency_reason(set->name, &set->dead_member, d->removes) : NULL;
     if (reason)
       MSG_BSON_APPEND(reasons, [{"case": {"$eq": ["$sq.wait_for", Literal(set->name)]},
                                  "then": Literal(reason)}]);
@@ -246,11 +249,11 @@ static int move_waiting(msg_mongo_session *s, msg_mongo_use *u, struct decision 
   for (const struct set *set = d->sets; set < d->sets + d->n; set++)
     if (msg_dependency_decide(set->unfinished, set->dead, runs_on_failure) == decision)
       names[sets.n++] = set->name;
-  if (sets.n == 0 || d->moved.n >= (u->attempt.session ? BATCH : 1))
+  if (sets.n == 0 || d->moves.ids.n >= (u->attempt.session ? BATCH : 1))
     return MSG_OK;
   bool fails = decision == MSG_DECISION_FAIL;
   int64_t now_ms = msg_mongo_now_ms(s->store);
-  size_t first = d->moved.n;
+  size_t first = d->moves.ids.n;
   bson_t *waiting = MSG_BSON({
     ...Take(msg_mongo_waiting_jobs(&sets, now_ms)),
     "sq.on_failure": Text(runs_on_failure ? "run" : NULL),
@@ -258,18 +261,19 @@ static int move_waiting(msg_mongo_session *s, msg_mongo_use *u, struct decision 
     If(fails && d->sweeps) "sq.revived": {"$not": {"$gt": Date(now_ms - REVIVAL_MS)}}});
   int rc = query(s, u, place, waiting, "sq_waiting", NULL, u->attempt.session ? BATCH : 1,
                  fails ? note_killed : note_released, d, err);
-  if (rc != MSG_OK || !u->attempt.session || d->moved.n == first)
+  if (rc != MSG_OK || !u->attempt.session || d->moves.ids.n == first)
     return rc;
 
   msg_mongo_session at = msg_mongo_session_at(s, place);
   msg_auto_bson *filter =
-      MSG_BSON({"_id": {"$in": ObjectIds(d->moved.at + first, d->moved.n - first)}});
+      MSG_BSON({"_id": {"$in": ObjectIds(d->moves.ids.at + first, d->moves.ids.n - first)}});
   return fails ? bury(&at, u, d, filter, err) : release(&at, u, filter, err);
 }
 
-/* A snapshot does not see a member that is added meanwhile. So a decision writes the set's guard,
- * and a sender does so after its commit: either the decision conflicts and starts again, or it has
- * committed before the send returns. Inside their transactions, senders would abort each other. */
+/* A snapshot does not see a job that is added meanwhile. So a decision or a burial writes the set's
+ * guard, and a sender does so after its commit: either the transaction conflicts and starts again,
+ * or it has committed before the send returns. Inside their transactions, senders would abort each
+ * other. */
 static int write_guards(msg_mongo_session *s, msg_mongo_use *u, void *arg, msg_err *err) {
   const msg_texts *sets = arg;
   msg_auto_bson *change = MSG_BSON({"$set": {"until": Date(msg_mongo_now_ms(s->store) + GUARD_MS)},
@@ -294,10 +298,10 @@ static int run_decision(msg_mongo_session *s, msg_mongo_use *u, void *arg, msg_e
       u->attempt.session ? write_guards(s, u, &(msg_texts){.at = names, .n = d->n}, err) : MSG_OK;
   if (rc == MSG_OK)
     rc = find_members(s, u, d, err);
-  for (size_t i = 0; rc == MSG_OK && i < 2 * d->places.n; i++) {
-    rc = move_waiting(s, u, d, d->places.at[i / 2], i % 2, MSG_DECISION_FAIL, err);
+  for (size_t i = 0; rc == MSG_OK && i < 2 * d->moves.places.n; i++) {
+    rc = move_waiting(s, u, d, d->moves.places.at[i / 2], i % 2, MSG_DECISION_FAIL, err);
     if (rc == MSG_OK)
-      rc = move_waiting(s, u, d, d->places.at[i / 2], i % 2, MSG_DECISION_RELEASE, err);
+      rc = move_waiting(s, u, d, d->moves.places.at[i / 2], i % 2, MSG_DECISION_RELEASE, err);
   }
   return rc;
 }
@@ -311,14 +315,14 @@ static void drop_running_sets(struct decision *d) {
   d->n = kept;
 }
 
-static void follow_up(msg_mongo_session *s, msg_mongo_use *u, const struct decision *d) {
-  msg_mongo_counters_add(&s->base, &d->dead_letters, NULL);
-  for (size_t i = 0; i < d->places.n; i++) {
-    msg_mongo_session at = msg_mongo_session_at(s, d->places.at[i]);
+static void follow_up(msg_mongo_session *s, msg_mongo_use *u, const msg_mongo_moves *moves) {
+  msg_mongo_counters_add(&s->base, &moves->dead_letters, NULL);
+  for (size_t i = 0; i < moves->places.n; i++) {
+    msg_mongo_session at = msg_mongo_session_at(s, moves->places.at[i]);
     if (at.place->kind == MSG_MONGO_APART)
-      msg_mongo_apart_out(&at, u, &d->moved, NULL);
-    else if (d->dead_letters.n > 0)
-      msg_mongo_groups_after(&at, u, d->moved.at, d->moved.n, NULL);
+      msg_mongo_apart_out(&at, u, &moves->ids, NULL);
+    else if (moves->dead_letters.n > 0)
+      msg_mongo_groups_after(&at, u, moves->ids.at, moves->ids.n, NULL);
   }
 }
 
@@ -327,17 +331,18 @@ static int carry_out(msg_mongo_session *s, msg_mongo_use *u, struct decision *d,
                      bool *moved, msg_err *err) {
   int rc;
   do {
-    if ((rc = msg_mongo_alone(s, u, run_decision, d, err)) != MSG_OK || d->moved.n == 0)
+    if ((rc = msg_mongo_alone(s, u, run_decision, d, err)) != MSG_OK || d->moves.ids.n == 0)
       break;
     drop_running_sets(d);
-    if ((rc = msg_mongo_transact(s, u, WHAT, run_decision, d, err)) != MSG_OK || d->moved.n == 0)
+    if ((rc = msg_mongo_transact(s, u, WHAT, run_decision, d, err)) != MSG_OK ||
+        d->moves.ids.n == 0)
       break;
     *moved = true;
-    follow_up(s, u, d);
-    for (size_t i = 0; rc == MSG_OK && i < d->failed_sets.n; i++)
-      if (msg_texts_add(pending, d->failed_sets.at[i]) != MSG_OK)
+    follow_up(s, u, &d->moves);
+    for (size_t i = 0; rc == MSG_OK && i < d->moves.failed_sets.n; i++)
+      if (msg_texts_add(pending, d->moves.failed_sets.at[i]) != MSG_OK)
         rc = msg_err_nomem(err);
-  } while (rc == MSG_OK && d->moved.n >= BATCH);
+  } while (rc == MSG_OK && d->moves.ids.n >= BATCH);
   msg_policies_release(d->policies);
   reset(d);
   return rc;
@@ -365,6 +370,70 @@ static bool decide(msg_mongo_session *s, msg_mongo_use *u, msg_texts *sets, bool
   }
   msg_texts_clear(sets);
   return moved;
+}
+
+/* --- removed members ------------------------------------------------------------------------- */
+
+int msg_mongo_burial_add(msg_mongo_burial *b, const msg_message *member, msg_err *err) {
+  if (!member->part_of || msg_texts_have(&b->sets, member->part_of))
+    return MSG_OK;
+  return msg_mongo_ids_add(&b->members, &member->id) == MSG_OK &&
+                 msg_texts_add(&b->sets, member->part_of) == MSG_OK
+             ? MSG_OK
+             : msg_err_nomem(err);
+}
+
+static int bury_all(msg_mongo_session *s, msg_mongo_use *u, struct decision *d,
+                    msg_mongo_place *place, const bson_t *waiting, msg_err *err) {
+  msg_mongo_session at = msg_mongo_session_at(s, place);
+  const msg_mongo_ids *ids = &d->moves.ids;
+  size_t next = ids->n;
+  int rc =
+      query(s, u, place, bson_copy(waiting), "sq_waiting", NULL, INT32_MAX, note_killed, d, err);
+  for (; rc == MSG_OK && next < ids->n; next += BATCH) {
+    msg_auto_bson *filter = MSG_BSON({
+      "_id": {"$in": ObjectIds(ids->at + next, BSON_MIN(ids->n - next, BATCH))},
+      "sq.deliver_at": {"$exists": true}});
+    rc = bury(&at, u, d, filter, err);
+  }
+  return rc;
+}
+
+int msg_mongo_burial_write(msg_mongo_session *s, msg_mongo_use *u, msg_mongo_burial *b,
+                           msg_err *err) {
+  if (b->sets.n == 0)
+    return MSG_OK;
+  struct decision d = {.removes = true};
+  int rc = write_guards(s, u, &b->sets, err);
+  if (rc == MSG_OK)
+    rc = msg_mongo_set_places(s, u, &d.moves.places, err);
+  for (size_t first = 0; rc == MSG_OK && first < b->sets.n; first += SETS_MAX) {
+    d.n = BSON_MIN(b->sets.n - first, SETS_MAX);
+    for (size_t i = 0; i < d.n; i++)
+      d.sets[i] = (struct set){b->sets.at[first + i], .dead = true,
+                               .dead_member = b->members.at[first + i]};
+    const msg_texts sets = {.at = b->sets.at + first, .n = d.n};
+    msg_auto_bson *waiting = MSG_BSON({
+      ...Take(msg_mongo_waiting_jobs(&sets, msg_mongo_now_ms(s->store))), "sq.on_failure": null,
+      "_id": {"$nin": ObjectIds(b->spared.at, b->spared.n)}});
+    for (size_t i = 0; rc == MSG_OK && i < d.moves.places.n; i++)
+      rc = bury_all(s, u, &d, d.moves.places.at[i], waiting, err);
+  }
+  msg_policies_release(d.policies);
+  b->moves = d.moves;
+  return rc;
+}
+
+void msg_mongo_burial_finish(msg_mongo_session *s, msg_mongo_use *u, msg_mongo_burial *b,
+                             bool has_committed) {
+  if (has_committed && b->moves.ids.n > 0) {
+    follow_up(s, u, &b->moves);
+    decide(s, u, &b->moves.failed_sets, false);
+  }
+  clear_moves(&b->moves);
+  msg_texts_clear(&b->sets);
+  msg_mongo_ids_clear(&b->members);
+  msg_mongo_ids_clear(&b->spared);
 }
 
 /* --- when to decide -------------------------------------------------------------------------- */
@@ -398,8 +467,10 @@ void msg_mongo_sets_after_put(msg_mongo_session *s, msg_mongo_use *u, const msg_
   for (size_t i = 0; i < n; i++) {
     if (items[i].message->part_of)
       (void)msg_texts_note(&grown, items[i].message->part_of);
-    if (items[i].message->wait_for)
+    if (items[i].message->wait_for) {
+      (void)msg_texts_note(&grown, items[i].message->wait_for);
       (void)msg_texts_note(&awaited, items[i].message->wait_for);
+    }
   }
   if (grown.n > 0)
     msg_mongo_alone(s, u, write_guards, &grown, NULL);

@@ -159,7 +159,7 @@ class Job:
             times += [op.start for op in self.of("retry") if op.may_apply and op.attempt >= self.spec.max_attempts]
             times.append(self.lease_end(self.spec.max_attempts))
             if self.spec.on_failure != "run":
-                times += [m.earliest_end(["dead"]) for m in self.history.members[self.spec.wait_for]]
+                times += [m.earliest_end(["dead", "cancelled"]) for m in self.history.members[self.spec.wait_for]]
         return min(times, default=inf)
 
     def earliest_end(self, states=ENDINGS):
