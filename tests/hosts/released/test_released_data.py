@@ -316,7 +316,8 @@ class ReleasedData(support.Case):
         self.assertCountEqual(self.work_off(worker, "member", 4), ["behind its group", "ready", "waiting", "survivor"])
         self.assertEqual(self.work_off(worker, "waiter", 1), ["clean-up"])
 
-        shop.rows("DELETE FROM msg_jobs WHERE topic = 'member' AND state = 'delayed'")
+        shop.rows("UPDATE msg_jobs SET state = 'ready' WHERE topic = 'member' AND state = 'delayed'")
+        self.assertEqual(self.work_off(worker, "member", 1), ["delayed"])
         self.assertCountEqual(self.work_off(worker, "waiter", 3), ["head", "behind the head", "expiring"])
         self.assert_states(shop, "waiter", delayed=["delayed"], dead=["died", "died in turn"])
 
