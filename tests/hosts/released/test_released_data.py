@@ -500,7 +500,8 @@ class ReleasedData(support.Case):
             job = jobs[value]
             self.assertEqual(worker.one("SELECT msg_snooze(?, '1h', NULL, NULL, 'text/ü')", job), 1)
             self.assertEqual(shop.state(job), "ready")
-            self.assertEqual(shop.one("SELECT msg_signal(?, 'text/ü', 'again')", job), 1)
+            self.assertEqual(shop.one("SELECT msg_signal(?, 'text/ü', 'again')", job), 0)
+            self.assertEqual(shop.one("SELECT msg_signal(?, 'text/ü', 'Grüße')", job), 1)
             self.assertEqual(shop.one("SELECT value FROM msg_signals WHERE id = ? AND name = 'text/ü'", job), "Grüße")
             self.assertEqual(self.work_off(worker, topic), [value])
             self.assertEqual(shop.rows("SELECT name FROM msg_signals WHERE id = ?", job), [])
