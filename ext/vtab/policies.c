@@ -16,7 +16,8 @@ static void show(const char *body, msg_rows *rows, msg_value *row) {
     row[1 + k] = msg_topic_policy_column(&policy, k);
 }
 
-/* A row that takes the place of a paused one keeps that pause, unless the statement sets `paused`. */
+/* A row that takes the place of a paused one keeps that pause, unless the statement sets
+ * `paused`. */
 static int keep_pause(const msg_record_row *row, msg_topic_policy *policy, msg_err *err) {
   char *taken = NULL;
   int rc =

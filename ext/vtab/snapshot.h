@@ -97,8 +97,8 @@ enum { MSG_SCANNED_UNUSED, MSG_SCANNED_STATEMENT, MSG_SCANNED_CELLS };
  *  Errors: MSG_NOTFOUND, MSG_NOMEM. */
 int msg_snapshot_scanned(msg_snapshot_table *t, sqlite3_value *key, const msg_value **row,
                          msg_err *err);
-/** This xRowid lets a table with a `second_key` find the rows that a statement deletes: the rowid of
- *  a writing statement is the row's position in `scanned`, counted from 1. */
+/** This xRowid lets a table with a `second_key` find the rows that a statement deletes: the rowid
+ *  of a writing statement is the row's position in `scanned`, counted from 1. */
 int msg_snapshot_scanned_rowid(sqlite3_vtab_cursor *cursor, sqlite3_int64 *out);
 
 /* ---- the tables, for status.c ---- */

@@ -33,7 +33,8 @@ void msg_policies_sort(msg_policies *set);
 void msg_policies_release(msg_policies *set);
 
 /** Return a topic's policy, in which each of `columns` comes from the most specific row that sets
- *  it. All other columns are unset. Ask only for those that you need, so that fewer rows are matched. */
+ *  it. All other columns are unset. Ask only for those that you need, so that fewer rows are
+ *  matched. */
 msg_topic_policy msg_policies_merge(const msg_policies *set, const char *topic, unsigned columns);
 /** Return the name of the most specific matching row that sets one of `columns`, or NULL. */
 const char *msg_policies_source(const msg_policies *set, const char *topic, unsigned columns);

@@ -1,4 +1,5 @@
-/* contract_expiry.c - the contract: a job that has started becomes a dead letter when it expires. */
+/* contract_expiry.c - the contract: a job that has started becomes a dead letter when it
+ * expires. */
 #include "contract/contract.h"
 #include "model/rpc.h"
 

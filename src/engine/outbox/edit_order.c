@@ -1,7 +1,8 @@
 /* edit_order.c - the order in which the edits of a transaction are delivered.
  *
- * A server decides about the waiting jobs after each edit. A waiting job would therefore die or start if
- * its members were removed before it, and would die again if it were revived before them. */
+ * A server decides about the waiting jobs after each edit. A waiting job would therefore die or
+ * start if its members were removed before it, and would die again if it were revived before
+ * them. */
 #include "base/mem.h"
 #include "engine/outbox/edits.h"
 

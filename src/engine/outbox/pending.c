@@ -28,7 +28,8 @@ static int list_locked(const msg_backlog *b, const msg_entry *entry, const msg_p
       pending.attempts = refusal->attempts;
       pending.error = refusal->error.text;
     }
-    /* The rows that end a hold or fail a set are hidden, so that a DELETE of all rows spares them. */
+    /* The rows that end a hold or fail a set are hidden, so that a DELETE of all rows spares
+     * them. */
     if (decoded == MSG_NOMEM)
       rc = msg_err_nomem(err);
     else if (refusal || !(msg_record_ends_hold(&record) || msg_record_only_fails_set(&record)))

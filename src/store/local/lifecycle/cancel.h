@@ -5,7 +5,8 @@
 #include "store/local/lifecycle/move.h"
 
 /** Prepare the removal of the messages from `first` to `last`. This records them as cancelled for
- *  keep_ms unless that is 0, and frees their keys. If `in_sets` is set, it also fails their sets. */
+ *  keep_ms unless that is 0, and frees their keys. If `in_sets` is set, it also fails their
+ *  sets. */
 int msg_local_seqs_cancel(msg_local_session *s, int64_t first, int64_t last, bool in_sets,
                           const char *error, int64_t keep_ms, int64_t now_ms, msg_err *err);
 /** Call msg_local_seqs_cancel and msg_local_item_drop. */

@@ -227,7 +227,8 @@ static int decide_waiters(msg_local_session *s, const changed_set *set, bool run
   return rc;
 }
 
-/* Buries the next job that msg_local_sets_fail has marked. Returns MSG_NOTFOUND if there is none. */
+/* Buries the next job that msg_local_sets_fail has marked. Returns MSG_NOTFOUND if there is
+ * none. */
 static int bury_next_failed(msg_local_session *s, const changed_set *set, bool *locked,
                             msg_err *err) {
   /* clang-format off */

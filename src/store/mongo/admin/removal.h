@@ -1,5 +1,5 @@
-/* removal.h - what the transaction that removes jobs writes besides: it frees their keys, and buries
- * the jobs that wait for their sets. Other jobs cost no command here.
+/* removal.h - what the transaction that removes jobs writes besides: it frees their keys, and
+ * buries the jobs that wait for their sets. Other jobs cost no command here.
  *
  * Without a transaction, these writes must precede the deletion. Otherwise a crash would leave a
  * key that swallows the next send, or an empty set that releases its waiting jobs. */

@@ -18,8 +18,8 @@ bson_t *msg_mongo_change_claim(const char *node, const char *token, int64_t leas
 /** Done: stays, for a retry to see, until the sweep after its lease's end. Touches no index, but
  *  for a group's head and a job with a lifetime. */
 bson_t *msg_mongo_change_ack(const char *mark);
-/** Ready again, whatever its attempts, or dead if it has expired. A delayed broadcast goes out. What a Java node has marked
- *  beside the owner stays that node's: done. */
+/** Ready again, whatever its attempts, or dead if it has expired. A delayed broadcast goes out.
+ *  What a Java node has marked beside the owner stays that node's: done. */
 bson_t *msg_mongo_change_free(const char *mark);
 /** The same for a claim that never reached its worker, which therefore is no attempt. */
 bson_t *msg_mongo_change_unclaim(const char *mark);
