@@ -104,7 +104,7 @@ static const msg_function FUNCTIONS[] = {
     {"msg_cancel", 1, 1, ACTS, 0, msg_run_cancel, "msg_cancel(id)",
      "Cancels an unfinished job. Returns 0 if there is none with this id."},
     {"msg_signal", 2, 3, ACTS | TAKES_VALUE, 0, msg_run_signal, "msg_signal(id, name [, value])",
-     "Sends a signal. Returns 0 if the job has gone, or has another value under that name."},
+     "Sends a signal. Returns 0 if the job has gone, or has another value for it."},
     {"msg_work", 2, 3, ACTS | DIRECT, 0, msg_run_work, "msg_work(topic, sql [, options])",
      "Runs the SQL for each job, with parameters such as :id and :value."},
     {"msg_serve", 2, 3, ACTS | DIRECT, 0, msg_run_serve, "msg_serve(topic, sql [, options])",

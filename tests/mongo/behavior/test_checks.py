@@ -127,7 +127,8 @@ class Checks(Case):
         db.open(options={"journal_mode": "wal"})
         db.enqueue("t")
         db.rows("COMMIT")
-        self.assertEqual(db.rows("SELECT * FROM pragma_journal_mode, app, msg_jobs"), [("delete", 1, "t", None)])
+        found = db.rows("SELECT journal_mode, x, topic FROM pragma_journal_mode, app, msg_jobs")
+        self.assertEqual(found, [("delete", 1, "t")])
 
 
 if __name__ == "__main__":

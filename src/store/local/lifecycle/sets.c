@@ -105,17 +105,21 @@ int msg_local_sets_fill(msg_local_session *s, msg_message *job, msg_err *err) {
 
 static int fail_waiters(msg_local_session *s, const char *queue, const char *set,
                         const msg_oid *member, msg_err *err) {
-  static const char sql_reason[] =
-      "UPDATE @.msg_store_message SET reason = ?3 WHERE seq IN (SELECT seq" WAITERS FAILING ")";
+  static const char sql_waiters[] = "SELECT seq" WAITERS FAILING;
+  static const char sql_reason[] = "UPDATE @.msg_store_message SET reason = ?2 WHERE seq = ?1";
   static const char sql_mark[] =
       "UPDATE @.msg_store_dependency"
       " INDEXED BY msg_store_dependency_waiter SET waiting = 2 WHERE " FAILING;
   char *reason = msg_dependency_reason(set, member, true);
-  int64_t count = 0;
-  int rc = reason ? msg_local_exec(s, sql_reason, &count, err, "ttt", queue, set, reason)
-                  : msg_err_nomem(err);
+  sqlite3_stmt *stmt = NULL;
+  int rc =
+      reason ? msg_local_bound(s, sql_waiters, &stmt, err, "tt", queue, set) : msg_err_nomem(err);
+  while (rc == MSG_OK && (rc = msg_local_row(s, stmt, err)) == MSG_OK)
+    rc = msg_local_exec(s, sql_reason, NULL, err, "it", (int64_t)sqlite3_column_int64(stmt, 0),
+                        reason);
+  msg_local_done(s, stmt);
   msg_free(reason);
-  return rc == MSG_OK && count > 0 ? msg_local_exec(s, sql_mark, NULL, err, "tt", queue, set) : rc;
+  return rc == MSG_NOTFOUND ? msg_local_exec(s, sql_mark, NULL, err, "tt", queue, set) : rc;
 }
 
 int msg_local_sets_fail(msg_local_session *s, int64_t first, int64_t last, msg_err *err) {
