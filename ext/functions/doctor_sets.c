@@ -162,8 +162,8 @@ static int report_cycle(const vertex *cycle, msg_doctor_fn fn, void *arg) {
     msg_str_appendf(&text, " -> %zu more", steps - NAMES_MAX);
   msg_str_appendf(&text, " -> job %s", id);
   (void)snprintf(advice, sizeof advice,
-                 "these jobs wait for each other and will never run: cancel one, for example with "
-                 "DELETE FROM msg_jobs WHERE id = '%s'",
+                 "these jobs wait for each other and will never run: revive the others after you "
+                 "cancel one, for example with DELETE FROM msg_jobs WHERE id = '%s'",
                  id);
   int rc = text.nomem ? MSG_NOMEM : fn(arg, "dependency cycle", text.s, advice);
   msg_str_clear(&text);

@@ -233,7 +233,7 @@ class Advice(Queue):
         jobs = [self.n.enqueue("cycle", wait_for=a, part_of=b) for a, b in ("ab", "ba")]
         self.settle("first", "ack")
         self.follow(doctor("dependency cycle"), *jobs)
-        self.assertEqual({self.n.state(job) for job in jobs}, {None, "ready"})
+        self.assertEqual({self.n.state(job) for job in jobs}, {None, "dead"})
 
     @local_only
     @follows("PRAGMA journal_mode")
