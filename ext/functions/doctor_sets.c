@@ -146,7 +146,7 @@ static const vertex *next_job(const vertex *v) {
 
 static int report_cycle(const vertex *cycle, msg_doctor_fn fn, void *arg) {
   const vertex *first = next_job(cycle), *v = first;
-  char id[MSG_OID_HEX + 1], advice[160];
+  char id[MSG_OID_HEX + 1], advice[256];
   msg_str text = MSG_STR_INIT;
   msg_oid_hex(&first->job->id, id);
   msg_str_appendf(&text, "job %s", id);

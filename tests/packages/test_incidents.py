@@ -66,7 +66,7 @@ class Local(Dashboard):
 
     def test_a_failure_after_an_action_says_what_was_changed(self):
         ids = self.dead_letters("t", ["a", "b"])
-        with patch("sqlite_msg._admin.effects.policies", side_effect=admin.AdminError("The store is down.")):
+        with patch("sqlite_msg._admin.effects.pausing_policies", side_effect=admin.AdminError("The store is down.")):
             self.assertIn("2 jobs were changed", self.command("retry", *ids, "--yes", status=1)[1])
         self.assertEqual(self.states(*ids), ["ready"] * 2)
 

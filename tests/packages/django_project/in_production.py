@@ -133,9 +133,10 @@ class Contract(Case):
         drain()
         self.assertEqual([summary(retried)[0], summary(other)[0]], ["READY", "FAILED"])
 
-    def test_a_policy_that_does_not_apply_requests_no_retries(self):
+    def test_a_policy_inherits_the_retries_unless_it_lifts_them(self):
         sql("INSERT INTO msg_policies(topic, max_attempts, backoff_ms) VALUES ('*', 3, '1h')")
-        sql("INSERT INTO msg_policies(topic, max_claimed) VALUES ('django.default', 4)")
+        sql("INSERT INTO msg_policies(topic, max_claimed) VALUES ('django.mail', 4)")
+        sql("INSERT INTO msg_policies(topic, max_attempts) VALUES ('django.default', 'none')")
         retried, other = tasks.fail.using(queue_name="mail").enqueue(), tasks.fail.enqueue()
         drain()
         self.assertEqual([summary(retried)[0], summary(other)[0]], ["READY", "FAILED"])
