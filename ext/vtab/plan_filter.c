@@ -256,7 +256,7 @@ static bool read_order(msg_filter *f, const char *word, size_t n) {
 
 static void read_fields(msg_filter *f, const char *list) {
   f->unused = MSG_FIELDS_ALL;
-  for (size_t n; (n = strcspn(list, ",)")) > 0; list += n + 1)
+  for (size_t n; (n = strcspn(list, ",)")) > 0; list += n + (list[n] == ','))
     f->unused &= ~(1U << column_named(list, n));
   f->bare = f->unused & MSG_FIELD_BIT(PROCESSED_BY);
 }
