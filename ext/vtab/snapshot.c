@@ -57,17 +57,22 @@ void msg_rows_clear(msg_rows *rows) {
 
 /* --- life ---------------------------------------------------------------------------------- */
 
-static int snapshot_connect(sqlite3 *db, void *aux, int argc, const char *const *argv,
-                            sqlite3_vtab **out, char **text) {
+int msg_snapshot_connect(sqlite3 *db, void *aux, int argc, const char *const *argv, size_t size,
+                         sqlite3_vtab **out, char **text) {
   const msg_registration *r = aux;
   const msg_snapshot_def *def = r->def;
   msg_err err = MSG_ERR_INIT;
   if (msg_table_no_arguments(argc, argv, &err) != MSG_OK)
     return msg_table_refuse(text, &err);
-  int rc = msg_table_connect(db, r->c, def->sql, sizeof(snapshot_table), 0, out);
+  int rc = msg_table_connect(db, r->c, def->sql, size, 0, out);
   if (rc == SQLITE_OK)
     ((snapshot_table *)*out)->def = def;
   return rc;
+}
+
+static int snapshot_connect(sqlite3 *db, void *aux, int argc, const char *const *argv,
+                            sqlite3_vtab **out, char **text) {
+  return msg_snapshot_connect(db, aux, argc, argv, sizeof(snapshot_table), out, text);
 }
 
 static const char *next_column(const char *sql) {

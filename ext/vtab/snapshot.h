@@ -87,6 +87,9 @@ typedef struct msg_snapshot_table {
   msg_row_numbers scanned_keys;
 } msg_snapshot_table;
 sqlite3_module msg_snapshot_module(void);
+/** This is the xConnect of a table of `size` bytes that begins with a msg_snapshot_table. */
+int msg_snapshot_connect(sqlite3 *db, void *aux, int argc, const char *const *argv, size_t size,
+                         sqlite3_vtab **out, char **text);
 /** Registers such a table. The module is static, and its xConnect gets a msg_registration. */
 int msg_snapshot_register_module(msg_connection *c, const msg_snapshot_def *def,
                                  const sqlite3_module *module);

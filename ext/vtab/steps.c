@@ -180,15 +180,7 @@ static int table_update(sqlite3_vtab *table, int argc, sqlite3_value **argv, sql
 
 static int table_connect(sqlite3 *db, void *aux, int argc, const char *const *argv,
                          sqlite3_vtab **out, char **text) {
-  const msg_registration *r = aux;
-  const msg_snapshot_def *def = r->def;
-  msg_err err = MSG_ERR_INIT;
-  if (msg_table_no_arguments(argc, argv, &err) != MSG_OK)
-    return msg_table_refuse(text, &err);
-  int code = msg_table_connect(db, r->c, def->sql, sizeof(step_table), 0, out);
-  if (code == SQLITE_OK)
-    ((step_table *)*out)->snapshot.def = def;
-  return code;
+  return msg_snapshot_connect(db, aux, argc, argv, sizeof(step_table), out, text);
 }
 
 static sqlite3_module module;
