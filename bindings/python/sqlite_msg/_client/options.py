@@ -10,7 +10,9 @@ from datetime import date, datetime, timedelta
 from decimal import Decimal
 from functools import lru_cache
 from numbers import Real
+from typing import TypeVar
 
+T = TypeVar("T")
 Duration = int | float | str | timedelta
 
 MAX_DURATION_MS = 100 * 365 * 86_400_000
@@ -66,6 +68,23 @@ def checked_duration(name: str, value: object, least: int = 0) -> int | str:
         return str(value)
 
 
+def require_unit(call: str, duration: T, **named_ms: T) -> T:
+    """Return the duration that `call` was given, either as `duration` or by its one keyword that ends in _ms.
+
+    Python counts in seconds and the engine in milliseconds, so only that keyword may have a number other than 0.
+    """
+    keyword, ms = next(iter(named_ms.items()), ("", None))
+    if ms is not None:
+        if duration is not None:
+            raise TypeError(f"{call} takes either a duration or {keyword}, not both.")
+        return ms
+    if _is_bare_number(duration):
+        number = str(duration).strip()
+        forms = f"'{number}s', '{number}ms'" + (f", {keyword}={number}" if keyword else "")
+        raise ValueError(f"The duration {duration!r} of {call} has no unit. Write {forms} or a timedelta.")
+    return duration
+
+
 def encode_options(options: Mapping[str, object]) -> str:
     """Return options or settings as the JSON that the extension reads."""
     converted = {name: milliseconds(name, value) for name, value in options.items()}
@@ -77,6 +96,12 @@ def _parse_duration(text: str) -> object:
     from .connection import ask_engine  # That module imports this one.
 
     return ask_engine("SELECT msg_duration_ms(?)", text)
+
+
+def _is_bare_number(value: object) -> bool:
+    with suppress(ValueError):
+        value = float(value) if isinstance(value, str) else value
+    return isinstance(value, Real | Decimal) and value != 0
 
 
 def _whole(ms: float) -> int:
