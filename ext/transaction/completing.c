@@ -16,7 +16,6 @@ static void undone(const msg_undo_entry *entry) {
 }
 
 static int check(const msg_connection *c, const msg_claim_key *key, msg_err *err) {
-  enum msg_claim_state state = MSG_CLAIM_HELD;
   if (sqlite3_get_autocommit(c->db))
     return msg_err_set(err, MSG_MISUSE,
                        "complete: the connection is in autocommit mode, so the job would not "
@@ -25,10 +24,6 @@ static int check(const msg_connection *c, const msg_claim_key *key, msg_err *err
     return msg_err_set(err, MSG_MISUSE,
                        "complete: the job has been completed already: complete it once, in its "
                        "last transaction");
-  if (msg_renewal_state(key, &state) && state == MSG_CLAIM_TIMED_OUT)
-    return msg_err_set(err, MSG_LOCKED,
-                       "complete: the attempt has exceeded its timeout: roll back, because the job "
-                       "will be retried");
   return MSG_OK;
 }
 

@@ -12,7 +12,7 @@ int msg_completing_call(msg_connection *c, msg_opened *o, const msg_claim_key *k
 
 /** Prepare a call, acknowledge one claim as msg_renewing_settle does, and follow the end of the
  *  transaction. Errors: MSG_MISUSE outside a transaction, for another queue and for a second
- *  completion; MSG_LOCKED after the claim's timeout; and those of a settlement. */
+ *  completion; and those of a settlement. */
 int msg_completing_settle(msg_connection *c, msg_opened *o, const msg_settle *how,
                           msg_settle_item *item, msg_err *err);
 

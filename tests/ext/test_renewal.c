@@ -199,6 +199,21 @@ static void a_failed_allocation_never_misreports_a_completion(void **state) {
   }
 }
 
+static void a_claim_that_has_timed_out_can_be_completed(void **state) {
+  (void)state;
+  sqlite3 *db = open_worker(host_path());
+  host_run(db, "INSERT INTO msg_jobs(topic) VALUES ('t');"
+               "CREATE TEMP TABLE job AS SELECT id, token FROM msg_claim('t', 1, '1h')"
+               " WHERE renew = 1; SELECT msg_claim_timeout(id, token, '1m', '2m') FROM job");
+  assert_string_equal(host_text(db, "SELECT msg_claim_state(id, token) FROM job"), "timed_out");
+  host_run(db,
+           "BEGIN; INSERT INTO msg_acks(id, token, action) SELECT *, 'complete' FROM job; COMMIT");
+  assert_string_equal(host_text(db, "SELECT msg_completion_state(id, token, 1) FROM job"),
+                      "committed");
+  assert_int_equal(host_int(db, "SELECT count(*) FROM msg_jobs"), 0);
+  host_close(db);
+}
+
 typedef struct watcher {
   sqlite3 *db;
   atomic_llong serial; /* The thread looks at this connection, until the number is negative. */
@@ -271,6 +286,7 @@ int main(void) {
   const struct CMUnitTest tests[] = {
       cmocka_unit_test(a_failed_allocation_loses_no_job),
       cmocka_unit_test(a_failed_allocation_never_misreports_a_completion),
+      cmocka_unit_test(a_claim_that_has_timed_out_can_be_completed),
       cmocka_unit_test(connections_complete_and_close_while_a_thread_looks_at_them),
       cmocka_unit_test(connections_wait_and_close_while_a_thread_wakes_them),
       cmocka_unit_test(connections_of_one_node_come_and_go),
