@@ -70,7 +70,7 @@ def ours(options: str, on_mongodb: bool = False, synchronous: str = "FULL") -> I
                 return app.our_task.enqueue(db, number)
 
         command = f"sqlite_msg worker task_app:tasks {options}"
-        yield Queue(enqueue, lambda job: sqlite_msg.result(db, job.id, WAIT_S * 1000), [command])
+        yield Queue(enqueue, lambda job: sqlite_msg.result(db, job.id, timeout_ms=WAIT_S * 1000), [command])
 
 
 @contextmanager

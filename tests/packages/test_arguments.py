@@ -273,7 +273,7 @@ class Local(Case):
     def test_the_calls_in_after_are_converted(self):
         job = self.echo(date).after([self.echo(UUID).call(ID)]).enqueue(self.db, DAY)
         with self.tasks.worker():
-            self.assertEqual([each.result(PATIENCE_S * 1000) for each in (job, *job.dependencies)], [DAY, ID])
+            self.assertEqual([each.result(f"{PATIENCE_S}s") for each in (job, *job.dependencies)], [DAY, ID])
 
     def test_a_value_that_would_change_is_refused_and_not_shown(self):
         for annotation, value in (
@@ -435,7 +435,7 @@ print(tasks.drain(), [day.year for day in job.result(0)])"""
         task = self.task(total)
         for options in ({}, {"concurrency": 2}, {"threads": 2}):
             with self.subTest(options), self.tasks.worker(**options):
-                self.assertEqual(task.enqueue(self.db, DAY).result(PATIENCE_S * 1000), Line(Decimal(2031)))
+                self.assertEqual(task.enqueue(self.db, DAY).result(timeout_ms=PATIENCE_S * 1000), Line(Decimal(2031)))
 
     def test_an_async_task_that_cannot_start_leaves_no_coroutine_behind(self):
         async def task(): ...

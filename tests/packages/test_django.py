@@ -291,7 +291,7 @@ class Settings(Project):
             file.write("@task\ndef added():\n    return 7\n")
         until(lambda: self.log().count("Starting workers") >= 2)
         [job_id] = self.enqueue(("default", "added", {}))
-        self.assertEqual(sqlite_msg.result(self.connect(), job_id, PATIENCE_S * 1000), 7)
+        self.assertEqual(sqlite_msg.result(self.connect(), job_id, timeout_ms=PATIENCE_S * 1000), 7)
         worker.terminate()
         self.assertEqual(worker.wait(PATIENCE_S), 0, self.log())
 

@@ -71,8 +71,23 @@ class Local(Case):
             self.assertEqual((job.status(), msg.status(self.db, id)), (None, None))
             self.assertEqual((job.cancel(), msg.cancel(self.db, id), self.db.in_transaction), (False, False, False))
             self.assertRaisesRegex(TimeoutError, "is unknown", job.result)
-            self.assertRaisesRegex(TimeoutError, "is unknown", msg.result, self.db, id, 2)
-            self.assertRaisesRegex(TimeoutError, "is unknown", asyncio.run, job.result_async(2))
+            self.assertRaisesRegex(TimeoutError, "is unknown", msg.result, self.db, id, timeout_ms=2)
+            self.assertRaisesRegex(TimeoutError, "is unknown", asyncio.run, job.result_async(timeout_ms=2))
+
+    def test_a_timeout_needs_its_unit(self):
+        job = self.enqueue(self.echo, 7)
+        for wait in (
+            job.result,
+            lambda *args, **kwargs: msg.result(self.db, job.id, *args, **kwargs),
+            lambda *args, **kwargs: asyncio.run(job.result_async(*args, **kwargs)),
+            lambda *args, **kwargs: asyncio.run(msg.result_async(self.db, job.id, *args, **kwargs)),
+        ):
+            for bare in 30, 0.5, "30":
+                self.assertRaisesRegex(ValueError, "has no unit", wait, bare)
+            self.assertRaisesRegex(ValueError, "has no unit", wait, timeout=30)
+            self.assertRaisesRegex(TimeoutError, "timeout_ms=0", wait, 0)
+            self.assertRaisesRegex(TimeoutError, "timeout_ms=2", wait, "2ms")
+            self.assertRaisesRegex(TimeoutError, "timeout_ms=3", wait, timeout_ms=3)
 
     def test_many_waits_share_one_connection(self):
         async def main(wait):
@@ -88,15 +103,15 @@ class Local(Case):
             self.assertEqual(await asyncio.gather(*waits), [7] * len(waits))
             self.assertFalse(thread.is_alive())
 
-        asyncio.run(main(lambda job, timeout: job.result_async(timeout)))
-        asyncio.run(main(lambda job, timeout: msg.result_async(self.db, job.id, timeout)))
+        asyncio.run(main(lambda job, timeout: job.result_async(timeout_ms=timeout)))
+        asyncio.run(main(lambda job, timeout: msg.result_async(self.db, job.id, timeout_ms=timeout)))
 
     def test_waits_in_several_event_loops(self):
         job = self.enqueue(self.echo, 7)
         with ThreadPoolExecutor() as pool:
             other = pool.submit(asyncio.run, job.result_async())
             [thread] = until(lambda: reader_threads() - self.threads)
-            self.assertRaises(TimeoutError, asyncio.run, job.result_async(5))
+            self.assertRaises(TimeoutError, asyncio.run, job.result_async(timeout_ms=5))
             self.assertEqual(reader_threads() - self.threads, {thread})
             self.tasks.drain()
             self.assertEqual(other.result(), 7)
@@ -120,10 +135,10 @@ class Local(Case):
             job = self.enqueue(self.echo, 7)
             self.db.execute("BEGIN")
             self.db.execute(read).fetchall()
-            self.assertRaisesRegex(TimeoutError, "still ready", msg.result, self.db, job.id, 20)
+            self.assertRaisesRegex(TimeoutError, "still ready", msg.result, self.db, job.id, timeout_ms=20)
             with ThreadPoolExecutor() as pool:
                 pool.submit(self.tasks.drain)
-                self.assertEqual(msg.result(self.db, job.id, PATIENCE_S * 1000), 7)
+                self.assertEqual(msg.result(self.db, job.id, timeout_ms=PATIENCE_S * 1000), 7)
             self.assertTrue(self.db.in_transaction)
             self.db.rollback()
 
@@ -131,7 +146,7 @@ class Local(Case):
     def test_a_wait_with_autocommit_false(self):
         self.db.autocommit = False
         job = self.enqueue(self.echo, 7)
-        self.assertRaisesRegex(TimeoutError, "still ready", msg.result, self.db, job.id, 20)
+        self.assertRaisesRegex(TimeoutError, "still ready", msg.result, self.db, job.id, timeout_ms=20)
         self.tasks.drain()
         self.assertEqual(msg.result(self.db, job.id), 7)
 
@@ -139,7 +154,7 @@ class Local(Case):
         job = self.enqueue(self.echo)
         self.db.execute("INSERT INTO done VALUES (1)")
         error = sqlite3.OperationalError if self.target == "local" else TimeoutError
-        self.assertRaisesRegex(error, "COMMIT first|still ready", msg.result, self.db, job.id, 200)
+        self.assertRaisesRegex(error, "COMMIT first|still ready", msg.result, self.db, job.id, timeout_ms=200)
         self.assertEqual([db.execute("SELECT * FROM done").fetchall() for db in (self.db, self.plain())], [[(1,)], []])
 
     def test_a_task_that_has_written_cancels_another_job(self):
@@ -162,7 +177,7 @@ class MongoDB(Local):
 
     def test_asynchronous_waits_outlast_an_outage(self):
         async def main():
-            waits = [job.result_async(300) for _ in range(100)] + [msg.result_async(db, UNKNOWN, 300)]
+            waits = [job.result_async("300ms") for _ in range(100)] + [msg.result_async(db, UNKNOWN, "300ms")]
             for error in await asyncio.gather(*waits, return_exceptions=True):
                 self.assertIsInstance(error, TimeoutError)
                 self.assertIn("could not be read", str(error))

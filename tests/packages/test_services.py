@@ -361,7 +361,7 @@ class Handlers(Bus):
         self.assertEqual(self.tasks.drain(), 2)
         [message] = seen
         self.assertEqual((message.id, message.topic, message.value, message.msg), (ids[0], "invoices", b"\xff", "m"))
-        self.assertEqual([self.tasks.job(id).result(LONG) for id in ids], [7, 1])
+        self.assertEqual([self.tasks.job(id).result(timeout_ms=LONG) for id in ids], [7, 1])
         self.assertEqual(column(self.db, "SELECT attempts FROM msg_jobs"), [0, 0])
         self.assertEqual(column(self.db, "SELECT name FROM msg_subscriptions"), [])
 

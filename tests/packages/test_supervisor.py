@@ -160,7 +160,7 @@ class Local(Command):
         supervisor = self.start("--processes", "2")
         for _ in range(2):
             self.time_out()
-        self.assertRaises(msg.JobFailed, job.result, PATIENCE_S * 1000)
+        self.assertRaises(msg.JobFailed, job.result, timeout_ms=PATIENCE_S * 1000)
         supervisor.terminate()
         self.assertEqual(supervisor.wait(PATIENCE_S), 0)
         self.assertEqual(["timeout of 200 ms" in error for _, error in self.runs(job)], [True, True])
@@ -255,7 +255,7 @@ class Processes(Command):
         until(lambda: re.findall(r"starts in (\S+) s", self.log())[:3] == ["0.25", "0.5", "1"])
         (self.folder / "broken").unlink()
         (self.folder / "go").touch()
-        self.assertEqual(self.enqueue("waits", "a").result(PATIENCE_S * 1000), "a")
+        self.assertEqual(self.enqueue("waits", "a").result(timeout_ms=PATIENCE_S * 1000), "a")
 
     def test_a_process_that_never_becomes_ready_is_logged_and_stopped(self):
         (self.folder / "stuck").touch()

@@ -145,7 +145,7 @@ class Processes(Command):
         supervisor = self.start("--processes", "2", "--threads", "2", "--concurrency", "2")
         until(lambda: all((self.folder / f"thread{n}").exists() for n in range(2)))
         (self.folder / "struck").touch()
-        self.enqueue("naps", None).result(PATIENCE_S * 1000)
+        self.enqueue("naps", None).result(timeout_ms=PATIENCE_S * 1000)
         supervisor.terminate()
         self.assertEqual((supervisor.wait(PATIENCE_S), self.summary(*jobs)), (0, [("done", 1)] * 2), self.log())
 

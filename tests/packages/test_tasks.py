@@ -353,7 +353,7 @@ class Local(Case):
         with self.assertLogs("sqlite_msg", "ERROR"):
             self.tasks.drain()
         self.assertEqual(self.calls, ["anyway"])
-        self.assertRaisesRegex(msg.JobFailed, dead.dependencies[0].id, dead.result, PATIENCE_S * 1000)
+        self.assertRaisesRegex(msg.JobFailed, dead.dependencies[0].id, dead.result, timeout_ms=PATIENCE_S * 1000)
 
     def test_after_adds_all_jobs_or_none(self):
         waiting = self.echo.after([self.echo.call(1)])

@@ -106,10 +106,10 @@ class Local(test_hooks.WithTasks):
             handlers = [signal.getsignal(number) for number in (signal.SIGINT, signal.SIGTERM)]
             jobs = [self.enqueue(on_loop)]
             async with self.tasks.worker(concurrency=concurrency):
-                self.assertEqual(await jobs[0].result_async(PATIENCE_S * 1000), id(asyncio.get_running_loop()))
+                self.assertEqual(await jobs[0].result_async(f"{PATIENCE_S}s"), id(asyncio.get_running_loop()))
                 while writer.in_transaction:  # On MongoDB, the acknowledgement does not wait for the lock.
                     await asyncio.sleep(0.01)
-                await self.enqueue(off_loop).result_async(PATIENCE_S * 1000)
+                await self.enqueue(off_loop).result_async(timeout_ms=PATIENCE_S * 1000)
                 self.assertEqual([signal.getsignal(number) for number in (signal.SIGINT, signal.SIGTERM)], handlers)
 
         threads = []
@@ -176,8 +176,8 @@ class Local(test_hooks.WithTasks):
         async def application(concurrency):
             async with self.tasks.worker(concurrency=concurrency):
                 with self.assertRaisesRegex(msg.JobFailed, "SystemExit: 3"):
-                    await self.enqueue(leave, 3).result_async(PATIENCE_S * 1000)
-                return await self.enqueue(leave, 0).result_async(PATIENCE_S * 1000)
+                    await self.enqueue(leave, 3).result_async(timeout_ms=PATIENCE_S * 1000)
+                return await self.enqueue(leave, 0).result_async(timeout_ms=PATIENCE_S * 1000)
 
         self.assertEqual([asyncio.run(application(concurrency)) for concurrency in (1, 2)], ["stayed"] * 2)
 

@@ -142,7 +142,7 @@ class Tills(Case):
         self.wait_for_ledger()
 
         late = [{"item": "tea", "cents": 120, "version": 1}]
-        sqlite_msg.result(self.queue, sqlite_msg.enqueue(self.queue, "prices-for-north", late), PATIENCE_S * 1000)
+        sqlite_msg.result(self.queue, sqlite_msg.enqueue(self.queue, "prices-for-north", late), f"{PATIENCE_S}s")
         self.assertEqual(self.prices_of("north"), self.prices)
         self.assertEqual(len(self.jobs("prices-for-east")), 3)  # These are the list and both later changes.
 

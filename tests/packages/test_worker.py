@@ -440,7 +440,7 @@ class OnBothStores:
 
     def test_result_waits(self):
         async def main():
-            waiting = asyncio.create_task(msg.result_async(self.db, id, PATIENCE_MS))
+            waiting = asyncio.create_task(msg.result_async(self.db, id, timeout_ms=PATIENCE_MS))
             await asyncio.sleep(0.05)
             self.worker(lambda job: job.value * 2).run()
             return await waiting
@@ -560,7 +560,7 @@ class Local(OnBothStores, Queue):
             self.assertRaisesRegex(TimeoutError, "could not be read", msg.result, db, id, 0)
             unlock = threading.Timer(0.2, other.commit)
             unlock.start()
-            self.assertEqual(msg.result(db, id, PATIENCE_MS), 7)
+            self.assertEqual(msg.result(db, id, timeout_ms=PATIENCE_MS), 7)
             unlock.join()
 
     def test_an_asynchronous_wait_has_closed_its_connection_when_it_returns(self):

@@ -106,11 +106,11 @@ class Local(Threaded):
                     until(lambda started=started, sizes=sizes: len(started) == sum(sizes.values()))
                     self.assertEqual({kind: self.held(task) for kind, task in tasks.items()}, sizes)
                     may_end[second].set()
-                    [job.result(PATIENCE_S * 1000) for job in jobs[9:]]
+                    [job.result(timeout_ms=PATIENCE_S * 1000) for job in jobs[9:]]
                     self.assertEqual(self.held(tasks[first]), sizes[first])
                 finally:
                     [event.set() for event in may_end.values()]
-                [job.result(PATIENCE_S * 1000) for job in jobs]
+                [job.result(timeout_ms=PATIENCE_S * 1000) for job in jobs]
             self.assertEqual(self.summary(jobs), [("done", 1)] * 18)
 
     def test_a_worker_with_one_kind_of_task_holds_only_what_it_runs(self):

@@ -13,7 +13,7 @@ from typing import Any
 from .background import POLL_S, WAIT_MS
 from .connection import begin_implicitly, is_temporary, query, query_messages
 from .hosts import Host, PlainHost, call_in_own_thread, lent, write_on
-from .options import Duration, duration_ms
+from .options import Duration, duration_ms, require_unit
 from .second_connection import SecondConnection
 from .shared_reader import SharedReader
 
@@ -57,13 +57,14 @@ def status(db: Host, id: str) -> dict[str, Any] | None:
     return write_on(db, lambda inner: _status(inner, id, 0))
 
 
-def result(db: PlainHost, id: str, timeout_ms: Duration | None = None) -> Any:
+def result(db: PlainHost, id: str, timeout: Duration | None = None, *, timeout_ms: Duration | None = None) -> Any:
     """Wait until the job is done and return its result. Its topic needs a policy with keep_ms.
 
     Raise JobFailed if it is dead, JobCancelled if it was cancelled, ResultTruncated if history has cut
     the result, and TimeoutError if it has not ended in time. Without a timeout, an unknown id raises
     TimeoutError at once.
     """
+    timeout_ms = require_unit("result()", timeout, timeout_ms=timeout_ms)
     with lent(db) as inner:
         return wait_until_done(lambda: inner, id, timeout_ms)["result"]
 
@@ -84,8 +85,11 @@ def wait_until_done(
             wait_ms = int(min(WAIT_MS, wait.left_ms()))
 
 
-async def result_async(db: PlainHost, id: str, timeout_ms: Duration | None = None) -> Any:
+async def result_async(
+    db: PlainHost, id: str, timeout: Duration | None = None, *, timeout_ms: Duration | None = None
+) -> Any:
     """Do what result() does on a second connection, so that the event loop and `db` stay free."""
+    timeout_ms = require_unit("result_async()", timeout, timeout_ms=timeout_ms)
     second = await call_in_own_thread(db, lambda inner: SecondConnection(inner, only_reads=True))
     return (await poll_until_done(SharedReader(second.key, second.open), id, timeout_ms))["result"]
 

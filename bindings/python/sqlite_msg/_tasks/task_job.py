@@ -9,7 +9,7 @@ from typing import Any
 from .._client.connection import load, query
 from .._client.hosts import AwaitableHost, Host, write_on, write_on_async
 from .._client.job_signals import signal
-from .._client.options import Duration
+from .._client.options import Duration, require_unit
 from .._client.results import cancel, is_id, poll_until_done, status, wait_until_done
 from .._client.shared_reader import SharedReader
 from .calls import PATTERN, keep_history
@@ -37,14 +37,16 @@ class TaskJob:
         async with SharedReader(self._tasks, self._connect_to_read) as reader:
             return await reader.read(lambda db: status(db, self.id))
 
-    def result(self, timeout_ms: Duration | None = None) -> Any:
+    def result(self, timeout: Duration | None = None, *, timeout_ms: Duration | None = None) -> Any:
         """Wait for the function's return value. Raise JobFailed, ResultTruncated or TimeoutError without it."""
+        timeout_ms = require_unit("result()", timeout, timeout_ms=timeout_ms)
         with ExitStack() as stack:
             connection = cache(lambda: stack.enter_context(closing(self._connect_to_read())))
             return self._tasks._result_in(wait_until_done(connection, self.id, timeout_ms))
 
-    async def result_async(self, timeout_ms: Duration | None = None) -> Any:
+    async def result_async(self, timeout: Duration | None = None, *, timeout_ms: Duration | None = None) -> Any:
         """Do what result() does without blocking the event loop. All waits of one Tasks share a connection."""
+        timeout_ms = require_unit("result_async()", timeout, timeout_ms=timeout_ms)
         reader = SharedReader(self._tasks, self._connect_to_read)
         return self._tasks._result_in(await poll_until_done(reader, self.id, timeout_ms))
 
