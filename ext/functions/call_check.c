@@ -19,6 +19,14 @@ struct tally {
   int written, compiled;
 };
 
+/* The last call of a function, which may be a condition of a loop. */
+struct condition {
+  const char *function;
+  int result;       /* This register holds the call's result. */
+  int skip_address; /* The test of that result jumps here. This is 0 before the test. */
+  bool is_followed; /* Something else jumps there too, after the test. */
+};
+
 typedef struct check {
   const char *sql;
   msg_side_effect_lookup lookup;
@@ -27,6 +35,7 @@ typedef struct check {
   size_t calls;
   const char *last_function; /* This is NULL if the last call was a claim. */
   bool follows_limit;        /* The previous instruction has counted a limit down. */
+  struct condition condition;
   struct sorter *sorters;
   size_t sorter_count, sorter_cap;
   struct tally *tallies;
@@ -79,9 +88,8 @@ static int check_sorters(check *k, const msg_instruction *in) {
 /* Each branch of UNION ALL, of an upsert's RETURNING and of a window rightly has its own copy of a
  * call. These instructions end such a branch. */
 static bool ends_branch(const msg_instruction *in) {
-  return msg_instruction_is(in, "ResultRow") || msg_instruction_is(in, "Yield") ||
-         msg_instruction_is(in, "Insert") || msg_instruction_is(in, "VUpdate") ||
-         msg_instruction_is(in, "AggValue");
+  static const char *const ENDS[] = {"ResultRow", "Yield", "Insert", "VUpdate", "AggValue", NULL};
+  return msg_instruction_is_among(in, ENDS);
 }
 
 static const char *offset_advice(void) {
@@ -122,6 +130,38 @@ static int count_call(check *k, const char *function) {
   return SQLITE_ABORT;
 }
 
+/* --- calls before other conditions --------------------------------------------------------- */
+
+/* A row that fails a condition jumps to the instruction that advances the loop. So does a row for
+ * which the inner loop of a join finds no partner. */
+static int check_conditions(check *k, const msg_instruction *in) {
+  static const char *const TESTS[] = {"If", "IfNot", "IsNull", "NotNull", "Eq", "Ne",
+                                      "Lt", "Le",    "Gt",     "Ge",      NULL};
+  static const char *const SEARCHES[] = {"Rewind", "Last",     "VFilter", "SeekRowid",
+                                         "SeekGE", "SeekGT",   "SeekLE",  "SeekLT",
+                                         "Filter", "NotFound", NULL};
+  static const char *const ADVANCES[] = {"Next", "Prev", "VNext", NULL};
+  struct condition *c = &k->condition;
+  if (!c->function)
+    return SQLITE_OK;
+  const bool is_test = msg_instruction_is_among(in, TESTS);
+  if (c->skip_address == 0)
+    c->skip_address = is_test && (in->p1 == c->result || in->p3 == c->result) ? in->p2 : 0;
+  else if (in->p2 == c->skip_address)
+    c->is_followed |= is_test || msg_instruction_is_among(in, SEARCHES);
+  if (in->address != c->skip_address)
+    return SQLITE_OK;
+  if (!c->is_followed || !msg_instruction_is_among(in, ADVANCES)) {
+    *c = (struct condition){0};
+    return SQLITE_OK;
+  }
+  msg_err_set(&k->refusal, MSG_MISUSE,
+              "%s: SQLite would call it in WHERE for rows that a later condition or join drops: "
+              "call it in the select list, as in SELECT %s(...) FROM ... WHERE ...",
+              c->function, c->function);
+  return SQLITE_ABORT;
+}
+
 /* --- statements ---------------------------------------------------------------------------- */
 
 static int check_instruction(void *arg, const msg_instruction *in) {
@@ -130,11 +170,14 @@ static int check_instruction(void *arg, const msg_instruction *in) {
   if (function || msg_instruction_is_on(in, "VOpen", k->claims)) {
     k->calls++;
     k->last_function = function;
+    if (function && !k->condition.is_followed)
+      k->condition = (struct condition){function, .result = in->p3};
     return in->is_in_trigger ? SQLITE_OK : function ? count_call(k, function) : count_claim(k);
   }
   for (size_t i = 0; i < k->tally_count && ends_branch(in); i++)
     k->tallies[i].compiled = 0;
-  return check_sorters(k, in);
+  const int rc = check_conditions(k, in);
+  return rc == SQLITE_OK ? check_sorters(k, in) : rc;
 }
 
 static int check_statement(msg_connection *c, sqlite3_stmt *running, msg_side_effect_lookup lookup,

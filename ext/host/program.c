@@ -4,16 +4,14 @@
 
 #include "ext/host/sql_text.h"
 
-static bool is_opening(const char *opcode) {
-  static const char *const OPENING[] = {"OpenRead", "OpenWrite", "ReopenIdx", "Program"};
-  for (size_t i = 0; i < sizeof OPENING / sizeof OPENING[0]; i++)
-    if (strcmp(opcode, OPENING[i]) == 0)
-      return true;
-  return false;
-}
-
 bool msg_instruction_is(const msg_instruction *in, const char *opcode) {
   return strcmp(in->opcode, opcode) == 0;
+}
+
+bool msg_instruction_is_among(const msg_instruction *in, const char *const *opcodes) {
+  while (*opcodes && !msg_instruction_is(in, *opcodes))
+    opcodes++;
+  return *opcodes != NULL;
 }
 
 bool msg_instruction_is_on(const msg_instruction *in, const char *opcode,
@@ -25,12 +23,14 @@ bool msg_instruction_is_on(const msg_instruction *in, const char *opcode,
 
 /* Replaces the previous instruction in *in by the next one. */
 static int read_instruction(sqlite3_stmt *explain, msg_instruction *in) {
-  enum { ADDRESS, OPCODE, P1, P4 = 5, P5 };
+  enum { ADDRESS, OPCODE, P1, P2, P3, P4, P5 };
   const bool has_p4 = sqlite3_column_type(explain, P4) != SQLITE_NULL;
   in->address = sqlite3_column_int(explain, ADDRESS);
   in->is_in_trigger |= in->opcode && in->address == 0;
   in->opcode = (const char *)sqlite3_column_text(explain, OPCODE);
   in->p1 = sqlite3_column_int(explain, P1);
+  in->p2 = sqlite3_column_int(explain, P2);
+  in->p3 = sqlite3_column_int(explain, P3);
   in->p4 = has_p4 ? (const char *)sqlite3_column_text(explain, P4) : "";
   in->p5 = sqlite3_column_int(explain, P5);
   return in->opcode && in->p4 ? SQLITE_OK : SQLITE_NOMEM;
@@ -38,6 +38,7 @@ static int read_instruction(sqlite3_stmt *explain, msg_instruction *in) {
 
 int msg_program_visit(sqlite3 *db, sqlite3_stmt *running, msg_program *out,
                       msg_program_visitor visit, void *arg) {
+  static const char *const OPENING[] = {"OpenRead", "OpenWrite", "ReopenIdx", "Program", NULL};
   /* A PRAGMA acts as soon as it is compiled, even after EXPLAIN. */
   if (sqlite3_strnicmp(msg_sql_skip_space(sqlite3_sql(running)), "PRAGMA", 6) == 0)
     return SQLITE_ERROR;
@@ -47,7 +48,7 @@ int msg_program_visit(sqlite3 *db, sqlite3_stmt *running, msg_program *out,
   int rc = sql ? sqlite3_prepare_v2(db, sql, -1, &stmt, NULL) : SQLITE_NOMEM;
   while (rc == SQLITE_OK && (rc = sqlite3_step(stmt)) == SQLITE_ROW &&
          (rc = read_instruction(stmt, &in)) == SQLITE_OK) {
-    out->opens = out->opens || is_opening(in.opcode);
+    out->opens = out->opens || msg_instruction_is_among(&in, OPENING);
     out->results += msg_instruction_is(&in, "ResultRow");
     if (msg_instruction_is(&in, "Transaction"))
       out->schemas |= UINT64_C(1) << (in.p1 & 63);

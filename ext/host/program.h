@@ -20,11 +20,13 @@ bool msg_program_look(sqlite3 *db, sqlite3_stmt *running, msg_program *out);
 /* This is one row of EXPLAIN. The programs of triggers follow the main one, each from address 0. */
 typedef struct msg_instruction {
   bool is_in_trigger;
-  int address, p1, p5;
+  int address, p1, p2, p3, p5;
   const char *opcode, *p4; /* Neither is NULL. */
 } msg_instruction;
 
 bool msg_instruction_is(const msg_instruction *in, const char *opcode);
+/** The list of opcodes ends with NULL. */
+bool msg_instruction_is_among(const msg_instruction *in, const char *const *opcodes);
 /** Tells whether the instruction has this opcode, and works on this virtual table. */
 bool msg_instruction_is_on(const msg_instruction *in, const char *opcode,
                            const sqlite3_vtab *table);

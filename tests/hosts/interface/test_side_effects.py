@@ -182,6 +182,41 @@ class CopiedCalls(Shop):
                     self.assertEqual(self.take_values(), sorted(calls))
 
 
+class CallsInWhere(Shop):
+    def test_a_call_before_another_condition_or_a_join_is_refused(self):
+        for sql in (
+            "SELECT id FROM orders WHERE msg_enqueue('t', id) NOTNULL AND total > 5",
+            "SELECT id FROM orders WHERE msg_enqueue('t', id) <> '' AND total IN (SELECT id FROM sent)",
+            "SELECT o.id FROM orders o CROSS JOIN sent s ON s.id = o.id WHERE msg_enqueue('t', o.id) NOTNULL",
+            "SELECT o.id FROM orders o CROSS JOIN orders p ON p.id = o.total WHERE msg_enqueue('t', o.id) NOTNULL",
+            "DELETE FROM orders WHERE msg_enqueue('t', id) NOTNULL AND total > 5",
+        ):
+            with self.subTest(sql):
+                self.assertRefused(sql, "call it in the select list")
+
+    def test_a_claim_keeps_the_jobs_that_a_join_would_drop(self):
+        self.shop.rows("INSERT INTO msg_jobs(topic, value) SELECT 't', id FROM orders")
+        error = self.assertFails("MISUSE", self.shop.rows, """
+            SELECT j.value FROM msg_claim('t', 10) j JOIN orders o ON o.id = j.value
+            WHERE o.total > 5 AND msg_ack(j.id, j.token)""")
+        self.assertIn("msg_ack", error)
+        self.assertEqual(self.shop.column("SELECT state FROM msg_jobs"), ["ready"] * 5)
+
+    def test_a_call_that_is_tested_last_works(self):
+        for sql in (
+            "SELECT id FROM orders WHERE total > 5 AND msg_enqueue('t', id) NOTNULL",
+            "SELECT id FROM orders WHERE total > 5 AND msg_enqueue('t', id) NOTNULL AND msg_purge('other') = 0",
+            "SELECT (SELECT job FROM sent WHERE job > total) FROM orders "
+            "WHERE total > 5 AND msg_enqueue('t', id) NOTNULL",
+            "SELECT CASE WHEN msg_enqueue('t', id) NOTNULL AND total > 8 THEN 1 END FROM orders WHERE total > 5",
+            "SELECT DISTINCT total > 0 FROM orders WHERE total > 5 AND msg_enqueue('t', id) NOTNULL",
+            "INSERT OR IGNORE INTO sent SELECT id, 1 FROM orders WHERE total > 5 AND msg_enqueue('t', id) NOTNULL",
+        ):
+            with self.subTest(sql):
+                self.shop.rows(sql)
+                self.assertEqual(self.take_values(), [3, 5])
+
+
 class Verdicts(Shop):
     SORTED = "SELECT msg_enqueue('t', id) FROM orders ORDER BY total LIMIT 1"
 
