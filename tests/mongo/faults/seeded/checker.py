@@ -121,9 +121,11 @@ def one_acknowledgement_takes_effect(job):
 
 
 def waiting_jobs_wait(job):
-    allowed = ENDINGS if job.spec.on_failure == "run" else ("done", "cancelled")
     for claim in job.of("claim"):
         for member in job.history.members[job.spec.wait_for]:
+            # A member that has gone before the waiting job was stored, or was never stored, fails nobody.
+            ends_unseen = member.earliest("cancelled") <= job.stored_by()
+            allowed = ENDINGS if job.spec.on_failure == "run" else ("done", "cancelled") if ends_unseen else ("done",)
             if member.final and counts_for(member, job) and member.earliest_end(allowed) > claim.end:
                 yield f"started at {claim.end}, before {member.name} had finished", member
 

@@ -140,6 +140,8 @@ VIOLATIONS = {
     "waiting_jobs_wait": {
         "before its member": [send(WAITING, MEMBER), *worked_off("j", 1), *worked_off("m", 5)],
         "after a dead member": [send(WAITING, MEMBER), *MEMBER_DIES, *worked_off("j", 5)],
+        "after a cancelled member":
+            [send(WAITING, MEMBER), at(2, "cancel", job="m"), final("cancelled", "m"), *worked_off("j", 5)],
         "before a member that a member added":
             [send(WAITING, MEMBER), at(1, "claim", job="m"), ack(2, job="m", sends=(Spec("n", part_of="s"),)),
              final("done", "m", "first"), *worked_off("j", 3), *worked_off("n", 7)],
