@@ -256,7 +256,11 @@ int msg_step_removal_add(msg_step_removal *removal, msg_node *node, const msg_ca
   int rc = msg_use_begin(&u, node, err);
   if (rc != MSG_OK)
     return rc;
-  rc = check_dead(&u, call, &step, err);
+  const msg_step *previous = removal->n > 0 ? &removal->at[removal->n - 1] : NULL;
+  if (previous && msg_oid_cmp(&previous->id, &step.id) == 0)
+    step.sent_ms = previous->sent_ms; /* One look serves all rows of a job. */
+  else
+    rc = check_dead(&u, call, &step, err);
   msg_use_end(&u);
   if (rc != MSG_OK || (rc = append(removal, call, &step, err)) != MSG_OK || !step.is_signal)
     return rc;
