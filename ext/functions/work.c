@@ -181,8 +181,7 @@ static int process(msg_worker *w, const msg_list *batch, msg_err *err) {
   else
     msg_unfinished_give_back(w->o, batch->at, batch->n, batch->n);
   for (const msg_message *job = batch->at; job < batch->at + batch->n; job++) {
-    msg_claim_key key = {.id = job->id};
-    memcpy(key.token, job->token, sizeof key.token);
+    const msg_claim_key key = msg_claim_key_of(&job->id, job->token);
     msg_renewal_note(&key, 1, MSG_CLAIM_ENDED);
   }
   return rc;

@@ -55,8 +55,7 @@ int msg_renewing_claimed(msg_connection *c, msg_opened *o, const msg_list *jobs,
                                        .release_on_hang = release_on_hang};
   for (size_t i = 0; rc == MSG_OK && i < jobs->n; i++) {
     const msg_message *job = &jobs->at[i];
-    keys[i].id = job->id;
-    memcpy(keys[i].token, job->token, sizeof job->token);
+    keys[i] = msg_claim_key_of(&job->id, job->token);
     rc = msg_renewal_add(o->renewal, &keys[i], job->until_ms - job->since_ms, options, err);
   }
   if (rc != MSG_OK)
@@ -72,8 +71,7 @@ int msg_renewing_extended(msg_connection *c, msg_opened *o, const msg_settle_ite
                           int64_t lease_ms, msg_err *err) {
   int rc = start(c, o, err);
   for (size_t i = 0; rc == MSG_OK && i < n; i++) {
-    msg_claim_key key = {.id = items[i].id};
-    memcpy(key.token, items[i].token, sizeof key.token);
+    const msg_claim_key key = msg_claim_key_of(&items[i].id, items[i].token);
     if (items[i].done)
       rc = msg_renewal_add(o->renewal, &key, lease_ms, (msg_renewal_options){0}, err);
   }

@@ -1,17 +1,9 @@
 #include "ext/transaction/unread.h"
 
-#include <string.h>
-
 #include "base/mem.h"
 #include "ext/connection/state.h"
 #include "ext/transaction/beside.h"
 #include "ext/transaction/renewing.h"
-
-static void stop_renewing(const msg_message *job) {
-  msg_claim_key key = {.id = job->id};
-  memcpy(key.token, job->token, sizeof key.token);
-  msg_renewal_note(&key, 1, MSG_CLAIM_ENDED);
-}
 
 /* A server has made the claim outside of the host's transaction, so it gets the release at once. */
 static void release(msg_connection *c, msg_opened *o, msg_settle_item *items, size_t n) {
@@ -37,9 +29,11 @@ void msg_unread_release(msg_connection *c, const msg_leased *leased) {
     return;
   /* An interrupt inside a write would roll the host's whole transaction back. */
   const bool is_interrupted = msg_nested_interrupted(c);
-  for (size_t i = 0; o->renewal && i < jobs->n; i++)
+  for (size_t i = 0; o->renewal && i < jobs->n; i++) {
+    const msg_claim_key key = msg_claim_key_of(&jobs->at[i].id, jobs->at[i].token);
     if (is_interrupted || !leased->is_read[i])
-      stop_renewing(&jobs->at[i]);
+      msg_renewal_note(&key, 1, MSG_CLAIM_ENDED);
+  }
   msg_settle_item *items =
       unread > 0 && !is_interrupted ? msg_zalloc(unread * sizeof *items) : NULL;
   if (!items)

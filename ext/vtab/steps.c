@@ -89,8 +89,7 @@ static int insert(msg_table *t, sqlite3_value **columns, msg_err *err) {
       (rc = msg_value_read(columns[RESULT], &step.result, err)) != MSG_OK ||
       (rc = msg_connection_node(t->c, NULL, &o, err)) != MSG_OK)
     return rc;
-  msg_claim_key key = {.id = step.id};
-  memcpy(key.token, step.token, sizeof key.token);
+  const msg_claim_key key = msg_claim_key_of(&step.id, step.token);
   if ((rc = msg_completing_call(t->c, o, &key, &call, err)) != MSG_OK)
     return rc;
   t->needs_claim = true;

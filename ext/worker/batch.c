@@ -211,8 +211,7 @@ static void note_running(const msg_worker *w, job *j) {
 /* Executes `run` under the claim's timer, with which the renewal retries a job that hangs. A
  * broadcast has no claim, so the worker reads the clock itself to tell whether `run` is late. */
 static int run_timed(const msg_worker *w, job *j, bool *is_late, msg_err *err) {
-  msg_claim_key key = {.id = j->m->id};
-  memcpy(key.token, j->m->token, sizeof key.token);
+  const msg_claim_key key = msg_claim_key_of(&j->m->id, j->m->token);
   const int64_t began_ms = msg_clock_mono_ms();
   msg_renewal_set_timeout(&key, w->timeout_ms, 0);
   int rc = msg_handler_run_first(&w->handler, j->m, &j->run_value, err);

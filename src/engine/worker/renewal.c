@@ -16,6 +16,12 @@ enum {
 
 static msg_renewal *renewals; /* The global lock guards this list of all handles. */
 
+msg_claim_key msg_claim_key_of(const msg_oid *id, const char *token) {
+  msg_claim_key key = {.id = *id};
+  memcpy(key.token, token, strnlen(token, MSG_OID_HEX));
+  return key;
+}
+
 /* --- a round: collect what is due, call the store, and apply its answers --------------------- */
 
 typedef struct task {

@@ -16,6 +16,8 @@ typedef struct msg_claim_key {
   char token[MSG_OID_HEX + 1];
 } msg_claim_key;
 
+msg_claim_key msg_claim_key_of(const msg_oid *id, const char *token);
+
 enum msg_claim_state { MSG_CLAIM_HELD, MSG_CLAIM_TIMED_OUT, MSG_CLAIM_CANCELLED, MSG_CLAIM_LOST };
 
 enum msg_claim_event {
