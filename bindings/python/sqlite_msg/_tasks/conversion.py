@@ -10,15 +10,16 @@ from contextlib import suppress
 from datetime import datetime
 from functools import cached_property, lru_cache, partial
 from inspect import Parameter
-from itertools import takewhile
+from itertools import product, takewhile
 from types import SimpleNamespace
-from typing import Any, get_args, get_origin, get_type_hints
+from typing import Any, Literal, get_args, get_origin, get_type_hints
 
 from .._client.json_values import check_json
 from .parameters import UnusableAnnotation, signature_of, wrapper_of
 
 try:
     from pydantic import AliasChoices, AliasPath, BaseModel, ConfigDict, RootModel, TypeAdapter, ValidationError
+    from pydantic.fields import FieldInfo
 except ImportError as error:
     raise ImportError(
         'pydantic=True needs the extra sqlite-msg[pydantic]. Install its package with: pip install "pydantic>=2.10"'
@@ -27,6 +28,9 @@ except ImportError as error:
 _CONFIG = ConfigDict(ser_json_bytes="base64", val_json_bytes="base64", defer_build=True)
 _POSITIONAL = (Parameter.POSITIONAL_ONLY, Parameter.POSITIONAL_OR_KEYWORD)
 _COLLECTIONS = (list, tuple, set, frozenset, deque)
+
+# This tells from an unset field, its value and its stored form whether to leave the field out.
+_Omits = Callable[[FieldInfo, object, object], bool]
 
 
 class Form:
@@ -53,10 +57,10 @@ class Form:
         [valid] = _attempt(what, self.adapter.validate_python, (value,))
         dump = partial(self.adapter.dump_python, mode="json", round_trip=True, warnings=False)
         [full] = _attempt(what, partial(dump, by_alias=True), (valid,))
-        for is_sparse, as_input in (True, False), (True, True), (False, False), (False, True):
+        for omits, as_input in product(_OMISSIONS, (False, True)):
             with suppress(Exception):  # The application's validators may fail in any way on a form that is new to them.
-                stored = _reshaped(valid, dump((valid,), by_alias=False)[0] if as_input else full, is_sparse, as_input)
-                if _is_same(value if exact else valid, self.load(stored, what), is_sparse):
+                stored = _reshaped(valid, dump((valid,), by_alias=False)[0] if as_input else full, omits, as_input)
+                if _is_same(value if exact else valid, self.load(stored, what), keeps_set=bool(omits)):
                     break
         else:
             self.load(full, what)  # Its error would name the field.
@@ -173,13 +177,32 @@ def dump_signal(value: Any, what: str) -> object:
 _form_of: Callable[[type], Form] = lru_cache(lambda kind: Form(kind, kind))
 
 
-def _reshaped(value: Any, stored: Any, is_sparse: bool, as_input: bool) -> Any:
+def _has_default(field: FieldInfo, value: object, stored: object) -> bool:
+    """A factory may make another value in the worker, such as an id or a time, so only an empty one counts."""
+    return stored in ([], {}) if field.default_factory else _is_same(value, field.default, keeps_set=False)
+
+
+def _has_default_and_is_no_tag(field: FieldInfo, value: object, stored: object) -> bool:
+    """A union may need the tag to tell its models apart."""
+    is_tag = get_origin(field.annotation) is Literal and len(get_args(field.annotation)) == 1
+    return not is_tag and _has_default(field, value, stored)
+
+
+def _is_none_by_default(field: FieldInfo, value: object, stored: object) -> bool:
+    return field.default is None and value is None
+
+
+# The first form that comes back equal is stored, so that as many unset fields as possible arrive unset.
+_OMISSIONS = (_has_default, _has_default_and_is_no_tag, _is_none_by_default, None)
+
+
+def _reshaped(value: Any, stored: Any, omits: _Omits | None, as_input: bool) -> Any:
     """Return another form of `stored`, which is the dump of `value`.
 
-    is_sparse: leave out each unset field whose value and default are None, so that it arrives unset.
+    omits: chooses the unset fields to leave out, so that they arrive unset.
     as_input: the dump has the names of the fields, which become the aliases that validation reads.
     """
-    reshape = partial(_reshaped, is_sparse=is_sparse, as_input=as_input)
+    reshape = partial(_reshaped, omits=omits, as_input=as_input)
     if isinstance(value, RootModel):
         return reshape(value.root, stored)
     if isinstance(stored, list) and isinstance(value, _COLLECTIONS) and len(value) == len(stored):
@@ -196,10 +219,11 @@ def _reshaped(value: Any, stored: Any, is_sparse: bool, as_input: bool) -> Any:
         name: str = names.get(key) or key
         field, part = fields.get(name), getattr(value, name, None)
         is_unset = isinstance(value, BaseModel) and name not in value.model_fields_set
-        if not (is_sparse and is_unset and field and field.default is None and part is None):
+        item = reshape(part, item)
+        if not (omits and is_unset and field and omits(field, part, item)):
             alias = field.validation_alias if field and as_input else None
             alias = alias.choices[0] if isinstance(alias, AliasChoices) else alias
-            _put(result, alias.path if isinstance(alias, AliasPath) else [alias or key], reshape(part, item))
+            _put(result, alias.path if isinstance(alias, AliasPath) else [alias or key], item)
     return result
 
 
