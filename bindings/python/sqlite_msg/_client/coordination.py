@@ -4,8 +4,8 @@ from typing import cast
 
 from .connection import query
 from .hosts import PlainHost, lent
-from .messages import Payload, _bind
-from .options import Duration, encode_options, milliseconds
+from .messages import Payload, _bind, encode_send_options
+from .options import Duration, milliseconds
 
 
 def schedule(
@@ -17,7 +17,7 @@ def schedule(
         db.execute(
             "INSERT OR REPLACE INTO msg_schedules(name, schedule, topic, value, options) "
             f"VALUES (?, ?, ?, {placeholder}, ?)",
-            (name, when, topic, parameter, encode_options(options)),
+            (name, when, topic, parameter, encode_send_options(options)),
         )
 
 

@@ -13,12 +13,13 @@ from .connection import begin_implicitly, query
 from .content import CONTENT_COLUMNS, Content
 from .hooks import EnteredHooks, Hooks, enqueue_hooks, send_hooks
 from .hosts import AwaitableHost, Host, write_on, write_on_async
+from .json_values import check_json
 from .options import encode_options
 
 Value = str | int | float | bytes | None
 Payload = Value | dict[str, Any] | list[Any] | tuple[Any, ...]
 MESSAGE_COLUMNS = f"id, topic, value, sender, {CONTENT_COLUMNS}"
-_JSON_TYPES = (dict, list, tuple)
+_SQL_TYPES = (str, int, float, bytes, bytearray, memoryview)
 _encode = json.JSONEncoder(ensure_ascii=False, allow_nan=False).encode
 
 
@@ -62,7 +63,7 @@ def enqueue_many(db: Host, topic: str, values: Iterable[Payload], **options: obj
         )
 
     def insert(inner: sqlite3.Connection) -> None:
-        encoded = encode_options(options) if options else None
+        encoded = encode_send_options(options) if options else None
         for placeholder, run in groupby(map(_bind, values), key=lambda bound: bound[0]):
             inner.executemany(
                 f"INSERT INTO msg_jobs(topic, value, options) VALUES (?, {placeholder}, ?)",
@@ -115,7 +116,7 @@ def _write(
         with in_hooks(hooks, address, options):
             return _write(host, function, address, value, options)
     placeholder, parameter = _bind(value)
-    encoded = encode_options(options) if options else None
+    encoded = encode_send_options(options) if options else None
 
     def select(db: sqlite3.Connection) -> str:
         begin_implicitly(db)  # Only the functions return the id, so this is no INSERT.
@@ -125,10 +126,19 @@ def _write(
     return write_on(host, select)
 
 
-def _bind(value: Payload) -> tuple[str, Value]:
-    """Return the SQL placeholder and the parameter of a payload."""
-    if isinstance(value, _JSON_TYPES):
+def encode_send_options(options: Mapping[str, object]) -> str:
+    """Do what encode_options() does, but refuse content that would not arrive equal."""
+    for name in "map", "additional":
+        if name in options:
+            check_json(options[name], f"the option {name!r}")
+    return encode_options(options)
+
+
+def _bind(value: Payload, what: str = "the value of the message") -> tuple[str, Value]:
+    """Return the SQL placeholder and the parameter of a payload. Refuse one that would not arrive equal."""
+    if value is not None and not isinstance(value, _SQL_TYPES):
+        check_json(value, what)
         return "json(?)", _encode(value)
     if isinstance(value, float) and math.isnan(value):
-        raise ValueError("The value of the message is NaN. Use None to send no value.")
+        raise ValueError(f"SQLite cannot hold {what}, which is NaN. Use None for no value.")
     return "?", value

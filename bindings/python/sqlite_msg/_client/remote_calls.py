@@ -16,8 +16,8 @@ from .connection import ask_engine, query, serial_of
 from .errors import engine_code
 from .hooks import enqueue_hooks
 from .hosts import PlainHost, lent
-from .messages import Message, Payload, _bind, in_hooks, message_of
-from .options import Duration, duration_ms, encode_options
+from .messages import Message, Payload, _bind, encode_send_options, in_hooks, message_of
+from .options import Duration, duration_ms
 from .shared_node import BATCH, BusHost, Queue, SharedNode, Waiter, resolve, wake_waiters
 
 _SEND = "SELECT msg_enqueue(?, {}, json_set(?, '$.call_timeout_ms', ?))"
@@ -91,7 +91,7 @@ class _Call:
         self.waiter, self.topic, self.timeout_ms = waiter, topic, timeout_ms
         # The caller may reuse its buffer before the thread has sent it.
         self.placeholder, self.parameter = _bind(bytes(value) if isinstance(value, bytearray | memoryview) else value)
-        self.options = encode_options(options) if options else "{}"
+        self.options = encode_send_options(options) if options else "{}"
         self.deadline = time.monotonic() + timeout_ms / 1000
         self.is_taken = False  # The thread has begun to send the call, so it may be stored.
         self.id = ""

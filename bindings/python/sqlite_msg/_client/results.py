@@ -52,6 +52,36 @@ class ResultTruncated(Exception):
         return f"Job {self.id} is done, but its result was too long to keep. Store it elsewhere and return a reference."
 
 
+class ResultLost(Exception):
+    """The job is done, but what its handler returned could not be stored. `reason` says why."""
+
+    def __init__(self, id: str, reason: str) -> None:
+        super().__init__(id, reason)
+        self.id, self.reason = id, reason
+
+    def __str__(self) -> str:
+        return f"Job {self.id} is done, but its result could not be stored: {self.reason}"
+
+
+class LostResult(dict[str, str]):
+    """What a worker stores in place of a result that cannot be stored. Node.js uses the same form."""
+
+    def __init__(self, reason: str) -> None:
+        super().__init__({"$error": reason})
+
+
+def reason_of_loss(result: object) -> str | None:
+    """Return why a result was not stored, or None if this is a real result."""
+    reason = result.get("$error") if isinstance(result, dict) and len(result) == 1 else None
+    return reason if isinstance(reason, str) else None
+
+
+def refuse_form_of_loss(result: object) -> None:
+    """Raise for a handler's own result that its reader would take for a LostResult."""
+    if reason_of_loss(result) is not None and not isinstance(result, LostResult):
+        raise ValueError("A dict whose only key is '$error' marks a result that is missing. Use another key.")
+
+
 def status(db: Host, id: str) -> dict[str, Any] | None:
     """Return the job's state, attempts, progress, result, error and times, or None if its id is unknown."""
     return write_on(db, lambda inner: _status(inner, id, 0))
@@ -60,9 +90,9 @@ def status(db: Host, id: str) -> dict[str, Any] | None:
 def result(db: PlainHost, id: str, timeout: Duration | None = None, *, timeout_ms: Duration | None = None) -> Any:
     """Wait until the job is done and return its result. Its topic needs a policy with keep_ms.
 
-    Raise JobFailed if it is dead, JobCancelled if it was cancelled, ResultTruncated if history has cut
-    the result, and TimeoutError if it has not ended in time. Without a timeout, an unknown id raises
-    TimeoutError at once.
+    Raise JobFailed if it is dead, JobCancelled if it was cancelled, ResultLost if its result could not be stored,
+    ResultTruncated if history has cut the result, and TimeoutError if it has not ended in time. Without a timeout,
+    an unknown id raises TimeoutError at once.
     """
     timeout_ms = require_unit("result()", timeout, timeout_ms=timeout_ms)
     with lent(db) as inner:
@@ -165,6 +195,8 @@ def _require_result(id: str, found: dict[str, Any]) -> dict[str, Any]:
         raise (JobFailed if found["state"] == "dead" else JobCancelled)(id, found)
     if found["truncated"]:
         raise ResultTruncated(id, found)
+    if (reason := reason_of_loss(found["result"])) is not None:
+        raise ResultLost(id, reason)
     return found
 
 

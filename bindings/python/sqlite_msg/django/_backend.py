@@ -11,6 +11,7 @@ from django.db import DEFAULT_DB_ALIAS, connections
 from django.utils import timezone
 
 from .._client.job_signals import signal
+from .._client.json_values import check_json
 from .._client.messages import enqueue
 from .._client.options import duration_ms
 from . import _api
@@ -91,6 +92,7 @@ class Backend(_api.BaseTaskBackend):
         self, task: _api.Task, args: Sequence[Any], kwargs: Mapping[str, Any], enqueued_at: str | None = None
     ) -> tuple[str, str, dict[str, Any]]:
         """Return the topic, the value and the send options of a call."""
+        check_json((args, kwargs), f"the arguments of the task {task.module_path!r}")
         options = {**self.options, **getattr(task, "options", {})}
         options = {name: value for name, value in options.items() if name != "database" and value is not None}
         timeout_ms = options.pop("timeout_ms", None)
@@ -105,8 +107,8 @@ class Backend(_api.BaseTaskBackend):
             "run_after": task.run_after and task.run_after.isoformat(),
             "timeout_ms": None if timeout_ms is None else duration_ms("timeout_ms", timeout_ms, 1),
             "max_attempts": options.get("max_attempts"),
-            "args": _api.normalize_json(args),  # The arguments come last, because history may cut them off.
-            "kwargs": _api.normalize_json(kwargs),
+            "args": args,  # The arguments come last, because history may cut them off.
+            "kwargs": kwargs,
         }
         # The value is text, so that MongoDB converts none of the arguments.
-        return PREFIX + task.queue_name, json.dumps(call, allow_nan=False), options
+        return PREFIX + task.queue_name, json.dumps(call), options
