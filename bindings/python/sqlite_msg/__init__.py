@@ -8,7 +8,7 @@ from ._client.listeners import Listener, listen
 from ._client.messages import Message, Payload, Value, enqueue, enqueue_async, enqueue_many, reply, send, send_async
 from ._client.options import Duration
 from ._client.remote_calls import RemoteError, call, call_async
-from ._client.results import JobCancelled, JobFailed, ResultTruncated, cancel, result, result_async, status
+from ._client.results import JobCancelled, JobFailed, ResultLost, ResultTruncated, cancel, result, result_async, status
 from ._client.scripts import script_path
 from ._tasks import Task, TaskJob, Tasks
 from ._work.attempt import Job
@@ -25,6 +25,7 @@ __all__ = [
     "Payload",
     "Reject",
     "RemoteError",
+    "ResultLost",
     "ResultTruncated",
     "Snooze",
     "Task",

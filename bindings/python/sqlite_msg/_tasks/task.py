@@ -134,15 +134,14 @@ class Task(Generic[P, R]):
         return value if attempt.completion or is_write_cursor(value) else self._stored_result(attempt, value)
 
     def _stored_result(self, attempt: Attempt, value: object) -> object:
-        """Return the stored form of a result. Leave out one that does not fit, because an error would rerun the job."""
+        """Return the stored form of a result. One that does not fit is lost, because an error would rerun the job."""
         try:
             form = self._conversion and self._conversion.result
             if not form or value is None or not (form.adapter or form.problem):
                 return value
             return form.dump(value, f"the result of the task {self.name!r}")
         except Exception as error:  # The conversion runs the application's validators.
-            attempt.warn_of_result(error)
-            return None
+            return attempt.lose_result(error)
 
     def _value_of(self, args: tuple[object, ...], kwargs: dict[str, object]) -> dict[str, object]:
         self._check_arguments(len(args), *kwargs)

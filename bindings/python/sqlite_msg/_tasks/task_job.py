@@ -38,7 +38,7 @@ class TaskJob:
             return await reader.read(lambda db: status(db, self.id))
 
     def result(self, timeout: Duration | None = None, *, timeout_ms: Duration | None = None) -> Any:
-        """Wait for the function's return value. Raise JobFailed, ResultTruncated or TimeoutError without it."""
+        """Wait for the function's return value. Without it, raise the errors of sqlite_msg.result()."""
         timeout_ms = require_unit("result()", timeout, timeout_ms=timeout_ms)
         with ExitStack() as stack:
             connection = cache(lambda: stack.enter_context(closing(self._connect_to_read())))

@@ -24,6 +24,7 @@ from .._client.hooks import EnteredHooks, run_hooks
 from .._client.hosts import AsyncHost, Host
 from .._client.messages import Value, _bind
 from .._client.options import Duration
+from .._client.results import LostResult, refuse_form_of_loss
 from .endings import DONE, Ending, NotStarted, Outcome, Snooze
 from .reasons import reason_of
 
@@ -34,7 +35,6 @@ _log = logging.getLogger("sqlite_msg")
 
 _FRESH_S = 0.05  # The engine does not learn of a loss sooner, so a quick job need not ask.
 _NO_TIMEOUT_MS = 2**31 - 1  # A clock with this timeout only tells the engine that the job is running.
-_STORABLE = (str, int, float, bytes, bytearray, dict, list, tuple)
 _ACK = "INSERT INTO msg_acks(id, token, result) VALUES (?, ?, {})"
 _COMPLETE = "INSERT INTO msg_acks(id, token, action, result) VALUES (?, ?, 'complete', {})"
 COMPLETED = "{}, because job.complete() has ended the job. Do that work before job.complete(), or in another job."
@@ -494,41 +494,43 @@ class Attempt:
         self._insert_ack(db, _COMPLETE, self.kept_result if self.is_answering else self._bind_result(result))
 
     def _insert_ack(self, db: sqlite3.Connection, sql: str, bound: tuple[str, Value] | None) -> None:
-        """Acknowledge the job. A result that cannot be stored is left out."""
+        """Acknowledge the job. If its result cannot be stored, the reason takes its place."""
         job = self.job
         if bound:
             try:
                 query(db, sql.format(bound[0]), job.id, job.token, bound[1])
                 return
             except (ValueError, OverflowError, sqlite3.DataError, sqlite3.InterfaceError) as error:
-                self.warn_of_result(error)  # SQLite cannot take this text or number.
+                bound = bind_result(self.lose_result(error))  # SQLite cannot take this text or number.
             except sqlite3.OperationalError as error:
                 if not errors.is_json_too_deep(error, bound[0]):
                     raise
-                self.warn_of_result(error)
-        query(db, sql.format("NULL"), job.id, job.token)
+                bound = bind_result(self.lose_result(error))
+        placeholder, parameter = bound or ("?", None)
+        query(db, sql.format(placeholder), job.id, job.token, parameter)
 
     def _bind_result(self, result: Any) -> tuple[str, Value] | None:
-        """Return the placeholder and the parameter, or None if the result is neither a value nor JSON."""
+        """Return the placeholder and the parameter, or None if the handler has no result."""
         if result is None or is_write_cursor(result):
             return None
         try:
+            refuse_form_of_loss(result)
             return bind_result(result)
         except Exception as error:  # Encoding runs the methods of the result's own classes.
-            self.warn_of_result(error)
-            return None
+            return bind_result(self.lose_result(error))
 
-    def warn_of_result(self, error: Exception) -> None:
-        _log.warning("The result of job %s on %r cannot be stored: %s", self.job.id, self.job.topic, reason_of(error))
+    def lose_result(self, error: Exception) -> LostResult:
+        """Report that the result cannot be stored, and return what is stored instead. The job is still done."""
+        reason = reason_of(error)
+        _log.warning("The result of job %s on %r cannot be stored: %s", self.job.id, self.job.topic, reason)
+        return LostResult(reason)
 
 
 def bind_result(result: Any) -> tuple[str, Value]:
     """Return the SQL placeholder and the parameter of what a handler has returned."""
     if isinstance(result, bool):
         return "json(?)", json.dumps(result)
-    if result is not None and not isinstance(result, _STORABLE):
-        raise TypeError(f"An object of type {type(result).__name__} is neither a value nor JSON.")
-    return _bind(bytes(result) if isinstance(result, bytearray) else result)
+    return _bind(bytes(result) if isinstance(result, bytearray | memoryview) else result, "the result")
 
 
 def is_write_cursor(result: object) -> bool:

@@ -8,7 +8,6 @@ if find_spec("django.tasks"):
     from django.tasks.base import Task, TaskContext, TaskError, TaskResult, TaskResultStatus
     from django.tasks.exceptions import InvalidTask, TaskResultDoesNotExist
     from django.tasks.signals import task_enqueued, task_finished, task_started
-    from django.utils.json import normalize_json
 elif find_spec("django_tasks"):
     import django_tasks.checks  # noqa: F401 (This registers the checks, so INSTALLED_APPS need not list the package.)
     from django_tasks import exceptions, task_backends
@@ -16,7 +15,6 @@ elif find_spec("django_tasks"):
     from django_tasks.base import Task, TaskContext, TaskError, TaskResult, TaskResultStatus
     from django_tasks.exceptions import TaskResultDoesNotExist
     from django_tasks.signals import task_enqueued, task_finished, task_started
-    from django_tasks.utils import normalize_json
 
     InvalidTask = getattr(exceptions, "InvalidTask", None) or exceptions.InvalidTaskError  # It is being renamed.
 else:
@@ -34,7 +32,6 @@ __all__ = [
     "TaskResult",
     "TaskResultDoesNotExist",
     "TaskResultStatus",
-    "normalize_json",
     "task_backends",
     "task_enqueued",
     "task_finished",

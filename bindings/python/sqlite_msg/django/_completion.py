@@ -9,8 +9,8 @@ from .._work.attempt import Attempt
 from .._work.completion import Completion, RecordStep
 from . import _api
 from ._database import in_transaction_of_task, queue_connection
-from ._private_names import atomic_depth, set_return_value
-from ._results import storable_result
+from ._private_names import atomic_depth
+from ._results import keep_return_value
 
 
 class DjangoCompletion(Completion):
@@ -58,6 +58,4 @@ class DjangoCompletion(Completion):
         return state
 
     def _stored_form(self, result: object) -> object:
-        stored = storable_result(result)
-        set_return_value(self._task_result, _api.normalize_json(result))
-        return stored
+        return keep_return_value(self._attempt, self._task_result, result)

@@ -11,7 +11,9 @@ from typing import Any
 from django.conf import settings
 
 from .._client.connection import query, query_messages
-from .._client.results import ResultTruncated, status
+from .._client.json_values import json_copy
+from .._client.results import ResultLost, ResultTruncated, reason_of_loss, refuse_form_of_loss, status
+from .._work.attempt import Attempt
 from . import _api
 from ._private_names import return_value_of, set_return_value
 from ._task import find_task
@@ -25,14 +27,14 @@ _STATUSES = {"claimed": "RUNNING", "done": "SUCCESSFUL", "dead": "FAILED", "canc
 
 
 class TaskResult(_api.TaskResult):
-    """A result that has the task's progress, and does not pass off a cut return value as whole."""
+    """A result that has the task's progress, and raises for a return value that was lost or cut."""
 
     __slots__ = ()
 
     @property
     def return_value(self) -> Any:
         value = super().return_value
-        if isinstance(value, ResultTruncated):  # The error is kept as the value, which refresh() copies.
+        if isinstance(value, ResultLost | ResultTruncated):  # The error is kept as the value, which refresh() copies.
             raise value
         return value
 
@@ -52,14 +54,20 @@ def parse_call(value: object) -> Call:
     raise ValueError('The value of a task\'s job must be JSON like {"task": "app.tasks.name", "args": []}.')
 
 
-def storable_result(returned: object) -> object:
-    """Return a task's return value as a job's result. What only JSON text can hold becomes a blob."""
-    value = _api.normalize_json(returned)
-    with suppress(ValueError):
-        json.dumps(value, ensure_ascii=False, allow_nan=False).encode()
-        if not isinstance(value, int) or value.bit_length() < 64:
-            return value
-    return json.dumps(value).encode()
+def keep_return_value(attempt: Attempt, result: _api.TaskResult | None, returned: object) -> object:
+    """Give `result` a task's return value, and return the job's result. An integer beyond 64 bits becomes a blob."""
+    try:
+        value = json_copy(returned, "the result")
+        refuse_form_of_loss(value)
+    except Exception as error:  # The check runs the methods of the result's own classes.
+        value = attempt.lose_result(error)
+    set_return_value(result, _value_or_error(attempt.job.id, value))
+    return json.dumps(value).encode() if isinstance(value, int) and value.bit_length() > 63 else value
+
+
+def _value_or_error(job_id: str, stored: object) -> object:
+    reason = reason_of_loss(stored)
+    return stored if reason is None else ResultLost(job_id, reason)
 
 
 def new_result(task: _api.Task, job_id: str, call: Call, backend: str, enqueued_at: datetime | None) -> _api.TaskResult:
@@ -111,7 +119,8 @@ def result_of(db: sqlite3.Connection, found: dict[str, Any], call: Call) -> _api
     runs = _read_runs(db, found)
     # An acknowledgement that waits in the outbox does not know its node.
     starts = [(node or "", _time(at)) for node, at, outcome, *_ in runs if node or outcome == "done"]
-    value = ResultTruncated(found["id"], found) if found["truncated"] else found["result"]
+    job_id = found["id"]
+    value = ResultTruncated(job_id, found) if found["truncated"] else _value_or_error(job_id, found["result"])
     if found["state"] == "claimed":
         value = found["progress"]
     update(

@@ -37,8 +37,8 @@ from ._asgiref import awaiting_on
 from ._backend import Backend
 from ._completion import DjangoCompletion
 from ._database import closing_cursors, forget_closed, in_transaction, queue_connection, waiting_half_a_lease
-from ._private_names import atomic_depth, keep_open, never_obsolete, set_return_value
-from ._results import PREFIX, parse_call, result_of, storable_result, update
+from ._private_names import atomic_depth, keep_open, never_obsolete
+from ._results import PREFIX, keep_return_value, parse_call, result_of, update
 from ._scopes import DjangoScope, DrainScope
 from ._steps import DjangoSteps
 from ._task import find_task, scheduled
@@ -139,10 +139,7 @@ class TaskWorker(SupervisedWorker):
                 returned = self._await(job, task.acall(*args, **result.kwargs))
             else:
                 returned = task.call(*args, **result.kwargs)
-            if job._attempt.completion:
-                return returned
-            set_return_value(result, _api.normalize_json(returned))
-            return storable_result(returned)
+            return returned if job._attempt.completion else keep_return_value(job._attempt, result, returned)
         finally:
             _running.reset(running)
 
