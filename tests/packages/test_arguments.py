@@ -14,7 +14,7 @@ from contextlib import closing
 from dataclasses import dataclass, field
 from datetime import date, datetime
 from decimal import Decimal
-from typing import TYPE_CHECKING, Annotated, Any
+from typing import TYPE_CHECKING, Annotated, Any, Literal
 from uuid import UUID, uuid4
 from zoneinfo import ZoneInfo
 
@@ -166,7 +166,7 @@ class Local(Case):
                 self.assertEqual(repr([self.calls.pop(), *results]), repr([value] * 4))
 
     def test_the_stored_form_is_json_with_aliases(self):
-        job = self.echo(Order).enqueue(self.db, value=Order(orderId=ID))
+        job = self.echo(Order).enqueue(self.db, value=Order(orderId=ID, days=[]))
         stored = {"orderId": str(ID), "days": []}
         [value] = column(self.db, "SELECT value FROM msg_jobs")
         self.assertEqual(json.loads(value), {"args": [], "kwargs": {"value": stored}})
@@ -193,9 +193,33 @@ class Local(Case):
                 for got in self.result(self.task(update), value), *self.calls:
                     self.assertEqual((got, part(got).model_dump(exclude_unset=True)), (value, {"name": None}))
 
+    def test_unset_fields_with_a_constant_or_empty_default_arrive_unset(self):
+        class Update(BaseModel):
+            kind: Literal["update"] = "update"
+            name: str = ""
+            active: bool = True
+            tags: list[str] = Field(default_factory=list)
+            notes: list[str] = []
+            address: Change = Field(default_factory=Change)
+
+        class Removal(BaseModel):
+            kind: Literal["removal"] = "removal"
+
+        changed = Update(name="")
+        changed.notes.append("changed in place")
+        for annotation, value, fields in (
+            (Update, Update(name="Ann"), {"name"}),
+            (Update, changed, {"name", "notes"}),
+            (Annotated[Removal | Update, Field(discriminator="kind")], Update(name="Ann"), {"name", "kind"}),
+        ):
+            with self.subTest(value):
+                for got in self.result(self.echo(annotation), value), self.calls[-1]:
+                    self.assertEqual((got, got.model_fields_set), (value, fields))
+
     def test_other_unset_fields_are_stored(self):
         class Defaults(BaseModel):
             plain: int = 1
+            day: date = Field(default_factory=lambda: DAY)
             made: int | None = Field(default_factory=lambda: None)
             missing: int | None = None
 
@@ -211,7 +235,7 @@ class Local(Case):
             name: str | None = None
 
         for annotation, value, stored in (
-            (Defaults, Defaults(), {"plain": 1, "made": None}),
+            (Defaults, Defaults(), {"day": "2030-05-01", "made": None}),
             (Picky, Picky.model_construct(), {"city": None}),
             (Twin | Change, Change(), {"name": None, "town": None}),
         ):
@@ -222,7 +246,7 @@ class Local(Case):
         for given in {"READ": 1}, {"Read": None}, {"written": 2, "Both": 3}, {"path": [0, {"end": 4}], "written": 5}:
             with self.subTest(given):
                 [got] = self.result(self.echo(list[Event]), [event := Event(**given)])
-                self.assertEqual((got, got.model_fields_set), (event, event.model_fields_set | {"both"}))
+                self.assertEqual((got, got.model_fields_set), (event, event.model_fields_set))
 
     def test_a_signal_takes_what_an_argument_takes(self):
         self.tasks = self.new_tasks()
@@ -244,7 +268,7 @@ class Local(Case):
     def test_each_kind_of_parameter_is_converted(self):
         def task(a: UUID, /, plain, b: date = DAY, *more: Decimal, c: Size = "kept", d: Any = 0, **rest: UUID):
             self.calls.append((a, plain, b, more, c, d, rest))
-            return {1: 2}
+            return {"1": 2}
 
         task = self.task(task)
         self.assertEqual(self.result(task, ID, (1,)), {"1": 2})
@@ -363,7 +387,7 @@ print(tasks.drain(), [day.year for day in job.result(0)])"""
             self.skipTest("Earlier versions evaluate an annotation at once.")
         self.assertEqual(self.run_program(sys.executable, "-c", code), "1 [1, 9999]\n")
 
-    def test_a_result_that_does_not_fit_is_left_out(self):
+    def test_a_result_that_does_not_fit_is_lost(self):
         def wrong() -> UUID:
             self.calls.append(1)
             return SECRET
@@ -373,8 +397,9 @@ print(tasks.drain(), [day.year for day in job.result(0)])"""
             return SecretStr(SECRET)
 
         for function in (wrong, secret):
-            with self.assertLogs("sqlite_msg", "WARNING") as logs:
-                self.assertIsNone(self.result(self.task(function)))
+            with self.assertLogs("sqlite_msg", "WARNING") as logs, self.assertRaises(msg.ResultLost) as raised:
+                self.result(self.task(function))
+            self.assertNotIn(SECRET, raised.exception.reason)
             self.assertEqual([("cannot be stored" in line, SECRET in line) for line in logs.output], [(True, False)])
         self.assertEqual(self.calls, [1, 2])
 

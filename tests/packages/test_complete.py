@@ -372,10 +372,12 @@ class Local(WithEngine):
             self.complete(job, None)
             return 5
 
-        for pattern, task in ("cannot be stored", unstorable), ("Pass it to", returns):
-            self.assertIsNone(self.run_task(task).result("60s"))
-            [warning] = self.messages(logging.WARNING)
-            self.assertRegex(warning, pattern)
+        self.assertRaisesRegex(msg.ResultLost, "Decimal", self.run_task(unstorable).result, "60s")
+        [warning] = self.messages(logging.WARNING)
+        self.assertIn("cannot be stored", warning)
+        self.assertIsNone(self.run_task(returns).result("60s"))
+        [warning] = self.messages(logging.WARNING)
+        self.assertIn("Pass it to", warning)
 
     def test_pydantic_converts_the_result(self):
         def price() -> Decimal:

@@ -199,7 +199,7 @@ class Scenarios(Case):
         for value, outcome, result in db.execute(sql, [topic]).fetchall():
             runs.setdefault(value, []).append(outcome)
             if result is not None:
-                results[value] = result
+                results[value] = "$error" if str(result).startswith('{"$error":') else result
         sql = "SELECT value FROM msg_jobs WHERE topic = ? AND value NOT NULL ORDER BY value"
         written, sent = column(db, "SELECT value FROM done ORDER BY value"), column(db, sql, f"{topic}.out")
         return {"written": written, "sent": sent, "left": left, "runs": runs, "results": results}

@@ -6,6 +6,7 @@ import time
 import uuid
 from contextlib import closing
 from datetime import date, timedelta
+from functools import partial
 from unittest.mock import patch
 
 import sqlite_msg as msg
@@ -73,12 +74,34 @@ class Local(Case):
         self.assertEqual(repr(self.calls), repr(values))
         self.assertEqual(repr([job.result() for job in jobs]), repr(values))
 
-    def test_a_result_that_cannot_be_stored_is_logged(self):
-        job = self.enqueue(self.tasks.task(name="today")(lambda: [date.today()]))
+    def test_a_result_that_cannot_be_stored_raises_and_holds_up_no_waiting_job(self):
+        results = {"type date": [date.today()], "the key 7": {7: 3}, "too large": 2**64, "another key": {"$error": ""}}
+        give = self.tasks.task(name="give")(lambda reason: results[reason])
+        last = self.enqueue(self.echo.after(map(give.call, results)), {"$error": "an ordinary key", "code": 7})
         with self.assertLogs("sqlite_msg", "WARNING") as logs:
-            self.assertEqual(self.tasks.drain(), 1)
-        self.assertEqual(["cannot be stored" in line for line in logs.output], [True])
-        self.assertIsNone(job.result())
+            self.assertEqual(self.tasks.drain(), 5)
+        self.assertEqual(["cannot be stored" in line for line in logs.output], [True] * 4)
+        for reason, job in zip(results, last.dependencies, strict=True):
+            with self.assertRaisesRegex(msg.ResultLost, reason) as raised:
+                job.result()
+            self.assertEqual(job.status()["result"], {"$error": raised.exception.reason})
+        self.assertRaises(msg.ResultLost, asyncio.run, job.result_async())
+        self.assertEqual(last.result(), {"$error": "an ordinary key", "code": 7})
+
+    def test_every_send_refuses_what_would_change(self):
+        db = self.enterContext(closing(self.tasks.connect()))
+        for send in (
+            partial(msg.enqueue, db, "t"),
+            partial(msg.send, db, "t"),
+            partial(msg.reply, db, "1" * 24),
+            partial(msg.schedule, db, "s", "@daily", "t"),
+            partial(msg.call, db, "t", timeout_ms="1s"),
+            lambda value, **options: msg.enqueue_many(db, "t", [value], **options),
+        ):
+            self.assertRaisesRegex(TypeError, "the key 7", send, {7: 2})
+            self.assertRaisesRegex(TypeError, "type date", send, date.today())
+            self.assertRaisesRegex(TypeError, "'map': the key 7", send, 1, map={7: 2})
+            self.assertRaisesRegex(TypeError, "'additional': the key 7", send, 1, additional=[{7: 2}])
 
     def test_a_result_that_history_has_cut_raises(self):
         values = [b"%" * 2_000_000, "x" * 2_000_000, ["row"] * 300_000]

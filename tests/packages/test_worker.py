@@ -233,11 +233,12 @@ class OnBothStores:
         results = [None, True, 2**62, 0.1, "[1]", b"\0\xff", {"$binary": "AA=="}, [1, {"a": None}]]
         loop = []
         loop.append(loop)
-        unstorable = [object(), {1}, 2**64, float("nan"), "\ud800", [b""], loop, self.db.cursor()]
+        unstorable = [object(), {1}, 2**64, float("nan"), "\ud800", [b""], loop, {7: 2}, {"$error": "mine"}]
         ids = self.enqueue(*range(len(results + unstorable)))
         self.assertEqual(self.worker(lambda job: (results + unstorable)[job.value]).run(), len(ids))
-        expected = results + [None] * len(unstorable)
-        self.assertEqual(repr([msg.result(self.other, id) for id in ids]), repr(expected))
+        self.assertEqual(repr([msg.result(self.other, id) for id in ids[: len(results)]]), repr(results))
+        for id in ids[len(results) :]:
+            self.assertRaises(msg.ResultLost, msg.result, self.other, id)
 
     def test_a_result_that_cannot_be_stored_is_logged_once(self):
         def handler(job):

@@ -61,7 +61,7 @@ class Case(unittest.TestCase):
 
 class Contract(Case):
     def test_a_result_from_enqueue_to_success(self):
-        result = tasks.echo.using(priority=5, queue_name="mail").enqueue(1, word=("a", b"b"))
+        result = tasks.echo.using(priority=5, queue_name="mail").enqueue(1, word=("a", "b"))
         self.assertEqual((result.args, result.kwargs), ([1], {"word": ["a", "b"]}))
         self.assertEqual(tasks.echo.get_result(result.id), result)
         self.assertEqual(summary(result), ["READY", 0])
@@ -74,7 +74,7 @@ class Contract(Case):
         self.assertLess(result.finished_at, timezone.now() + timedelta(minutes=1))
 
     def test_values_arrive_and_return_unchanged(self):
-        values = [None, True, False, 0, 1.0, 0.1, "", "[1]", "a\0b", "\ud800", 2**70, -(2**63), [2**70, 1e300]]
+        values = [None, True, False, 0, 1.0, 0.1, "", "[1]", "a\0b", 2**70, -(2**63), [2**70, 1e300]]
         values += [{"$date": 1, "a.b": {"$oid": "x"}}, {"$binary": "AA=="}, [], {}]
         results = [tasks.echo.enqueue(value) for value in values]
         drain()
@@ -88,7 +88,7 @@ class Contract(Case):
         self.assertEqual(backend.get_result(result.id).return_value, {"short": 1})
 
     def test_a_return_value_that_history_cuts_raises(self):
-        results = [tasks.echo.enqueue(value) for value in ("x" * 2**21, ["x" * 2**21], "\ud800" * 2**19)]
+        results = [tasks.echo.enqueue(value) for value in ("x" * 2**21, ["x" * 2**21])]
         drain()
         for result in results:
             self.assertEqual(summary(result), ["SUCCESSFUL", 1])
@@ -96,8 +96,8 @@ class Contract(Case):
                 self.assertRaises(sqlite_msg.ResultTruncated, getattr, each, "return_value")
 
     def test_bad_calls_are_refused(self):
-        self.assertRaises(TypeError, tasks.echo.enqueue, datetime.now())
-        self.assertRaises(ValueError, tasks.echo.enqueue, float("nan"))
+        for value in datetime.now(), float("nan"), b"text", {7: 2}, "\ud800":
+            self.assertRaisesRegex(TypeError, "JSON cannot hold.*'app.tasks.echo'", tasks.echo.enqueue, value)
         self.assertRaises(ValueError, tasks.echo.using, timeout_ms="soon")
         self.assertRaises(_api.InvalidTask, tasks.echo.using, queue_name="unknown")
         self.assertRaises(_api.InvalidTask, task(tasks.not_a_task).enqueue)
@@ -110,12 +110,22 @@ class Contract(Case):
             self.assertRaises(_api.TaskResultDoesNotExist, backend.get_result, job_id)
 
     def test_an_exception_fails_the_task_at_once(self):
-        result, unstorable = tasks.fail.enqueue(), tasks.return_object.enqueue()
+        result = tasks.fail.enqueue()
         self.assertEqual(drain(), 0)
         self.assertEqual(summary(result), ["FAILED", 1, tasks.Refused])
         self.assertRegex(result.errors[0].traceback, "(?s)KeyError: 'cause'.*in fail.*first line")
         self.assertIsNotNone(result.finished_at)
-        self.assertEqual(summary(unstorable), ["FAILED", 1, TypeError])
+
+    def test_a_return_value_that_cannot_be_stored_raises(self):
+        def note_finished(task_result, **_):
+            finished.append(task_result)
+
+        result, finished = tasks.return_object.enqueue(), []
+        _api.task_finished.connect(note_finished)
+        self.addCleanup(_api.task_finished.disconnect, note_finished)
+        self.assertEqual((drain(), summary(result), len(finished)), (1, ["SUCCESSFUL", 1], 1))
+        for each in result, *finished:
+            self.assertRaisesRegex(sqlite_msg.ResultLost, "type object", getattr, each, "return_value")
 
     def test_retries_on_request(self):
         recovers, fails = (tasks.succeed_at.using(max_attempts=2).enqueue(attempt) for attempt in (2, 3))
