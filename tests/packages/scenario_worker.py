@@ -246,7 +246,7 @@ def take_step(step, job, db, real=None):
         "violate": lambda: db.execute("INSERT INTO child VALUES (1)"),
         "fail": lambda: throw(ValueError("boom")),
         "reject": lambda: throw(msg.Reject("card declined")),
-        "snooze": lambda: throw(msg.Snooze(3600000.5)),
+        "snooze": lambda: throw(msg.Snooze(delay_ms=3600000.5)),
         "sleep": sleep,
         "linger": linger,
         "exit": lambda: sys.exit(3),

@@ -310,7 +310,7 @@ class Local(WithEngine):
             ("Snooze", lambda job: raises(msg.Snooze(0))),
             ("Reject", lambda job: raises(msg.Reject())),
             ("The step 'a' cannot run", lambda job: job.step("a", self.fail)),
-            ("The step 'a' cannot run", lambda job: job.sleep("a", 1)),
+            ("The step 'a' cannot run", lambda job: job.sleep("a", "1s")),
         ):
             for options in {}, {"threads": 2}:
                 with self.subTest(pattern, **options):

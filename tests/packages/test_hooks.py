@@ -169,7 +169,7 @@ class Local(WithTasks):
     def test_a_snooze_beyond_the_lifetime_is_logged_as_a_final_failure(self):
         @self.tasks.task(name="nap")
         def nap(delay_ms):
-            raise msg.Snooze(delay_ms)
+            raise msg.Snooze(delay_ms=delay_ms)
 
         _, late = self.enqueue(nap, 600_000), self.enqueue(nap, 7_200_000)
         with self.db:

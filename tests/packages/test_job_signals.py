@@ -94,12 +94,12 @@ class Local(Queue):
         self.assertRaisesRegex(TypeError, "JSON cannot hold", msg.signal, self.other, id, "a", {1})
         self.assertRaisesRegex(TypeError, "id as text", msg.signal, self.other, None, "a")
         self.worker(lambda job: handlers[job.value](job)).run()
-        self.assert_failed({0: "1 to 200 bytes", 1: "timeout_ms of wait", 2: "already"})
+        self.assert_failed({0: "1 to 200 bytes", 1: "timeout of wait", 2: "already"})
 
     def test_a_wait_that_is_raced_or_not_awaited_fails_its_job(self):
         async def handler(job):
             with closing(job.wait("a")):
-                [lambda: job.wait("b"), lambda: job.sleep("b", 1), lambda: job.complete(self.db)][job.value]()
+                [lambda: job.wait("b"), lambda: job.sleep("b", "1s"), lambda: job.complete(self.db)][job.value]()
 
         self.enqueue(0, 1, 2)
         self.async_worker(handler).run()

@@ -209,7 +209,7 @@ class Local(Case):
             def __str__(self):
                 raise ValueError
 
-        errors = [asyncio.CancelledError(), UnprintableError(), MemoryError(), msg.Snooze(10**30)]
+        errors = [asyncio.CancelledError(), UnprintableError(), MemoryError(), msg.Snooze(delay_ms=10**30)]
 
         def handler(job):
             if job.value < len(errors):

@@ -139,6 +139,31 @@ class OnBothStores:
         self.assertEqual((set(self.calls), self.written()), ({"undone"}, []))
         self.assertEqual([self.steps_of(id) for id in ids], [["once"]] * len(cases))
 
+    def test_a_number_needs_a_keyword_that_names_its_unit(self):
+        def snooze(*delay, **named):
+            raise pickle.loads(pickle.dumps(msg.Snooze(*delay, **named)))
+
+        def handler(job):
+            call, number = cases[job.value]
+            {
+                "Snooze": lambda: snooze(number),
+                "sleep": lambda: job.sleep("a", until=number),
+                "wait": lambda: job.wait("a", number),
+                "delay_ms": lambda: snooze(delay_ms=number),
+                "timeout_ms": lambda: job.wait("a", timeout_ms=number),
+            }[call]()
+
+        cases = [(call, number) for call in ("Snooze", "sleep", "wait") for number in (30, 0.5, -1, "30", " 1.5")]
+        self.enqueue(*range(len(cases)))
+        self.work(handler)
+        self.assert_failed({index: rf"of {call}\(\) has no unit" for index, (call, _) in enumerate(cases)})
+        self.other.execute("DELETE FROM msg_jobs WHERE topic = ?", [self.topic])
+        cases = [("delay_ms", 3_600_000), ("timeout_ms", 3_600_000)]
+        self.enqueue(0, 1)
+        self.work(handler)
+        self.assertEqual(self.left("state, attempts"), [("delayed", 0)] * 2)
+        self.assertRaisesRegex(TypeError, "not both", msg.Snooze, "1s", delay_ms=1000)
+
     def test_a_sleep_cannot_take_over_the_name_of_a_step(self):
         self.enqueue(0)
         for handler in lambda job: (job.step("a", str), 1 / 0), lambda job: job.sleep("a", 0):
@@ -243,7 +268,7 @@ class OnBothStores:
 
         def handler(job):
             self.calls.append(job.attempts)
-            for number, past in enumerate([0, -1, timedelta(days=-1), datetime(2020, 1, 1)]):
+            for number, past in enumerate([0, "0", timedelta(days=-1), datetime(2020, 1, 1)]):
                 job.sleep(f"past {number}", past)
             with suppress(BaseException):
                 with suppress(Exception):

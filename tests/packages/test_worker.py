@@ -601,7 +601,7 @@ class Local(OnBothStores, Queue):
         delays = [datetime.now() + timedelta(hours=1), "1.5h", 10**30, "soon", float("nan")]
 
         def handler(job):
-            raise msg.Snooze(delays[job.value])
+            raise msg.Snooze(delay_ms=delays[job.value])
 
         self.enqueue(*range(len(delays)))
         self.worker(handler).run()

@@ -67,11 +67,11 @@ def main(path, topic):
         for name, (_, result) in STEPS.items():
             step(name, result)
         if job.value == "sleeper":
-            job.sleep("nap", SLEEP_MS)
+            job.sleep("nap", f"{SLEEP_MS}ms")
         if job.value in WAITERS:
             compare("early", job.wait("early"), True)
             compare("missed", job.wait("missed", 0), None)
-            compare("approval", job.wait("approval", SLEEP_MS), WAITERS[job.value])
+            compare("approval", job.wait("approval", timeout_ms=SLEEP_MS), WAITERS[job.value])
         step("last", None)
 
     # The package compares the deadline of a sleep or a wait with Python's clock.

@@ -47,7 +47,7 @@ class StepRunner(Protocol):
 
     def step(self, name: str, function: Callable[[], object]) -> Any: ...
     def sleep(self, name: str, until: Duration | date) -> Any: ...
-    def wait(self, name: str, timeout_ms: Duration | date | None) -> Any: ...
+    def wait(self, name: str, timeout: Duration | date | None, timeout_ms: Duration | date | None) -> Any: ...
     def progress(self, value: object) -> None: ...
     def open_completion(self) -> "Completer | None": ...
     def require_none_running(self) -> None: ...
@@ -167,16 +167,20 @@ class Job(_Claimed):
     def sleep(self, name: str, until: Duration | date) -> Any:
         """Postpone the job for a duration or until a date, at no cost of an attempt. In an async handler, await this.
 
+        A duration is a timedelta or text such as "30s".
         The handler then runs again from its beginning, and this call returns.
         """
         return self._steps("sleep").sleep(name, until)
 
-    def wait(self, name: str, timeout_ms: Duration | date | None = None) -> Any:
+    def wait(
+        self, name: str, timeout: Duration | date | None = None, *, timeout_ms: Duration | date | None = None
+    ) -> Any:
         """Return the value of the job's signal `name`, or None after the timeout. In an async handler, await this.
 
         Until then the job is postponed as by sleep(). Every later run gets the same outcome.
+        `timeout` is like the argument of sleep(). Only `timeout_ms` may be a number other than 0.
         """
-        return self._steps("wait").wait(name, timeout_ms)
+        return self._steps("wait").wait(name, timeout, timeout_ms)
 
     def progress(self, value: object) -> None:
         """Show a small JSON value in the job's status while this attempt runs. None clears it. This never waits."""

@@ -5,11 +5,12 @@ import time
 from collections.abc import Iterator
 from contextlib import suppress
 from datetime import date, timedelta
+from functools import partial
 from typing import Literal, NamedTuple
 
 from .._client import errors
 from .._client.connection import query
-from .._client.options import Duration, duration_ms
+from .._client.options import Duration, duration_ms, require_unit
 from .reasons import detail_of, reason_of
 
 Outcome = Literal["done", "failed", "lost", "cancelled", "snoozed", "released"]
@@ -19,11 +20,17 @@ _MOST_CAUSES = 100
 
 
 class Snooze(Exception):
-    """A handler raises this to undo its writes and postpone its job without losing an attempt."""
+    """A handler raises this to undo its writes and postpone its job without losing an attempt.
 
-    def __init__(self, delay_ms: Duration | date) -> None:
-        super().__init__(delay_ms)
-        self.delay_ms = delay_ms
+    `delay` is a date, a timedelta or a duration such as "30s". Only `delay_ms` may be a number other than 0.
+    """
+
+    def __init__(self, delay: Duration | date | None = None, *, delay_ms: Duration | date | None = None) -> None:
+        self.delay_ms = require_unit("Snooze()", delay, delay_ms=delay_ms)
+        super().__init__(self.delay_ms)
+
+    def __reduce__(self) -> tuple[object, ...]:
+        return partial(type(self), delay_ms=self.delay_ms), (), vars(self)
 
 
 class Reject(Exception):
@@ -34,7 +41,7 @@ class NamedSnooze(Snooze):
     """The job waits for a signal or for the end of a sleep, which its status names."""
 
     def __init__(self, delay_ms: int, signal: str | None = None, sleep: str | None = None) -> None:
-        super().__init__(delay_ms)
+        super().__init__(delay_ms=delay_ms)
         self.names = signal, sleep
 
 
@@ -46,7 +53,7 @@ class UnknownTask(Snooze):
     """The worker lacks the job's task. The job shows the text of `error` as its reason while it waits."""
 
     def __init__(self, delay_ms: int, error: LookupError) -> None:
-        super().__init__(delay_ms)
+        super().__init__(delay_ms=delay_ms)
         self.text = reason_of(error).partition(": ")[2]
 
 

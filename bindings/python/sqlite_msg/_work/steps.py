@@ -26,7 +26,7 @@ from .._client.background import POLL_S
 from .._client.connection import ask_engine, is_temporary, query, query_messages, require_server
 from .._client.errors import BUSY, driver_error, engine_code, is_json_too_deep, result_code
 from .._client.json_values import bind_exactly, json_copy
-from .._client.options import Duration, duration_ms, milliseconds
+from .._client.options import Duration, duration_ms, milliseconds, require_unit
 from .attempt import Attempt, is_write_cursor, refuse_awaitable
 from .completion import Completion, RecordStep, not_committed
 from .endings import NamedSnooze, Reject, Snooze, decision_in
@@ -118,14 +118,15 @@ class Steps:
 
     def sleep(self, name: str, until: Duration | date) -> Any:
         with self._failing_attempt():
-            deadline = _deadline_of("The duration of sleep()", until)
+            deadline = _deadline_of("The duration of sleep()", require_unit("sleep()", until))
             step = self._create(name, lambda: deadline, is_sleep=True)
         return self._start(step)
 
-    def wait(self, name: str, timeout_ms: Duration | date | None) -> Any:
+    def wait(self, name: str, timeout: Duration | date | None, timeout_ms: Duration | date | None) -> Any:
         with self._failing_attempt():
             _check_name("signal", name, _SIGNAL_NAME_BYTES)
-            deadline = _deadline_of("The timeout_ms of wait()", _NO_TIMEOUT if timeout_ms is None else timeout_ms)
+            timeout = require_unit("wait()", timeout, timeout_ms=timeout_ms)
+            deadline = _deadline_of("The timeout of wait()", _NO_TIMEOUT if timeout is None else timeout)
             step = self._create(f"signal:{name}:deadline", lambda: deadline, is_sleep=True, signal=name)
         return self._start(step)
 
@@ -220,7 +221,7 @@ class Steps:
             if other.is_sleep and task is asyncio.current_task() and (signal := step.signal or other.signal):
                 raise RuntimeError(
                     f"The wait for {signal!r} cannot run beside another wait or a sleep. Await one after the other. "
-                    "For either of two events, use one name with two values, or timeout_ms."
+                    "For either of two events, use one name with two values, or a timeout."
                 )
 
     def _start(self, step: _Step) -> Any:
