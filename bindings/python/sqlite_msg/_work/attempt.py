@@ -243,7 +243,7 @@ class Attempt:
         object.__setattr__(job, "_attempt", self)
         job._set_content(row[len(_FIELDS) :])
         self.claimer = claimer
-        self.delete_at: int | None = row[-5]  # The job expires at this time, in milliseconds since 1970.
+        self.has_lifetime = row[-5] is not None
         self.event: tuple[str | None, ...] = row[-4:-2]  # A subscription has copied the event with this id and topic.
         self._call_timeout_ms: int | None = row[-2]  # If the job is a call, its caller waits this long after the claim.
         self.runs_alone: int = row[-1]  # The job may have caused the crash that has ended its previous attempt.

@@ -1,7 +1,6 @@
 """How an attempt ends. "States and endings" in docs/jobs/workers.md has the rules."""
 
 import sqlite3
-import time
 from collections.abc import Iterator
 from contextlib import suppress
 from datetime import date, timedelta
@@ -70,12 +69,6 @@ class Ending(NamedTuple):
     def settle(self, db: sqlite3.Connection, id: str, token: str) -> bool:
         """Return whether the job was still ours. Unlike msg_acks, a function needs no file on MongoDB."""
         return bool(query(db, self.sql, id, token, *self.arguments)[0][0])
-
-    def may_expire(self, delete_at: int | None) -> bool:
-        """Tell whether this snooze reaches the job's expiry, which makes the job a dead letter."""
-        delay_ms, _, signal, _ = self.arguments
-        due_at = time.time() * 1000 + (delay_ms if isinstance(delay_ms, int) and not signal else 0)
-        return delete_at is not None and due_at >= delete_at
 
 
 DONE = Ending("done")

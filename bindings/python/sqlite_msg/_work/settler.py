@@ -173,7 +173,7 @@ class Settler:
         self._claimer.forget(attempt)
         was_ours = was_ours or attempt.timed_out()  # The engine fails the job of a handler that hangs.
         is_postponed = was_ours and ending.outcome != "failed"
-        if is_postponed and not ending.may_expire(attempt.delete_at):
+        if is_postponed and not attempt.has_lifetime:  # Otherwise the snooze may have made it a dead letter.
             return ending
         job_state: str | None = "unknown"
         with suppress(sqlite3.Error):
