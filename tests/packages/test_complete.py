@@ -458,7 +458,7 @@ class Local(WithEngine):
         def task(job):
             self.assertRaisesRegex(OSError, "mail", job.step, "fails", fails, job)
             self.assertEqual(job.step("book", self.complete, job), 1)
-            self.assertEqual(self.steps_of(job), [("book", 1)])
+            self.assertEqual([name for name, _ in self.steps_of(job)], ["book", "failed:fails"])
             return 1
 
         kept = []

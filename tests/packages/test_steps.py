@@ -93,7 +93,7 @@ class OnBothStores:
         def handler(job):
             self.assertRaises(ZeroDivisionError, job.step, "raises", lambda: (self.write("undone"), 1 / 0))
             self.assertIsNone(job.step("cursor", lambda: self.db.execute("INSERT INTO done VALUES ('kept')")))
-            self.assertEqual(self.steps_of(job.id), ["cursor"])
+            self.assertEqual(self.steps_of(job.id), ["cursor", "failed:raises"])
 
         self.db = self.connect(isolation_level=None)
         self.enqueue(0)
@@ -115,6 +115,7 @@ class OnBothStores:
             ("TOOBIG.*'x'", returning("x" * (2**20 + 1))),
             ("already used", lambda job: job.step("once", self.write, "never")),
             ("already used", lambda job: job.sleep("once", 0)),
+            ("marks a recorded failure", lambda job: job.step("failed:once", self.write, "never")),
             ("needs a function", lambda job: job.step("x", 1)),
             ("async handler", lambda job: job.step("x", asyncio.sleep, 0)),
             ("duration of sleep", lambda job: job.sleep("x", "soon")),

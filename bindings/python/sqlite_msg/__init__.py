@@ -13,6 +13,7 @@ from ._client.scripts import script_path
 from ._tasks import Task, TaskJob, Tasks
 from ._work.attempt import Job
 from ._work.endings import Reject, Snooze
+from ._work.step_failures import StepFailed
 from ._work.worker import Worker, serve, work
 
 __all__ = [
@@ -28,6 +29,7 @@ __all__ = [
     "ResultLost",
     "ResultTruncated",
     "Snooze",
+    "StepFailed",
     "Task",
     "TaskJob",
     "Tasks",

@@ -161,6 +161,7 @@ class Job(_Claimed):
         """Return the stored result of this step. Without one, call `function`, and store what it returns.
 
         The result is bytes, or anything that JSON can hold. In an async handler, await this call.
+        If the handler catches the function's error and begins another step, later runs get StepFailed instead.
         """
         return self._steps("step").step(name, partial(function, *args, **kwargs) if callable(function) else function)
 

@@ -11,6 +11,7 @@ from .._client import errors
 from .._client.connection import query
 from .._client.options import Duration, duration_ms, require_unit
 from .reasons import detail_of, reason_of
+from .step_failures import StepFailed, explained
 
 Outcome = Literal["done", "failed", "lost", "cancelled", "snoozed", "released"]
 
@@ -82,7 +83,9 @@ def ending_of(db: sqlite3.Connection, error: BaseException, is_final: bool, was_
     """
     snooze = "SELECT msg_snooze(?1, ?3, ?2, ?4, ?5, ?6)"
     error = decision_in(error) or error
-    if isinstance(error, Snooze):
+    if isinstance(error, StepFailed):  # It may also derive from any of the classes below.
+        error, is_final = explained(error), True
+    elif isinstance(error, Snooze):
         try:
             text = error.text if isinstance(error, UnknownTask) else None
             names = error.names if isinstance(error, NamedSnooze) else (None, None)
@@ -100,10 +103,10 @@ def ending_of(db: sqlite3.Connection, error: BaseException, is_final: bool, was_
 
 
 def decision_in(error: BaseException) -> BaseException | None:
-    """Return a Reject or Snooze, also if it is the only error of a TaskGroup."""
+    """Return a Reject, Snooze or StepFailed, also if it is the only error of a TaskGroup."""
     if members := _members_of(error):
         return None if members[1:] else decision_in(members[0])
-    return error if isinstance(error, Reject | Snooze) else None
+    return error if isinstance(error, Reject | Snooze | StepFailed) else None
 
 
 def _members_of(error: BaseException) -> tuple[BaseException, ...]:

@@ -4,6 +4,7 @@ import traceback
 from contextlib import suppress
 
 _REASON_LENGTH = 2000
+_TEXT_LENGTH = 10_000
 _DETAIL_LENGTH = 30_000
 
 
@@ -20,7 +21,13 @@ def reason_of(error: BaseException) -> str:
     reason = type(error).__name__
     with suppress(BaseException):  # The error's __str__ may fail.
         reason += f": {error}"
-    return _storable(reason[:_REASON_LENGTH])
+    return storable_text(reason[:_REASON_LENGTH])
+
+
+def text_of(error: BaseException) -> str:
+    with suppress(Exception):  # The error's __str__ may fail.
+        return storable_text(str(error)[:_TEXT_LENGTH])
+    return ""
 
 
 def detail_of(error: BaseException) -> str | None:
@@ -31,12 +38,12 @@ def detail_of(error: BaseException) -> str | None:
         return None
     if sum(map(len, parts)) > _DETAIL_LENGTH:  # A long message must not displace the error's name and frames.
         parts = [_cut_middle(part, _DETAIL_LENGTH // 4) for part in parts]
-    return _storable(_cut_middle("".join(parts), _DETAIL_LENGTH))
+    return storable_text(_cut_middle("".join(parts), _DETAIL_LENGTH))
 
 
 def _cut_middle(text: str, length: int) -> str:
     return text if len(text) <= length else f"{text[: length // 2]}\n[cut]\n{text[-length // 2 :]}"
 
 
-def _storable(text: str) -> str:
+def storable_text(text: str) -> str:
     return text.replace("\0", "?").encode(errors="replace").decode()

@@ -30,6 +30,7 @@ from .._client.options import Duration, duration_ms, milliseconds, require_unit
 from .attempt import Attempt, is_write_cursor, refuse_awaitable
 from .completion import Completion, RecordStep, not_committed
 from .endings import NamedSnooze, Reject, Snooze, decision_in
+from .step_failures import FAILED, failure_of, record_of
 from .transaction import LOCKED_S, ImplicitTransactions, commit, has_open_cursor, is_same_file, rollback, run_blocking
 from .write_locks import BlockedStep
 
@@ -41,6 +42,7 @@ _log = logging.getLogger("sqlite_msg")
 _NAME_BYTES = 255
 _SIGNAL_NAME_BYTES = 200
 _NO_TIMEOUT = "36000d"  # This is close to the longest delay of a job.
+_LIST = "SELECT name FROM msg_steps WHERE id = ?"
 _LOOK_UP = "SELECT result, result_type FROM msg_steps WHERE id = ? AND name = ?"
 _LOOK_UP_SIGNAL = "SELECT value, value_type FROM msg_signals WHERE id = ? AND name = ?"
 _RECORD = "INSERT INTO msg_steps(id, token, name, result) VALUES (?, ?, ?, {})"
@@ -73,6 +75,7 @@ class _Step:
     completion: Completion | None = None  # Only a step whose function has called job.complete() has this.
     yield_s: float = 0  # The step first leaves the write lock to other connections for this long.
     pauses_timeout: bool = False
+    is_parallel: bool = False  # Another step was under way beside it, so its failure is not recorded.
     data_version: object = None  # The file had this version before the step last waited for the write lock.
     own_error: Exception | None = None  # The function has raised this, so the handler may go on.
     refusal: Exception | None = None  # The function has made a refused call, and fails even if it catches this.
@@ -106,6 +109,8 @@ class Steps:
         self._unstarted: dict[_Step, object] = {}  # The value is the asyncio task that has yet to await the step.
         self._running: set[_Step] = set()
         self._is_closed = self._has_failed_step = False
+        self._failed: set[str] | None = None  # Earlier runs have recorded these failures. The first step reads them.
+        self._caught: dict[str, object] = {}  # The next step first stores these records under these names.
         self._pid = os.getpid()
         self._lock = threading.RLock()  # A step holds this while it uses the connection.
 
@@ -180,7 +185,7 @@ class Steps:
         if (decided := self._attempt.error) is not None:
             raise decided
         for name, run in self._runs.items():
-            if error is None and inspect.getcoroutinestate(run) != inspect.CORO_CLOSED:
+            if error is None and not _has_ended(run):
                 raise RuntimeError(f"The handler returned before its step {name!r} had ended. {_AWAIT}")
 
     # --- The protocol ---
@@ -197,6 +202,8 @@ class Steps:
 
     def _create(self, name: str, function: Callable[[], object], is_sleep: bool, signal: str | None = None) -> _Step:
         _check_name("step", name, _NAME_BYTES)
+        if name.startswith(FAILED):
+            raise ValueError(f"The step {name!r} needs another name, because {FAILED!r} marks a recorded failure.")
         self._require_attempt(name)
         if self._attempt.scope.is_shared:
             self._end_attempt(RunAlone())
@@ -228,6 +235,9 @@ class Steps:
         run = self._runs[step.name] = self._run(step)
         if not step.is_async:
             return run_blocking(run)
+        unstarted = [each for each in self._unstarted if not _has_ended(self._runs[each.name])]
+        for other in *unstarted, *self._running.copy():
+            other.is_parallel = step.is_parallel = True
         self._unstarted[step] = asyncio.current_task()
         return run
 
@@ -249,6 +259,11 @@ class Steps:
                 if step.is_async:
                     await self._refuse_skipped_steps(step)
                 found = await self._use_connection(step, self._begin)
+                if self._caught:
+                    await self._use_connection(step, self._record_caught)
+                if found and self._has_failed_before(step):
+                    step.own_error = failure_of(step.name, found[0])
+                    raise step.own_error
                 with self._explaining_own_lock(step):
                     result = found[0] if found else await self._run_and_record(step)
                 if step.is_sleep and not isinstance(result, int):
@@ -261,7 +276,10 @@ class Steps:
                 self._end_attempt(NamedSnooze(left_ms, sleep=step.name))
             return None
         except (Exception, AttemptEnded) as error:
-            self._has_failed_step |= error is step.own_error
+            if error is step.own_error:
+                self._has_failed_step = True
+                if not step.is_parallel and not self._has_failed_before(step):
+                    self._caught[FAILED + step.name] = record_of(error)
             if step.is_async:
                 await self._wait_for_parallel_steps(error)
             raise
@@ -348,10 +366,10 @@ class Steps:
             blocked.refuse_own_lock()
 
     def _begin(self, step: _Step, signal: str | None = None) -> list[Any]:
-        """Return a list with the step's stored result, or with the value of `signal`. It is empty without one."""
+        """Return a list with the step's stored result or failure, or the value of `signal`. It is empty without one."""
         with self._trying_server(step):
             has_writes = self._has_writes()  # This may open the connection.
-            found = [] if has_writes else self._look_up(step, signal)
+            found = [] if has_writes else self._find(step, signal)
         if has_writes:
             raise RuntimeError(
                 f"The step {step.name!r} cannot begin, because the handler has uncommitted writes or an open "
@@ -363,10 +381,30 @@ class Steps:
                 self._refuse_open_cursor(step)
         return found
 
-    def _look_up(self, step: _Step, signal: str | None = None) -> list[Any]:
-        sql = _LOOK_UP_SIGNAL if signal else _LOOK_UP
-        rows = query_messages(self._connection(), sql, self._job.id, signal or step.name)
+    def _find(self, step: _Step, signal: str | None) -> list[Any]:
+        """A failure counts before a result that has reached MongoDB late, because the handler has acted on it."""
+        if signal:
+            return self._look_up(signal, _LOOK_UP_SIGNAL)
+        if self._failed is None:
+            names = {name for (name,) in query(self._connection(), _LIST, self._job.id)}
+            self._failed = {name.removeprefix(FAILED) for name in names if name.startswith(FAILED)}
+            if not names:
+                return []
+        return self._look_up(FAILED + step.name if self._has_failed_before(step) else step.name)
+
+    def _look_up(self, name: str, sql: str = _LOOK_UP) -> list[Any]:
+        rows = query_messages(self._connection(), sql, self._job.id, name)
         return [json.loads(result) if kind == "json" else result for result, kind in rows]
+
+    def _has_failed_before(self, step: _Step) -> bool:
+        return not step.is_sleep and step.name in (self._failed or ())
+
+    def _record_caught(self, step: _Step) -> None:
+        """Record the failures that the handler has gone past to reach `step`."""
+        for name, record in list(self._caught.items()):
+            _check_name("step's recorded failure", name, _NAME_BYTES)
+            self._commit(step, name, record)
+            del self._caught[name]
 
     async def _run_and_record(self, step: _Step) -> Any:
         if step.yield_s:
@@ -406,7 +444,7 @@ class Steps:
         result = self._stored_form(step, returned)
         if step.is_async and self._attempt.timed_out():  # The function may have caught its cancellation.
             self._attempt.tell_if_cancelled()
-        return await self._use_connection(step, lambda _: self._commit(step, result))
+        return await self._use_connection(step, lambda _: self._commit(step, step.name, result))
 
     def _complete(self, step: _Step, db: sqlite3.Connection, result: object) -> None:
         """Record the step in a transaction of its function."""
@@ -414,7 +452,7 @@ class Steps:
             raise RuntimeError(f"job.complete() was called by code that the step {step.name!r} has left running.")
         if (file := self._attempt.claimer.outbox_file) is not None:
             _require_outbox(db, file, step.name)
-        self._record(db, step, self._stored_form(step, result))
+        self._record(db, step.name, self._stored_form(step, result))
 
     async def _completed_result(self, step: _Step, completion: Completion, error: Exception | None) -> Any:
         """Return what a function has committed with job.complete() before it has returned, or raised `error`."""
@@ -443,7 +481,7 @@ class Steps:
                 "connection. Make all its writes in the transaction of that call, and commit it in the function."
             )
         with self._trying_server(step):
-            return self._look_up(step)
+            return self._look_up(step.name)
 
     def _stored_form(self, step: _Step, result: object) -> Any:
         """Return a function's result as a replay will read it. A retry would only repeat the function's effect."""
@@ -456,8 +494,8 @@ class Steps:
                 return bytes(result)
             return json_copy(result, f"the result of the step {step.name!r}", self._json_advice)
 
-    def _commit(self, step: _Step, result: Any) -> Any:
-        """Commit the step's writes with its record, and return the result that counts."""
+    def _commit(self, step: _Step, name: str, result: Any) -> Any:
+        """Commit the step's writes with the record `name`, and return the result that counts."""
         if step.is_async:
             self._refuse_direct_writes(step)
         if step.refusal:
@@ -472,7 +510,7 @@ class Steps:
             if can_repeat:
                 step.data_version = query(self._connection(), "PRAGMA data_version")
             with self._transaction():
-                self._record(self._connection(), step, result)
+                self._record(self._connection(), name, result)
         except Exception as error:
             if can_repeat and is_temporary(error):
                 self._refuse_open_cursor(step)
@@ -481,15 +519,15 @@ class Steps:
             if engine_code(error) == "LOCKED":
                 self._end_attempt(sqlite3.IntegrityError(_LOST.format(step.name)))
             # On MongoDB, the record of an earlier attempt can arrive late, and the first result counts.
-            if engine_code(error) == "EXISTS" and (found := self._look_up(step)):
+            if engine_code(error) == "EXISTS" and (found := self._look_up(name)):
                 return found[0]
             raise
         return result
 
-    def _record(self, db: sqlite3.Connection, step: _Step, result: Any) -> None:
+    def _record(self, db: sqlite3.Connection, name: str, result: Any) -> None:
         placeholder, result = bind_exactly(result)
         try:
-            query(db, _RECORD.format(placeholder), self._job.id, self._job.token, step.name, result)
+            query(db, _RECORD.format(placeholder), self._job.id, self._job.token, name, result)
         except sqlite3.Error as error:
             if is_json_too_deep(error, placeholder) or isinstance(error, sqlite3.DataError):
                 self._attempt.decide(error, is_final=True)
@@ -639,6 +677,10 @@ def _require_outbox(db: sqlite3.Connection, file: str, name: str) -> None:
             f"job.complete() in the step {name!r} needs the outbox, because MongoDB would otherwise keep the step "
             "even if its rows failed to commit. Remove the setting outbox=False."
         )
+
+
+def _has_ended(run: Coroutine[Any, Any, Any]) -> bool:
+    return inspect.getcoroutinestate(run) == inspect.CORO_CLOSED
 
 
 def _is_busy(error: BaseException | None) -> bool:
