@@ -64,12 +64,13 @@ class Local(WebCase):
 
     def test_a_job_whose_task_the_worker_lacks_says_so(self):
         old, new = (sqlite_msg.Tasks(self.file, self.target, **self.settings) for _ in range(2))
-        old.task(name="mail")(lambda: None)
-        invoice = new.task(name="invoice")(lambda: new.job(new.current_job.id).status()["error"])
+        for n in range(1001):  # A worker with fewer tasks would not claim the job.
+            old.task(name=f"invoice{n}")(lambda: None)
+        invoice = new.task(name="invoice1001")(lambda: new.job(new.current_job.id).status()["error"])
         job = invoice.enqueue(self.db)
         with self.assertLogs("sqlite_msg", "WARNING"):
             self.assertEqual(old.drain(), 0)
-        reason = "unknown_task: This worker has no task named 'invoice'."
+        reason = "unknown_task: This worker has no task named 'invoice1001'."
         self.assertEqual([job.status()[key] for key in ("state", "attempts", "error")], ["delayed", 0, reason])
         self.assertIn(reason, self.command("show", job.id))
         self.assertEqual(json.loads(self.command("status", "--json"))[0]["backlog"]["cause"], "unknown_task")

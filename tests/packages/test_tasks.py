@@ -1,6 +1,7 @@
 """Tasks in one process: enqueueing, drain(), results, schedules and dependencies."""
 
 import asyncio
+import json
 import sqlite3
 import time
 import uuid
@@ -248,25 +249,31 @@ class Local(Case):
         with self.assertRaisesRegex(RuntimeError, "only while a worker runs a task"):
             write(1)
 
-    def test_unknown_tasks_and_bad_values_are_retried(self):
+    def test_bad_values_are_retried(self):
         self.sql("INSERT INTO msg_policies(topic, backoff_ms) VALUES ('*', '1h')")
-        self.sql("INSERT INTO msg_jobs(topic, value) VALUES ('tasks.os.getpid', '{}'), ('mail', '{}')")
         for value in ("nonsense", b"\x80", None, "[1]", '{"args": 1}', '{"timeout_ms": []}', '{"to": 1}'):
             self.sql("INSERT INTO msg_jobs(topic, value) VALUES ('tasks.echo', ?)", value)
         with self.assertLogs("sqlite_msg", "ERROR"):
             self.assertEqual(self.tasks.drain(), 0)
         self.assertEqual(self.calls, [])
-        self.assertEqual(self.sql("SELECT topic, attempts FROM msg_jobs WHERE state <> 'delayed'"), [("mail", 0)])
-        self.assertEqual(self.sql("SELECT attempts FROM msg_jobs WHERE topic = 'tasks.echo'"), [(1,)] * 7)
-        self.assertEqual(self.sql("SELECT attempts FROM msg_jobs WHERE topic = 'tasks.os.getpid'"), [(0,)])
-        deployed = self.new_tasks()
-        deployed.task(name="os.getpid")(lambda: None)
-        self.sql("UPDATE msg_jobs SET state = 'ready' WHERE topic = 'tasks.os.getpid'")
-        self.assertEqual(deployed.drain(), 1)
+        self.assertEqual(self.sql("SELECT state, attempts FROM msg_jobs"), [("delayed", 1)] * 7)
 
-    def test_an_unknown_task_costs_no_attempt_for_an_hour(self):
+    def test_a_worker_claims_only_the_jobs_of_its_own_tasks(self):
+        foreign = ["mail", "tasks.other", "tasks.own.0.", "tasks.own.0000", "tasks.ownx0"]
+        self.sql("INSERT INTO msg_jobs(topic, value) SELECT value, '{}' FROM json_each(?)", json.dumps(foreign))
+        for count in 0, 1, 2, 1000:  # The names of the last worker do not fit into a pattern.
+            tasks = self.new_tasks()
+            own = [tasks.task(name=f"own.{n}")(lambda: None) for n in range(count)]
+            jobs = [self.enqueue(task) for task in own[:1] + own[-1:]]
+            with self.subTest(count), self.assertNoLogs("sqlite_msg", "WARNING"):
+                self.assertEqual(tasks.drain(), len(jobs))
+        self.assertCountEqual(self.sql("SELECT topic, state FROM msg_jobs"), [(topic, "ready") for topic in foreign])
+
+    def test_with_more_than_1000_tasks_an_unknown_one_costs_no_attempt_for_an_hour(self):
+        for n in range(1000):
+            self.tasks.task(name=f"{('first', 'second')[n % 2]}{n}")(lambda: None)
         newer = self.new_tasks()
-        first, second = (newer.task(name=name, max_attempts=1)(lambda: None) for name in ("first", "second"))
+        first, second = (newer.task(name=name)(lambda: None).using(max_attempts=1) for name in ("first1", "second2"))
         clock = self.enterContext(patch("sqlite_msg._tasks.calls.time")).monotonic
         clock.return_value = 0
         advance = self.tasks.task(name="advance")(lambda now: clock.configure_mock(return_value=now))
@@ -277,10 +284,10 @@ class Local(Case):
         with self.assertLogs("sqlite_msg", "WARNING") as logs:
             self.assertEqual(self.tasks.drain(), 4)
         self.assertEqual([record.levelname for record in logs.records], ["WARNING", "ERROR", "WARNING"])
-        self.assertIn("no task named 'first'", logs.output[0])
+        self.assertIn("no task named 'first1'", logs.output[0])
         found = [(job.status()["state"], job.status()["attempts"]) for job in jobs]
         self.assertEqual(found, [("delayed", 0), ("delayed", 0), ("dead", 1), ("delayed", 0)])
-        self.assertEqual(jobs[2].status()["error"], "LookupError: This worker has no task named 'first'.")
+        self.assertEqual(jobs[2].status()["error"], "LookupError: This worker has no task named 'first1'.")
 
     def test_timeouts_and_async_tasks(self):
         @self.tasks.task(timeout_ms="1h", max_attempts=1)

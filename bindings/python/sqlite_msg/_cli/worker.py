@@ -10,13 +10,12 @@ from contextlib import closing
 from functools import partial
 from typing import Any
 
-from .._client.connection import ask_engine
 from .._supervise import reloading, startup
 from .._supervise.child import Child
 from .._supervise.logs import configure_logging
 from .._supervise.signals import exiting_on_signal
 from .._supervise.supervisor import DAMAGED_STATUS, supervise
-from .._tasks.selection import topics_of
+from .._tasks.selection import chosen_tasks
 from .._tasks.tasks import Tasks
 from .._tasks.worker import TaskWorker
 from .._work.endings import is_damage
@@ -61,7 +60,7 @@ def _supervise(arguments: argparse.Namespace) -> int:
         tasks = _import_tasks(arguments.tasks)
         configure_logging()
         try:
-            pattern, only_topics = topics_of(tasks, options["only"])
+            chosen = chosen_tasks(tasks, options["only"])
         except ValueError as error:
             raise UsageError(f"--only: {error}") from None
         try:
@@ -71,15 +70,10 @@ def _supervise(arguments: argparse.Namespace) -> int:
                 raise UsageError(f"{tasks.path}: {error}") from error
             output.note(f"{tasks.path}: {error}")
             return DAMAGED_STATUS
-        topics = only_topics or [topic for topic in tasks._tasks if _matches(pattern, topic)]
-        names = ", ".join(tasks._tasks[topic].name for topic in topics)
+        names = ", ".join(task.name for task in chosen)
         _log.info("Starting workers on %s for these tasks: %s", tasks.path, names or "none")
     work = partial(_work, arguments.tasks, options)
     return supervise(work, tasks._connect_worker, arguments.processes, startup.limits(vars(arguments)))
-
-
-def _matches(pattern: str, topic: str) -> bool:
-    return bool(ask_engine("SELECT msg_topic_matches(?, ?)", pattern, topic))
 
 
 def _declare(tasks: Tasks) -> None:

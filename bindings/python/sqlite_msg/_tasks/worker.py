@@ -26,7 +26,7 @@ from .receivers import Receiver
 from .registry import Registry
 from .running import Running, running
 from .scopes import PooledScope
-from .selection import chosen_tasks, pattern_of, topics_of
+from .selection import chosen_tasks, pattern_of
 from .steps import TaskSteps
 
 _MOST_TOPICS = 1000  # A claim tests up to this many topics before it leases a job.
@@ -47,10 +47,11 @@ class TaskWorker(SupervisedWorker):
         loop: asyncio.AbstractEventLoop | None = None,
         **options: Any,
     ) -> None:
-        pattern, only_topics = topics_of(tasks, only)
+        self._chosen = {task.topic: task for task in chosen_tasks(tasks, only)}
+        pattern, only_topics = pattern_of(list(self._chosen))
         super().__init__(db, pattern, self._run_task, **options)
-        self._tasks, self._only, self._only_topics = tasks, only, only_topics
-        self._unknown = UnknownTasks()
+        self._tasks, self._only_topics = tasks, only_topics if len(only_topics) <= _MOST_TOPICS else ()
+        self._unknown = UnknownTasks()  # Only a worker with more than _MOST_TOPICS claims the jobs of other tasks.
         self._loop = HandlerLoop(loop, in_thread=self._slots() > 1)
         self._blocks_loop = False  # The worker runs in a thread whose event loop is running.
         self._refused: str | None = None  # This task was async, and could therefore not run.
@@ -85,12 +86,12 @@ class TaskWorker(SupervisedWorker):
         return job.topic.removeprefix(PREFIX)
 
     def _is_async_job(self, job: Job) -> bool:
-        task = self._tasks._tasks.get(job.topic)
+        task = self._chosen.get(job.topic)
         return task is not None and is_async(task._function)
 
     def _kinds(self) -> dict[bool, Kind]:
         topics: dict[bool, list[str]] = {}
-        for task in chosen_tasks(self._tasks, self._only):
+        for task in self._chosen.values():
             topics.setdefault(is_async(task._function), []).append(task.topic)
         if any(len(each) > _MOST_TOPICS for each in topics.values()):
             return {}
@@ -98,7 +99,7 @@ class TaskWorker(SupervisedWorker):
         return {key: Kind(sizes[key], *pattern_of(each)) for key, each in topics.items()}
 
     def _timeout_of(self, job: Job) -> int | None:
-        task = self._tasks._tasks.get(job.topic)
+        task = self._chosen.get(job.topic)
         may_have_own = not isinstance(job.value, str) or "timeout_ms" in job.value  # Most jobs are parsed only once.
         if may_have_own and not isinstance(task, Receiver):
             with suppress(ValueError, TypeError):  # _run_task fails such a job.
@@ -107,7 +108,7 @@ class TaskWorker(SupervisedWorker):
         return cast(int | None, task._timeout_ms) if task else None  # It is text only where no worker can run.
 
     def _run_task(self, job: Job) -> object:
-        task = self._tasks._tasks.get(job.topic)
+        task = self._chosen.get(job.topic)
         if task is None:
             self._unknown.refuse(job.topic, LookupError(f"This worker has no task named {self._name_of(job)!r}."))
         if isinstance(task, Receiver):
@@ -149,7 +150,7 @@ class TaskWorker(SupervisedWorker):
             running.reset(token)
 
     def _open_steps(self, attempt: Attempt) -> TaskSteps:
-        return TaskSteps(attempt, self._open_completion, self._tasks._tasks.get(attempt.job.topic))
+        return TaskSteps(attempt, self._open_completion, self._chosen.get(attempt.job.topic))
 
     def _open_completion(self, attempt: Attempt, record_step: RecordStep | None = None) -> TaskCompletion:
         return TaskCompletion(attempt, record_step, self._tasks)
