@@ -7,7 +7,6 @@ import sys
 import threading
 import unittest
 import uuid
-import warnings
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing
 from importlib.util import find_spec
@@ -45,18 +44,21 @@ class Defining(Case):
         (self.folder / "module.py").write_text(source)
         return self.run_program(sys.executable, "module.py", **DJANGO, **environment)
 
-    def test_a_misspelt_option_is_warned_of_at_its_line(self):
+    def test_a_misspelt_option_raises_at_the_definition_without_opening_a_store(self):
         body = (
-            "@task(max_atempts=3, timeout_ms=5, recipients=['a'], key=None)\n"
+            "@task(max_attempts=3, timeout_ms=5, recipients=['a'], key=None)\n"
             "def one(): ...\n"
-            "task(one.func if hasattr(one, 'func') else print, answers=1)\n"
+            "def two(): ...\n"
+            "for name in 'max_atempts', 'answers':\n"
+            "    try: task(two, **{name: 1})\n"
+            "    except TypeError as error: print(error)\n"
         )
         for name, imports in IMPORTS.items():
             with self.subTest(name):
                 output = self.run_module(imports + body, MSG_TARGET="local:missing", MSG_OPTIONS="nonsense")
-                self.assertRegex(output, "module.py:2: UserWarning: .*'max_atempts': did you mean 'max_attempts'")
-                self.assertRegex(output, "module.py:4: UserWarning: .*'answers' is not for msg_enqueue")
-                self.assertEqual(output.count("Warning"), 2, output)
+                misspelt, misplaced = output.splitlines()
+                self.assertIn("'max_atempts': did you mean 'max_attempts'", misspelt)
+                self.assertIn("'answers' is not for msg_enqueue", misplaced)
                 self.assertEqual(os.listdir(self.folder), ["module.py"])
 
     @unittest.skipIf(sys.version_info < (3, 14), "Annotations are deferred from Python 3.14 on.")
@@ -171,9 +173,8 @@ class Local(Case):
             grouped.using(key="k").after([grouped.call("member")]).enqueue(self.db, "last")
         self.assert_runs("member", "last")
 
-    def test_enqueue_refuses_what_the_decorator_has_warned_of(self):
-        with warnings.catch_warnings(record=True):
-            task = self.tasks.task(name="typo", kye="k")(lambda: None)
+    def test_enqueue_refuses_an_unknown_option_of_using(self):
+        task = self.tasks.task(name="typo")(lambda: None).using(kye="k")
         self.assertRaisesRegex(sqlite3.Error, "did you mean 'key'", self.click, task)
 
     def test_a_refused_call_opens_no_transaction(self):

@@ -194,7 +194,7 @@ class Local(Command):
     def test_the_dead_letter_of_a_crash_says_that_the_process_ended(self):
         by_option = self.enqueue("ends", "crash", max_attempts=1)
         self.burst()
-        self.db.execute("INSERT INTO msg_policies(topic, max_attempts) VALUES ('*', 1)")
+        self.db.execute("INSERT INTO msg_policies(topic, max_attempts) VALUES ('tasks.ends', 1)")
         by_policy = self.enqueue("ends", "_exit")
         self.burst()
         for job in (by_option, by_policy):

@@ -81,8 +81,8 @@ class Local(Command):
             self.assertRegex(job.status()["error"], "timeout of 50 ms. Its process was killed")
 
     def test_only_the_job_that_hangs_or_crashes_in_a_batch_loses_an_attempt(self):
-        jobs = [self.enqueue("pid"), self.enqueue("hangs", "sleep", timeout_ms=100), self.enqueue("writes")]
-        jobs += [self.enqueue("pid"), self.enqueue("ends", "crash"), self.enqueue("writes")]
+        jobs = [self.enqueue("pid"), self.enqueue("hangs", "sleep", timeout_ms=100, max_attempts=2)]
+        jobs += [self.enqueue("writes"), self.enqueue("pid"), self.enqueue("ends", "crash"), self.enqueue("writes")]
         with self.db:
             self.db.execute("INSERT INTO msg_policies(topic, backoff_ms) VALUES ('*', '1h')")
         self.burst_with_a_hung_job("--batch", "10")

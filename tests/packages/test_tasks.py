@@ -158,6 +158,11 @@ class Local(Case):
             "generator": lambda: task(name="a")(lambda: (yield)),
             "timeout_ms must be": lambda: task(name="a", timeout_ms="soon")(lambda: 1),
             "not '1m30'": lambda: task(name="a", timeout_ms="1m30")(lambda: 1),
+            "did you mean 'max_attempts'": lambda: task(name="a", max_atempts=1)(lambda: 1),
+            "max_attempts must be": lambda: task(name="a", max_attempts=0)(lambda: 1),
+            "backoff_ms must be": lambda: self.tasks.handler("a", backoff_ms="soon")(lambda job: 1),
+            "must not be below": lambda: task(name="a", backoff_ms="1h", backoff_max_ms="1m")(lambda: 1),
+            "unexpected keyword": lambda: self.tasks.subscriber("a", name="b", priority=1),
             "missing a required argument": lambda: task(name="a", schedule="@daily")(lambda day: 1),
             "takes a function": lambda: task("a"),
             "path of a database file": lambda: msg.Tasks(":memory:"),
@@ -219,11 +224,8 @@ class Local(Case):
         self.assertEqual(self.sql("PRAGMA busy_timeout"), [(70,)])
 
     def test_a_policy_among_the_options_shows_the_row_to_write(self):
-        for name in "backoff_ms", "backoff_max_ms", "rate_per_s":
-            advice = rf"INSERT INTO msg_policies\(topic, {name}\) VALUES \('tasks.{name}', "
-            with self.assertWarnsRegex(UserWarning, advice):
-                task = self.tasks.task(name=name, **{name: 5})(lambda: None)
-            self.assertRaisesRegex(sqlite3.Error, advice, self.enqueue, task)
+        advice = r"INSERT INTO msg_policies\(topic, rate_per_s\) VALUES \('tasks.mail', "
+        self.assertRaisesRegex(TypeError, advice, self.tasks.task(name="mail", rate_per_s=5), lambda: None)
 
     def test_database_work_commits_with_the_job(self):
         tasks = self.new_tasks(on_connect=lambda db: db.create_function("twice", 1, lambda n: 2 * n))

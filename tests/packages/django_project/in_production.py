@@ -201,6 +201,21 @@ class Contract(Case):
         drain()
         self.assertEqual((second.id, summary(second), second.return_value), (first.id, ["SUCCESSFUL", 1], 1))
 
+    def test_a_key_concerns_only_its_own_task(self):
+        for key, same in ("order-7", "order-7"), (7, "7"), (8.0, 8):
+            tasks.echo.using(key=key).enqueue()
+            tasks.note.using(key=key).enqueue("first")
+            tasks.note.using(key=same).enqueue("duplicate")
+        keys = [f"app.tasks.{name}:{key}" for name in ("echo", "note") for key in ("order-7", 7, 8)]
+        self.assertCountEqual(sql("SELECT key FROM msg_jobs"), keys)
+        self.assertNotEqual(*(tasks.echo.using(key="").enqueue().id for _ in range(2)))
+        self.assertRaisesRegex(DatabaseError, "key", tasks.echo.using(key=0.5).enqueue)
+
+    def test_an_unknown_option_raises_where_the_task_is_defined(self):
+        self.assertRaisesRegex(TypeError, "did you mean 'max_attempts'", task, max_atempts=2)
+        for name in "backoff_ms", "backoff_max_ms":
+            self.assertRaisesRegex(TypeError, "INTO msg_policies.*'django.mail'", task, queue_name="mail", **{name: 5})
+
     def test_enqueue_waits_for_another_writer(self):
         connection.close()
         for _ in ("a new connection", "a used one"):

@@ -3,9 +3,7 @@
 import json
 import logging
 import sqlite3
-import sys
 import time
-import warnings
 from collections.abc import Iterable, Iterator, Mapping
 from contextlib import contextmanager
 from typing import NoReturn
@@ -24,14 +22,19 @@ _UNKNOWN_S = 3600
 _UNKNOWN_DELAY_MS = 60_000
 
 
-def warn_of_unknown(options: Iterable[str], topic: str = "TOPIC") -> None:
-    """Warn the user of a decorator about each name that is no option of msg_enqueue."""
-    for name in filter(refusal_of_option, options):
-        level = 2
-        while sys._getframe(level - 1).f_globals.get("__name__", "").startswith("sqlite_msg."):
-            level += 1
-        advice = "Enqueueing this task will fail. Besides the options of a send, it takes timeout_ms and schedule."
-        warnings.warn(f"{refusal_of_option(name, topic)} ({advice})", stacklevel=level)
+def refuse_unknown(options: Iterable[str], topic: str, others: str) -> None:
+    """Raise for a name that is no option of msg_enqueue. `others` lists what a task takes besides those."""
+    for name in options:
+        if refusal_of_option(name):
+            raise TypeError(f"{refusal_of_option(name, topic)} (Besides the options of a send, a task takes {others}.)")
+
+
+def own_row(topic: str) -> str:
+    """Return the pattern of a task's own policy row, which a row for the exact topic overrides.
+
+    Node.js spells it in the same way. A task's topic has no wildcards.
+    """
+    return f"[{topic[0]}]{topic[1:]}"
 
 
 def keep_history(db: sqlite3.Connection, topic: str, pattern: str | None = None) -> None:
@@ -45,7 +48,7 @@ def keep_history(db: sqlite3.Connection, topic: str, pattern: str | None = None)
 
 
 def keep_histories(db: sqlite3.Connection, patterns: Mapping[str, str | None]) -> None:
-    """Do what keep_history() does for each topic and its pattern, with one read and one write."""
+    """Do what keep_history() does for each topic and its pattern, in a fixed number of statements."""
     sql = "SELECT value FROM json_each(?) WHERE msg_policy(value, 'keep_ms') IS NULL"
     topics = [topic for (topic,) in query(db, sql, json.dumps(list(patterns)))]
     if not topics:
@@ -54,12 +57,15 @@ def keep_histories(db: sqlite3.Connection, patterns: Mapping[str, str | None]) -
     kept = [row for (row,) in query(db, "SELECT topic FROM msg_policies WHERE keep_ms IS NOT NULL")]
     sql = "SELECT 1 FROM json_each(?) WHERE msg_topic_matches(value, ?)"
     rows = {
-        f"{patterns[topic]}*" if patterns[topic] else f"[{topic[0]}]{topic[1:]}"
+        f"{patterns[topic]}*" if patterns[topic] else own_row(topic)
         for topic in topics
         if not query(db, sql, json.dumps(kept), topic)
     }
     if rows:
         sql = "INSERT OR IGNORE INTO msg_policies(topic, keep_ms) SELECT value, ? FROM json_each(?)"
+        query(db, sql, _KEEP, json.dumps(sorted(rows)))
+        # A task's own row may exist already for its retries.
+        sql = "UPDATE msg_policies SET keep_ms = ? WHERE keep_ms IS NULL AND +topic IN (SELECT value FROM json_each(?))"
         query(db, sql, _KEEP, json.dumps(sorted(rows)))
 
 

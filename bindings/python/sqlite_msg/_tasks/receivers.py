@@ -4,7 +4,7 @@ import json
 import logging
 import re
 import sqlite3
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 from typing import Any
 
@@ -22,7 +22,12 @@ class Receiver(Task[[Message], Any]):
     """A task whose topic is its name. Other programs send its jobs, so their value can be anything."""
 
     def __init__(
-        self, tasks: Database, function: Callable[[Message], Any], name: str, pydantic: bool, timeout_ms: object
+        self,
+        tasks: Database,
+        function: Callable[[Message], Any],
+        name: str,
+        pydantic: bool,
+        options: Mapping[str, object],
     ) -> None:
         kind = type(self).__name__.lower()
         if not isinstance(name, str) or not re.fullmatch(r"\w[\w.:-]*", name) or name.startswith(PREFIX):
@@ -30,7 +35,7 @@ class Receiver(Task[[Message], Any]):
                 f"{name!r} cannot be the topic of a {kind}'s jobs. Use a name of letters, digits and _.:- that "
                 f"begins with a letter or digit, and not with {PREFIX!r}."
             )
-        super().__init__(tasks, function, name, None, pydantic, {"timeout_ms": timeout_ms})
+        super().__init__(tasks, function, name, None, pydantic, options)
         self.topic = name
         try:
             self._check_arguments(1)

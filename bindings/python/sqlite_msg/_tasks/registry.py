@@ -11,6 +11,7 @@ from .._client.coordination import schedule, unschedule
 from .calls import PATTERN, PREFIX, keep_histories, keep_history
 from .database import Database
 from .receivers import Receiver, Responder, Subscriber, subscribe, unsubscribe
+from .retries import store_retries
 from .task import Task
 
 _log = logging.getLogger("sqlite_msg")
@@ -62,9 +63,20 @@ class Registry(Database):
                 raise
         return subscribed
 
+    def _declare_retries(self, db: sqlite3.Connection) -> None:
+        """An error keeps the worker from starting, because it might run a job more often than its task allows."""
+        retries = {topic: task._retries for topic, task in self._tasks.items() if not isinstance(task, Responder)}
+        try:
+            with db:
+                store_retries(db, retries)
+        except sqlite3.Error as error:
+            error.args = (f"{error} (while storing the tasks' max_attempts and backoff in msg_policies)",)
+            raise
+
     def _declare(self, db: sqlite3.Connection) -> None:
-        """Store the tasks' schedules and subscriptions, and the policy that keeps their history."""
+        """Store the tasks' retries, schedules and subscriptions, and the policy that keeps their history."""
         stored = {name for (name,) in query(db, "SELECT name FROM msg_schedules")}
+        self._declare_retries(db)
         subscribed = self._declare_together(db)
         for task in self._tasks.values():
             try:

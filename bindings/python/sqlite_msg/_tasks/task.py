@@ -18,9 +18,10 @@ from .._client.messages import enqueue
 from .._client.options import checked_duration, encode_options
 from .._work.attempt import Attempt, is_write_cursor
 from .._work.endings import Reject
-from .calls import PREFIX, all_or_nothing, warn_of_unknown
+from .calls import PREFIX, all_or_nothing, refuse_unknown
 from .database import Database, open_queue
 from .parameters import UnusableAnnotation, argument_check
+from .retries import take_retries
 from .running import Running, running
 from .task_job import TaskJob
 
@@ -31,6 +32,7 @@ P = ParamSpec("P")
 R = TypeVar("R")
 
 _ADVICE = "Or annotate the parameters, and give Tasks() or this task pydantic=True."
+_OTHER_OPTIONS = "name, schedule, pydantic, timeout_ms, backoff_ms and backoff_max_ms"
 
 
 class Task(Generic[P, R]):
@@ -67,7 +69,8 @@ class Task(Generic[P, R]):
         self._schedule = schedule
         self._options = dict(options)  # One decorator may register several functions.
         self._timeout_ms = checked_timeout(self._options.pop("timeout_ms", None))
-        warn_of_unknown(self._options, self.topic)
+        self._retries = take_retries(self._options)
+        refuse_unknown(self._options, self.topic, _OTHER_OPTIONS)
         self._call_timeout_ms: int | str | None = None
         self._after: tuple[Call, ...] | None = None
         if schedule is not None:

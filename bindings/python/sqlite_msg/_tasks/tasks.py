@@ -59,7 +59,8 @@ class Tasks(Registry):
         name: what jobs call the task. The default is the function's name, without its module.
         schedule: a cron expression. Workers then call the function without arguments at each tick.
         pydantic: whether to convert this task's values by their annotations. The default is that of Tasks().
-        options: timeout_ms, and the options of a send.
+        options: timeout_ms, backoff_ms, backoff_max_ms, and the options of a send. A starting worker stores
+            max_attempts and the backoff as a policy, so that they hold for the jobs of every sender.
         """
 
         def register(function: Callable[P, R]) -> Task[P, R]:
@@ -71,10 +72,19 @@ class Tasks(Registry):
         return register if function is None else register(function)
 
     def handler(
-        self, topic: str, /, *, timeout_ms: Duration | None = None, pydantic: bool | None = None
+        self,
+        topic: str,
+        /,
+        *,
+        timeout_ms: Duration | None = None,
+        max_attempts: int | None = None,
+        backoff_ms: Duration | None = None,
+        backoff_max_ms: Duration | None = None,
+        pydantic: bool | None = None,
     ) -> Callable[[F], F]:
         """Register a function for the jobs that any program enqueues on `topic`. It takes each as a Message."""
-        return self._receiving(Handler, topic, timeout_ms, pydantic)
+        retries = {"max_attempts": max_attempts, "backoff_ms": backoff_ms, "backoff_max_ms": backoff_max_ms}
+        return self._receiving(Handler, topic, pydantic, {"timeout_ms": timeout_ms, **retries})
 
     def responder(
         self, topic: str, /, *, timeout_ms: Duration | None = None, pydantic: bool | None = None
@@ -83,7 +93,7 @@ class Tasks(Registry):
 
         To commit rows with the answer, pass it to job.complete(). If it raises, the caller gets a RemoteError.
         """
-        return self._receiving(Responder, topic, timeout_ms, pydantic)
+        return self._receiving(Responder, topic, pydantic, {"timeout_ms": timeout_ms})
 
     def subscriber(
         self,
@@ -93,6 +103,9 @@ class Tasks(Registry):
         name: str,
         former_patterns: str | Sequence[str] = (),
         timeout_ms: Duration | None = None,
+        max_attempts: int | None = None,
+        backoff_ms: Duration | None = None,
+        backoff_max_ms: Duration | None = None,
         pydantic: bool | None = None,
     ) -> Callable[[F], F]:
         """Register a function that handles each broadcast on a topic, a pattern or a list of them as a job.
@@ -103,9 +116,11 @@ class Tasks(Registry):
             that match only them without calling the function.
         """
         patterns, former = checked_patterns(name, pattern, former_patterns)
+        retries = {"max_attempts": max_attempts, "backoff_ms": backoff_ms, "backoff_max_ms": backoff_max_ms}
+        options = {"timeout_ms": timeout_ms, **retries}
 
         def register(function: F) -> F:
-            subscriber = Subscriber(self, function, name, self._pydantic if pydantic is None else pydantic, timeout_ms)
+            subscriber = Subscriber(self, function, name, self._pydantic if pydantic is None else pydantic, options)
             subscriber.patterns, subscriber.former_patterns = patterns, former
             self._add(subscriber)
             return function
@@ -113,14 +128,14 @@ class Tasks(Registry):
         return register
 
     def _receiving(
-        self, kind: type[Receiver], topic: str, timeout_ms: Duration | None, pydantic: bool | None
+        self, kind: type[Receiver], topic: str, pydantic: bool | None, options: dict[str, object]
     ) -> Callable[[F], F]:
         if callable(topic):
             name = kind.__name__.lower()
             raise TypeError(f'A {name} needs its topic. Write @tasks.{name}("topic").')
 
         def register(function: F) -> F:
-            self._add(kind(self, function, topic, self._pydantic if pydantic is None else pydantic, timeout_ms))
+            self._add(kind(self, function, topic, self._pydantic if pydantic is None else pydantic, options))
             return function
 
         return register

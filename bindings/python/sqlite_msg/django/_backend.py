@@ -13,11 +13,11 @@ from django.utils import timezone
 from .._client.job_signals import signal
 from .._client.json_values import check_json
 from .._client.messages import enqueue
-from .._client.options import duration_ms
+from .._client.options import duration_ms, milliseconds
 from . import _api
 from ._database import not_sqlite, queue_connection
-from ._results import PREFIX, new_result, read_result
-from ._task import Task, find_task
+from ._results import new_result, read_result
+from ._task import PREFIX, Task, find_task
 
 _OPTIONS = ("database", "timeout_ms", "max_attempts")
 _DEFAULT_PRIORITY = 1000  # The queue hands out lower numbers first, and Django higher ones.
@@ -97,6 +97,8 @@ class Backend(_api.BaseTaskBackend):
         options = {name: value for name, value in options.items() if name != "database" and value is not None}
         timeout_ms = options.pop("timeout_ms", None)
         options["priority"] = _DEFAULT_PRIORITY - int(task.priority)
+        if "key" in options:
+            options["key"] = _key_of(task, options["key"])
         if task.run_after:
             options["delay_ms"] = task.run_after
         call = {
@@ -112,3 +114,13 @@ class Backend(_api.BaseTaskBackend):
         }
         # The value is text, so that MongoDB converts none of the arguments.
         return PREFIX + task.queue_name, json.dumps(call), options
+
+
+def _key_of(task: _api.Task, key: object) -> object:
+    """All tasks of a queue share a topic, so only the task's path keeps their keys apart."""
+    key = milliseconds("key", key)
+    if isinstance(key, float) and key.is_integer() and abs(key) < 2**53:
+        key = int(key)
+    if key == "" or isinstance(key, bool) or not isinstance(key, str | int):
+        return key  # The extension ignores an empty key, and refuses the others.
+    return f"{task.module_path}:" + (key if isinstance(key, str) else json.dumps(key))

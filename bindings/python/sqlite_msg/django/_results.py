@@ -16,9 +16,7 @@ from .._client.results import ResultLost, ResultTruncated, reason_of_loss, refus
 from .._work.attempt import Attempt
 from . import _api
 from ._private_names import return_value_of, set_return_value
-from ._task import find_task
-
-PREFIX = "django."
+from ._task import PREFIX, find_task
 
 # This is the parsed value of a job. Backend._job_of() lists its keys.
 Call = dict[str, Any]

@@ -7,7 +7,7 @@ from importlib import import_module
 from typing import TYPE_CHECKING, Any, Concatenate, Generic, Literal, ParamSpec, TypeVar, overload
 
 from .._client.options import checked_duration
-from .._tasks.calls import warn_of_unknown
+from .._tasks.calls import refuse_unknown
 from . import _api
 
 if TYPE_CHECKING:
@@ -23,6 +23,8 @@ else:
 
     class _Base(_api.Task, Generic[P, R]):
         """Django's class has type parameters only in django-stubs."""
+
+PREFIX = "django."
 
 _DJANGO_OPTIONS = ("priority", "queue_name", "run_after", "backend")
 
@@ -114,11 +116,11 @@ def task(
     """Do what Django's decorator `task` does, and take more arguments.
 
     schedule: a cron expression in TIME_ZONE. Workers call the function without arguments at each tick.
-    options: timeout_ms, and the options of a send.
+    options: timeout_ms, and the options of a send. All tasks of a queue share a topic, whose policy has the backoff.
     """
     if "run_after" in options:
         raise TypeError("A task cannot be defined with run_after. Give it to using() instead.")
-    warn_of_unknown(name for name in options if name != "timeout_ms")
+    refuse_unknown((name for name in options if name != "timeout_ms"), PREFIX + queue_name, "timeout_ms and schedule")
 
     def define(function: Callable[..., Any]) -> Task:
         fields: dict[str, Any] = {"priority": priority, "queue_name": queue_name, "backend": backend}

@@ -38,10 +38,10 @@ from ._backend import Backend
 from ._completion import DjangoCompletion
 from ._database import closing_cursors, forget_closed, in_transaction, queue_connection, waiting_half_a_lease
 from ._private_names import atomic_depth, keep_open, never_obsolete
-from ._results import PREFIX, keep_return_value, parse_call, result_of, update
+from ._results import keep_return_value, parse_call, result_of, update
 from ._scopes import DjangoScope, DrainScope
 from ._steps import DjangoSteps
-from ._task import find_task, scheduled
+from ._task import PREFIX, find_task, scheduled
 
 _log = logging.getLogger("sqlite_msg")
 
