@@ -9,6 +9,7 @@ const { Transaction } = require("./transaction.js");
 const POLL_MS = 20;
 const RETRY_MS = 500;
 const BLOCKED_WARNING_MS = 30_000;
+const LOCK_LIMIT_MS = 30_000;
 const RECENT_ANSWER_MS = 100;
 
 /** Returns a function that runs actions one after another, with a turn of the event loop between them. */
@@ -114,6 +115,33 @@ class Access {
       return isFree(db) || (now.data_version !== first.data_version && now.open_statements === 0);
     };
     return this.when(() => hasEnded() || nowMs() >= endsAt, () => !isOpen(db) || hasEnded());
+  }
+
+  /**
+   * Waits for the transactions that a handler may have left open, and returns false if one does not end. A lock of
+   * another connection is more often somebody else's, so it gets more time.
+   */
+  async untilWritable() {
+    const { db } = this;
+    if (!isOpen(db)) return true;
+    const [{ timeout }] = query(db, "PRAGMA busy_timeout");
+    if (!(await this.untilTransactionEnds(timeout))) return false;
+    const endsAt = nowMs() + Math.max(timeout, LOCK_LIMIT_MS);
+    for (let pauseMs = 1; this.#isLockedByAnother(); pauseMs = Math.min(2 * pauseMs, POLL_MS)) {
+      if (nowMs() >= endsAt) return false;
+      await sleep(pauseMs);
+    }
+    return true;
+  }
+
+  #isLockedByAnother() {
+    const { db } = this;
+    try {
+      if (isFree(db) && !this.#worker.isStopping()) withoutWaiting(db, () => db.exec("BEGIN IMMEDIATE; ROLLBACK"));
+      return false;
+    } catch (error) {
+      return isTemporary(error);
+    }
   }
 
   /**

@@ -1,72 +1,30 @@
 // One attempt at a job: the parts of its handler, its timeout and signal, and how it is settled.
 "use strict";
-const { inspect } = require("node:util");
-const { isAsyncFunction, isNativeError } = require("node:util/types");
+const { isAsyncFunction } = require("node:util/types");
+const { rejectionFor, StepFailed } = require("./caught.js");
 const { atomically, evaluate, inTransaction, query } = require("./connection.js");
-const { bind, convertOption } = require("./convert.js");
+const { bind, bindJobResult, bindLoss, convertOption } = require("./convert.js");
 const { fileCodeOf } = require("./drivers/index.js");
+const { describe, detailOf, withCauses } = require("./errors.js");
 const { checkCallback, checkCallbackResult, isPromise, NamedSnooze, Reject, Snooze } = require("./handler.js");
 const { events, messageOf } = require("./received.js");
 const { completeStatement } = require("./statement.js");
-const { completing } = require("./status.js");
+const { completing, ResultLost } = require("./status.js");
 const { Steps } = require("./steps.js");
 /** @typedef {import("./index.js").Connection} Connection */
 /** @typedef {import("./index.js").Job} Job */
 /** @typedef {import("./transaction.js").Transaction} Transaction */
 
-const REASON_LENGTH = 2000;
-const DETAIL_LENGTH = 1_000_000;
-const MAX_CAUSES = 100;
 const FULL_TOPIC_DELAY_MS = 250;
 const FRESH_MS = 50; // The extension does not learn of a loss sooner, so a new claim needs no check.
 const NOT_COMMITTED =
   "The handler called job.completeStatement(), but no transaction with that statement has committed. " +
   "Run it in the transaction that writes your rows, await that transaction, and do not catch its errors.";
+const COMPLETION_MISUSED = "msg: MISUSE: complete:";
 
 /** Reads a monotonic clock. */
 function nowMs() {
   return Number(process.hrtime.bigint()) / 1e6;
-}
-
-/**
- * Describes whatever was thrown, as text that both stores accept.
- * @param {any} error
- * @param {number} length
- * @param {boolean} [withStack]
- */
-function describe(error, length, withStack) {
-  let text = "The handler threw a value that cannot be shown.";
-  try {
-    // An error's other properties are left out, because they often hold a request's credentials.
-    const isError = error instanceof Error || isNativeError(error);
-    text = isError || typeof error === "string" ? String(error) : inspect(error, { depth: 0 });
-    if (withStack && isError) {
-      const stack = String(error.stack ?? "");
-      text = stack.includes(text) ? stack : `${text}\n${stack}`;
-    }
-  } catch {
-    // Its toString() or a getter has failed.
-  }
-  return Buffer.from(text.slice(0, length)).toString().replaceAll("\0", "?");
-}
-
-/**
- * Lists an error and its causes, each once.
- * @param {unknown} error
- */
-function withCauses(error) {
-  /** @type {Set<any>} */
-  const found = new Set([error]);
-  try {
-    for (const next of found) {
-      for (const cause of [next?.cause, ...(next instanceof AggregateError ? next.errors : [])]) {
-        if (cause !== undefined && found.size < MAX_CAUSES) found.add(cause);
-      }
-    }
-  } catch {
-    // A getter has failed.
-  }
-  return [...found];
 }
 
 /**
@@ -112,6 +70,8 @@ class Attempt {
   job;
   /** The job may have caused the crash that has ended its previous attempt. */
   runsAlone;
+  /** The job has a lifetime. */
+  expires;
   /** The handler has called a step, so the job cannot share a transaction. */
   usesSteps = false;
   /** The handler has called job.completeStatement(), so only that statement can make the job done. */
@@ -133,6 +93,7 @@ class Attempt {
   #isLost = false;
   #isAskingStore = false;
   #completesWithResult = false;
+  #isSuspended = false;
   /** @type {((error: unknown) => void) | undefined} */
   #stopWaiting;
   /** @type {number | undefined} This is infinite during a pause. */
@@ -150,6 +111,7 @@ class Attempt {
     this.#context = context;
     this.#work = work;
     this.runsAlone = Boolean(row.runs_alone);
+    this.expires = row.delete_at !== null;
     this.#claimedAt = nowMs() - ageMs;
     this.#expiresAt = this.#claimedAt + (row.call_timeout_ms ?? Infinity);
     const { token, attempts, key, group } = row;
@@ -210,17 +172,28 @@ class Attempt {
     return this.#state.phase === "returned" ? this.#state.result : undefined;
   }
 
+  /** Returns the placeholder and the parameter of the result. An answer is a message, so it takes no tags. */
+  bindResult() {
+    return this.answers ? bind(this.result ?? null, "the responder's answer") : bindJobResult(this.result);
+  }
+
   /** Awaits the asynchronous parts that come next. */
   async runAsync() {
     try {
       while (this.isAsync) {
         const value = await this.#wait(this.#state.phase === "awaiting" ? this.#state.promise : this.#callHandler());
-        if (this.#steps?.isRunning) await this.#wait(this.#steps.finish());
+        if (this.#steps?.isUnfinished) await this.#wait(this.#steps.finish());
         this.#advance(value);
       }
     } catch (error) {
       this.failAfterSteps(error);
     }
+  }
+
+  /** Goes on without the handler, which awaits a promise that never settles. The ending is decided already. */
+  stopWaiting() {
+    this.#isSuspended = true;
+    this.#stopWaiting?.(this.error);
   }
 
   /**
@@ -245,7 +218,7 @@ class Attempt {
     const { db } = this.#context;
     const { id, token } = this.job;
     if (this.isCompleting) {
-      if (!this.#completionState()) throw new Error(NOT_COMMITTED);
+      if (!this.#completionState()) throw this.decide(new Error(NOT_COMMITTED), true);
       return this.succeed();
     }
     /** @param {[string, unknown]} result */
@@ -253,7 +226,7 @@ class Attempt {
       query(db, `INSERT INTO msg_acks(id, token, result) VALUES (?, ?, ${placeholder})`, id, token, result);
     };
     if (this.answers) {
-      const answer = bind(this.result ?? null, "the responder's answer");
+      const answer = this.bindResult();
       // An exit acknowledges outside of a transaction.
       atomically(db, () => {
         query(db, `SELECT msg_reply(?, ${answer[0]})`, id, answer[1]);
@@ -262,11 +235,10 @@ class Attempt {
       return this.succeed();
     }
     try {
-      insert(bind(this.result ?? null));
+      insert(this.bindResult());
     } catch (error) {
       if (!inTransaction(db) || this.result === undefined || fileCodeOf(error)) throw error;
-      insert(bind(null)); // A result that cannot be stored does not fail its job.
-      this.#noteLostResult(describe(error, REASON_LENGTH), { cause: error });
+      insert(this.#replaceResult(error));
     }
     return this.succeed();
   }
@@ -288,7 +260,10 @@ class Attempt {
     if (state === "pending") return false;
     if (completing.get(this.job.id) === this.job.token) completing.delete(this.job.id);
     if (state === null) {
-      if (this.isActive) this.fail(new Error(NOT_COMMITTED));
+      // The handler's rows may have committed without the job, and each retry would write them again.
+      const hasReturned = this.phase === "returned" || (this.phase === "committing" && !this.transaction);
+      if (hasReturned) this.fail(this.decide(new Error(NOT_COMMITTED), true));
+      else if (this.#hasMisusedCompletion) this.#ending = { outcome: "failed", error: this.error, isFinal: true };
       return true;
     }
     this.#completionState(true);
@@ -298,7 +273,7 @@ class Attempt {
     } else if (this.phase === "committing") {
       this.lateError = new Error(`${done} its commit callback has not run. Write before job.completeStatement().`);
     } else if (this.result !== undefined && !this.#completesWithResult) {
-      this.#noteLostResult("Pass it to job.completeStatement(result) instead of returning it.");
+      this.lateError = new ResultLost(this.job.id, "Pass it to job.completeStatement(result) instead of returning it.");
     }
     this.succeed();
     return true;
@@ -308,7 +283,7 @@ class Attempt {
   reset() {
     this.#state = { phase: "claimed" };
     this.#ending = this.#steps = this.lateError = undefined;
-    this.isCompleting = false;
+    this.isCompleting = this.#isSuspended = false;
   }
 
   /**
@@ -329,12 +304,14 @@ class Attempt {
 
   /**
    * Fails the attempt, but first lets runAsync() wait for the running steps, so that a retry does not repeat them.
-   * @param {unknown} error
+   * @param {unknown} thrown
    */
-  failAfterSteps(error) {
-    const isFinal = error instanceof Reject && !this.#isOverdue;
+  failAfterSteps(thrown) {
+    const error = thrown instanceof StepFailed ? rejectionFor(thrown) : thrown;
+    // A handler that has seen its timeout may reject its job only because of that.
+    const isFinal = error instanceof Reject && !(this.#controller && this.#isOverdue);
     if (this.#ending?.outcome !== "failed") this.#ending = { outcome: "failed", error, isFinal };
-    this.#steps?.endIfFailureIsUnseen();
+    this.#steps?.noteHandlerError(error, isFinal);
     if (this.#steps?.isRunning && !this.#isLost) this.#state = { phase: "awaiting", promise: Promise.resolve() };
     else this.fail(this.error);
   }
@@ -454,10 +431,9 @@ class Attempt {
     const delay = this.#delay();
     const names = this.error instanceof NamedSnooze ? this.error.names : [null, null];
     if (delay !== undefined) return ["SELECT msg_snooze(?, ?, ?, NULL, ?, ?)", id, delay, token, ...names];
-    const stacks = withCauses(this.error).map((error) => describe(error, DETAIL_LENGTH, true));
     const isFinal = this.#ending?.isFinal || this.error instanceof Reject;
     const sql = `SELECT ${isFinal ? "msg_reject" : "msg_retry"}(?, ?, ?, ?)`;
-    return [sql, id, describe(this.error, REASON_LENGTH), token, stacks.join("\nCaused by: ")];
+    return [sql, id, describe(this.error), token, detailOf(this.error)];
   }
 
   /** Ends the renewal of a claim that could not be settled, so that its job returns when the lease ends. */
@@ -488,7 +464,7 @@ class Attempt {
         this.fail(error);
       }
     }
-    const isFull = this.#findCause((cause) => /msg: FULL: .* \[WOULD_WAIT\]/s.test(describe(cause, REASON_LENGTH)));
+    const isFull = this.#findCause((cause) => /msg: FULL: .* \[WOULD_WAIT\]/s.test(describe(cause)));
     return isFull ? FULL_TOPIC_DELAY_MS : undefined;
   }
 
@@ -504,12 +480,22 @@ class Attempt {
       throw new Error(`job.completeStatement() came after the end of job ${this.job.id}'s handler. Await it.`);
     }
     this.#steps?.checkCompletion();
-    this.#poll();
-    if (this.#abortReason) throw this.#abortReason;
+    this.#throwIfUnfinished();
     this.isCompleting = true;
     completing.set(this.job.id, this.job.token);
     this.#completesWithResult = result !== undefined;
-    return completeStatement(this.job, result);
+    this.lateError = undefined;
+    try {
+      return completeStatement(this.job, bindJobResult(result));
+    } catch (error) {
+      return completeStatement(this.job, this.#replaceResult(error));
+    }
+  }
+
+  /** Tells whether the handler has failed because its completion could not join a transaction on the job's queue. */
+  get #hasMisusedCompletion() {
+    const isMisuse = (/** @type {unknown} */ cause) => describe(cause).includes(COMPLETION_MISUSED);
+    return this.outcome === "failed" && withCauses(this.error).some(isMisuse);
   }
 
   /** @returns {"pending" | "committed" | null} */
@@ -518,12 +504,13 @@ class Attempt {
   }
 
   /**
-   * @param {string} reason
-   * @param {ErrorOptions} [options]
+   * Returns what is stored in place of a result that cannot be. The job is done all the same.
+   * @param {unknown} cause
    */
-  #noteLostResult(reason, options) {
-    const error = new Error(`Job ${this.job.id} is done, but its result cannot be stored. ${reason}`, options);
-    this.lateError = Object.assign(error, { code: "MSG_RESULT_LOST" });
+  #replaceResult(cause) {
+    const reason = describe(cause);
+    this.lateError = new ResultLost(this.job.id, reason, { cause });
+    return bindLoss(reason);
   }
 
   #useSteps() {
@@ -533,19 +520,20 @@ class Attempt {
 
   /** @param {unknown} value */
   #reportProgress(value) {
-    const [placeholder, parameter] = bind(value ?? null, "the job's progress");
+    const [placeholder, parameter] = bind(value ?? null, "the job's progress", "lenient");
     evaluate(this.#context.db, `msg_progress(?, ?, ${placeholder})`, this.job.id, this.job.token, parameter);
     this.#hasProgress = true;
   }
 
   /**
-   * Waits for a promise, unless the job is given up after its timeout.
+   * Waits for a promise, unless the job is postponed, or given up after its timeout.
    * @param {PromiseLike<unknown>} promise
    */
   #wait(promise) {
     return new Promise((resolve, reject) => {
       this.#stopWaiting = reject;
       promise.then(resolve, reject);
+      if (this.#isSuspended) reject(this.error);
     });
   }
 
@@ -583,13 +571,18 @@ class Attempt {
     }
     if (typeof value !== "function") this.#state = { phase: "returned", result: value };
     else this.#state = { phase: value.isHandler ? "validated" : "committing", action: value };
-    this.#poll();
-    if (this.#abortReason) throw this.#abortReason;
-    if (this.phase === "validated") return;
+    if (this.phase === "validated") return this.#poll();
+    this.#throwIfUnfinished();
     this.#steps?.checkOutcome();
-    // The handler has ended in time. Its commit callback and the wait for a lock do not count.
+    // The handler has done its work, even if late. Its commit callback and the wait for a lock have no timeout.
+    this.#abortReason = undefined;
     this.#stopClock();
     checkCallback(value);
+  }
+
+  /** Throws if the job is lost, or if its signal may have stopped the work. A timeout alone does not undo work. */
+  #throwIfUnfinished() {
+    if (this.#abortReason && (this.#controller || this.#isLost)) throw this.#abortReason;
   }
 
   /** @param {number} [leftMs] */

@@ -5,8 +5,8 @@ const { inTransaction, query } = require("./connection.js");
 const { COLUMNS } = require("./received.js");
 
 const BEGIN_TRIES = 4;
-const CLAIM = `SELECT ${COLUMNS}, token, attempts, "key", "group", runs_alone, event_id, event_topic, call_timeout_ms
-  FROM msg_claim(?, ?, ?, ?) WHERE isolate = ? AND prefetch = ? AND renew = 1 AND release_on_hang = ?`;
+const CLAIM = `SELECT ${COLUMNS}, token, attempts, "key", "group", runs_alone, event_id, event_topic, call_timeout_ms,
+  delete_at FROM msg_claim(?, ?, ?, ?) WHERE isolate = ? AND prefetch = ? AND renew = 1 AND release_on_hang = ?`;
 
 class Claimer {
   /** @type {Attempt[]} The jobs that are claimed and not started, in order. */

@@ -1,56 +1,23 @@
 // Converting payloads and options for the extension. What would be lost is refused.
 "use strict";
-const { isBoxedPrimitive, isDate, isNativeError, isTypedArray } = require("node:util/types");
+const { isDate } = require("node:util/types");
+const { kindOf, toJson } = require("./json.js");
 
-/** @param {unknown} value */
-function kindOf(value) {
-  return Object.prototype.toString.call(value).slice("[object ".length, -1);
-}
-
-/**
- * Tells whether JSON.stringify would drop an object's content, as for a Map, a promise or an error.
- * @param {unknown} value
- */
-function hidesContent(value) {
-  if (typeof value !== "object" || value === null || isTypedArray(value)) return false;
-  if (["Object", "Array"].includes(kindOf(value))) return false;
-  return isNativeError(value) || Object.keys(value).length === 0;
-}
-
-/**
- * Does what JSON.stringify does, but throws where that would write {} or null for something else.
- * @param {unknown} root
- * @param {string} subject Names `root` in an error.
- */
-function toJson(root, subject) {
-  return JSON.stringify(root, function (key, converted) {
-    const given = this[key];
-    const value = isBoxedPrimitive(converted) ? converted.valueOf() : converted;
-    const isCode = typeof value === "function" || typeof value === "symbol";
-    const isNumeric = typeof value === "number" || (value === null && isDate(given));
-    const where = () => (key ? `'${key}' in ${subject}` : subject);
-    if (isNumeric && !Number.isFinite(value)) {
-      throw new RangeError(`JSON cannot hold ${where()}, which is ${given}. Give it a finite value.`);
-    }
-    if (hidesContent(value) || (isCode && Array.isArray(this))) {
-      throw new TypeError(
-        `JSON cannot hold ${where()}, which is of type ${kindOf(value)}. ` +
-          "Convert it to a plain object, an array or a string.",
-      );
-    }
-    return value;
-  });
-}
+const TEN_YEARS_MS = 3653 * 86_400_000;
 
 /**
  * Returns the SQL placeholder and the parameter of a payload.
- * @param {unknown} value
+ * @param {any} value
  * @param {string} [subject] Names `value` in an error.
+ * @param {import("./json.js").Mode} [mode]
  * @returns {[string, any]}
  */
-function bind(value, subject = "the value of the message") {
+function bind(value, subject = "the value of the message", mode = "plain") {
   if (value === undefined || Number.isNaN(value)) {
     throw new TypeError(`SQLite cannot hold ${subject}, which is ${value}. Use null for no value.`);
+  }
+  if (mode === "plain" && typeof value === "string" && !(/** @type {any} */ (value).isWellFormed())) {
+    throw new TypeError(`SQLite cannot hold ${subject}, which has half of a surrogate pair. Put it in an array.`);
   }
   const isScalar = value === null || ["string", "number", "bigint"].includes(typeof value);
   if (isScalar || value instanceof Uint8Array) return ["?", value];
@@ -60,7 +27,62 @@ function bind(value, subject = "the value of the message") {
         "Use a plain object, an array or a Buffer.",
     );
   }
-  return ["json(?)", toJson(value, subject)];
+  return ["json(?)", toJson(value, subject, mode)];
+}
+
+/**
+ * Does what bind() does for the result of a step or a job, which may hold dates, buffers and bigints.
+ * @param {any} value
+ * @param {string} subject
+ * @returns {[string, any]}
+ */
+function bindResult(value, subject) {
+  const needsJson = typeof value === "bigint"
+    ? Number.isSafeInteger(Number(value)) || BigInt.asIntN(64, value) !== value
+    : typeof value === "string" && !(/** @type {any} */ (value).isWellFormed());
+  return needsJson ? ["json(?)", toJson(value, subject, "tagged")] : bind(value ?? null, subject, "tagged");
+}
+
+/**
+ * Returns the reason if a job's stored result says that the real one could not be stored.
+ * @param {any} result
+ * @returns {string | undefined}
+ */
+function lossIn(result) {
+  return typeof result?.$error === "string" && Object.keys(result).length === 1 ? result.$error : undefined;
+}
+
+/**
+ * Does what bindResult() does, but refuses a value that would be taken for a lost result.
+ * @param {unknown} value
+ */
+function bindJobResult(value) {
+  const bound = bindResult(value, "the job's result");
+  if (bound[0] !== "?" && bound[1].startsWith('{"$error":') && lossIn(JSON.parse(bound[1])) !== undefined) {
+    throw new TypeError("The job's result has only the key $error, which marks a lost result. Rename the key.");
+  }
+  return bound;
+}
+
+/**
+ * Returns what is stored in place of a job's result that cannot be stored.
+ * @param {string} reason
+ */
+function bindLoss(reason) {
+  return bind({ $error: reason });
+}
+
+/**
+ * Refuses a number of milliseconds that is far more likely a timestamp than a duration.
+ * @param {string} subject
+ * @param {unknown} given
+ */
+function refuseTimestamp(subject, given) {
+  if (typeof given === "object" || !(Number(given) > TEN_YEARS_MS && Number(given) < Infinity)) return;
+  throw new RangeError(
+    `${subject} is ${given} ms, which is more than ten years and looks like a timestamp. ` +
+      'Give it the time that is left, or text with a unit such as "30d".',
+  );
 }
 
 /**
@@ -88,11 +110,17 @@ function convertOption(name, given) {
   if (typeof value === "function" || typeof value === "symbol") {
     throw new TypeError(`The option ${name} is a ${typeof value}. Give it a value.`);
   }
+  if (name === "delay_ms") refuseTimestamp("The option delay_ms", given);
   if (typeof value !== "number") return typeof value === "bigint" ? String(value) : value;
   if (!Number.isFinite(value)) {
     throw new RangeError(`The option ${name} is ${given}. Give it a finite value.`);
   }
   return isDuration || name === "deliver_at" ? whole(value) : value;
+}
+
+/** @param {string} name An option's name in camelCase, or as SQL spells it. */
+function sqlNameOf(name) {
+  return name.replace(/[A-Z]/g, (letter) => `_${letter.toLowerCase()}`);
 }
 
 /**
@@ -101,15 +129,26 @@ function convertOption(name, given) {
  * @param {object} [defaults] These apply where an option is absent or undefined.
  */
 function encodeOptions(options = {}, defaults = {}) {
-  if (typeof options !== "object" || hidesContent(options)) {
-    throw new TypeError("The options must be a plain object.");
-  }
+  if (options !== null && kindOf(options) !== "Object") throw new TypeError("The options must be a plain object.");
   const given = [...Object.entries(defaults), ...Object.entries(options ?? {})];
   const entries = given.filter(([, value]) => value !== undefined).map(([name, value]) => {
-    const sqlName = name.replace(/[A-Z]/g, (letter) => `_${letter.toLowerCase()}`);
+    const sqlName = sqlNameOf(name);
+    // The receiver gets these two as it gets the payload.
+    if (name === "map" || name === "additional") toJson(value, `the option ${name}`, "plain");
     return [sqlName, convertOption(sqlName, value)];
   });
-  return toJson(Object.fromEntries(entries), "the options");
+  return toJson(Object.fromEntries(entries), "the options", "lenient");
 }
 
-module.exports = { bind, convertOption, encodeOptions, toJson, whole };
+module.exports = {
+  bind,
+  bindJobResult,
+  bindLoss,
+  bindResult,
+  convertOption,
+  encodeOptions,
+  lossIn,
+  refuseTimestamp,
+  sqlNameOf,
+  whole,
+};

@@ -8,7 +8,10 @@ export interface Connection {
 /** A value as SQLite stores it. An integer is a bigint only where a number would lose digits. */
 export type Value = string | number | bigint | Uint8Array | null;
 
-/** A value to send. Objects, arrays and booleans are sent as JSON. */
+/**
+ * A value to send. Plain objects, arrays and booleans are sent as JSON. What would not arrive equal is refused, such
+ * as a Date, an instance of a class, or a Buffer inside an object.
+ */
 export type Payload = Value | object | boolean;
 
 /** Milliseconds, or text such as "500ms", "30s" or "1h30m". */
@@ -51,27 +54,27 @@ export interface Message {
   additional: unknown[];
   /** When the message was sent, in milliseconds since 1970. */
   timestamp: number;
-  /** Parses a value that was sent as an object, an array or JSON text. */
+  /** Parses a value that was sent as an object, an array or JSON text. An integer beyond 2^53 becomes a bigint. */
   json(): any;
 }
 
-/** A value after JSON.stringify and JSON.parse. */
-type Parsed<T> = T extends string | number | boolean
+/** A value after JSON.stringify and JSON.parse, except that the types in `Kept` stay as they are. */
+type Parsed<T, Kept = never> = T extends string | number | bigint | boolean | Kept
   ? T
   : T extends { toJSON(): infer Json }
     ? Json
     : T extends readonly unknown[]
-      ? ParsedArray<T>
+      ? ParsedArray<T, Kept>
       : T extends object
-        ? { [K in keyof T]: Parsed<T[K]> }
+        ? { [K in keyof T]: Parsed<T[K], Kept> }
         : T;
 
 /** TypeScript maps an array eagerly, which never ends for a recursive type. So only a tuple is mapped. */
-type ParsedArray<T extends readonly unknown[]> = readonly T[number][] extends T
-  ? readonly Parsed<T[number]>[]
+type ParsedArray<T extends readonly unknown[], Kept> = readonly T[number][] extends T
+  ? readonly Parsed<T[number], Kept>[]
   : T[number][] extends T
-    ? Parsed<T[number]>[]
-    : { [K in keyof T]: Parsed<T[K]> };
+    ? Parsed<T[number], Kept>[]
+    : { [K in keyof T]: Parsed<T[K], Kept> };
 
 /** What job.step() gives for a function that returns `T`, both on the first run and on a replay. */
 export type StepResult<T> = 0 extends 1 & T
@@ -80,11 +83,7 @@ export type StepResult<T> = 0 extends 1 & T
     ? StepResult<Result>
     : T extends void
       ? null
-      : T extends bigint
-        ? number | bigint
-        : T extends Uint8Array
-          ? Uint8Array
-          : Parsed<T>;
+      : Parsed<T, Date | Uint8Array>;
 
 /** A claimed message. The fields are columns of msg_claim. */
 export interface Job extends Message {
@@ -94,7 +93,7 @@ export interface Job extends Message {
   group: string | null;
   /**
    * Is aborted at the timeout, and when the job is cancelled or its lease is lost. The code of its
-   * reason is "MSG_TIMEOUT" or "MSG_LOST". Such a job is not acknowledged.
+   * reason is "MSG_TIMEOUT" or "MSG_LOST". Once a handler has accessed it, an abort keeps the job from being done.
    */
   readonly signal: AbortSignal;
   /** Is true once the worker is stopping. It still waits for this job, and acknowledges it as usual. */
@@ -104,6 +103,7 @@ export interface Job extends Message {
    * Like a handler, a synchronous `action` runs in that transaction, and an async one may return a
    * commit callback. The result is a promise unless both the handler and `action` are synchronous.
    * An error that does not come from `action` ends the attempt, even if the handler catches it.
+   * If the handler catches an error of `action` and begins another step, later runs get a StepFailed instead.
    */
   step<T, A extends unknown[]>(
     name: string,
@@ -116,20 +116,21 @@ export interface Job extends Message {
     ...args: A
   ): StepResult<T> | Promise<StepResult<T>>;
   /**
-   * Stores a deadline as the step `name`. Until then it throws, and the job is snoozed even if the
-   * handler catches that. The handler then runs again from its beginning, and this call returns.
+   * Stores a deadline as the step `name`. Until then the job is postponed: an async handler gets a promise that
+   * never settles and must await it, and in a synchronous one the call throws. The handler then runs again from its
+   * beginning, and this call returns. A number above ten years is refused.
    */
   sleep(name: string, until: Duration | Date): void | Promise<void>;
   /**
-   * Returns the value of the job's signal `name`, or null after the timeout. Until then it throws as sleep()
-   * does. Every later run gets the same outcome. In an async handler the result is a promise.
+   * Returns the value of the job's signal `name`, or null after the timeout. Until then it postpones the job as
+   * sleep() does. Every later run gets the same outcome. In an async handler the result is a promise.
    */
   wait<T = unknown>(name: string, timeoutMs?: Duration | Date): T | null | Promise<T | null>;
   /** Sets the `progress` of the job's status: up to 4,096 bytes as JSON, or null for none. It never waits. */
   progress(value: Payload): void;
   /**
    * Returns the statement that makes the job done with this result, for the ORM's transaction that writes the
-   * job's rows. From this call on, the attempt fails unless such a transaction commits. If the statement
+   * job's rows. From this call on, a handler that returns without that commit makes a dead letter. If the statement
    * fails, the job is no longer this worker's, so let that error roll the transaction back.
    */
   completeStatement(result?: Payload): Statement;
@@ -139,8 +140,8 @@ export interface Job extends Message {
  * A synchronous handler runs in the transaction that acknowledges the job. An async handler runs
  * outside of it, and may return a commit callback: a synchronous function that runs in it.
  * A callback that is async or returns a promise fails the job.
- * The last return value is the job's result. If it cannot be stored, the result is null, and
- * `onError` receives an error with the code "MSG_RESULT_LOST".
+ * The last return value is the job's result. It may hold dates, buffers and bigints. If it cannot be stored,
+ * the job is still done, `onError` receives a ResultLost, and result() rejects with one.
  */
 export type Handler = (job: Job) => unknown;
 
@@ -149,7 +150,7 @@ export interface WorkerOptions {
   leaseMs?: Duration;
   /** Return after this long without a job. By default the worker runs until it is stopped. */
   idleMs?: Duration;
-  /** Abort `job.signal` after this long. The attempt then fails, whatever the handler returns. */
+  /** Abort `job.signal` after this long. A handler that has not accessed it can still finish its job. */
   timeoutMs?: Duration;
   /** How many async handlers run at once, up to 1,000. The default is 1. */
   concurrency?: number;
@@ -165,7 +166,7 @@ export interface WorkerOptions {
   batch?: number;
   /** Stop on SIGINT, SIGTERM and Ctrl-Break. The default is true. */
   handleSignals?: boolean;
-  /** Receives the errors that the worker survives. By default they are printed to stderr. */
+  /** Receives the errors that the worker survives. By default their stacks and causes are printed to stderr. */
   onError?: (error: unknown, job?: Job) => void;
 }
 
@@ -262,7 +263,7 @@ export interface Status {
   topic: string;
   state: "pending" | "ready" | "delayed" | "blocked" | "claimed" | "done" | "dead" | "cancelled";
   attempts: number;
-  /** JSON is parsed, and a blob is a Buffer. */
+  /** JSON is parsed, and a blob is a Buffer. A result that could not be stored is `{ $error: reason }`. */
   result: any;
   result_type: "null" | "integer" | "real" | "text" | "json" | "blob";
   /** The result was too large, and has been cut. */
@@ -285,7 +286,7 @@ export function status(db: Connection, id: string): Status | null;
 
 /**
  * Waits for a job and resolves to its result. It rejects with JobFailed for a dead job, with
- * ResultTruncated for a result that was cut, and with the code "MSG_TIMEOUT" after `timeoutMs`.
+ * ResultLost or ResultTruncated for a result that is missing or cut, and with the code "MSG_TIMEOUT" after `timeoutMs`.
  * Without a timeout it does not wait for an unknown id.
  */
 export function result(db: Connection, id: string, timeoutMs?: Duration): Promise<any>;
@@ -310,6 +311,14 @@ export class JobFailed extends Error {
 }
 
 export class JobCancelled extends JobFailed {}
+
+/** The job is done, but what its handler returned could not be stored. */
+export class ResultLost extends Error {
+  constructor(id: string, reason: string, options?: { cause?: unknown });
+  code: "MSG_RESULT_LOST";
+  id: string;
+  reason: string;
+}
 
 /** The job is done, but its result was too large for history. `status.result` is what is left of it. */
 export class ResultTruncated extends Error {
@@ -341,6 +350,16 @@ export class Reject extends Error {
 export class Snooze extends Error {
   constructor(delayMs: Duration | Date);
   delayMs: Duration | Date;
+}
+
+/**
+ * A step has failed in an earlier run, which caught the error and went on. `name`, `message` and `code` are those of
+ * that error. If this escapes the handler, the job is a dead letter.
+ */
+export class StepFailed extends Error {
+  constructor(step: string, failure: { name: string; message: string; code?: string | number });
+  step: string;
+  code?: string | number;
 }
 
 /** Creates or replaces a recurring job. It is part of the open transaction. */
@@ -387,8 +406,15 @@ export type JobOptions = {
   [K in keyof SendOptions as string extends K ? never : Exclude<K, "exclusive">]?: SendOptions[K] | undefined;
 } & Partial<{ id: string; map: Record<string, unknown>; msg: string; additional: unknown[]; node: string }>;
 
+/** A starting worker stores these as a policy, so that they apply to the jobs of every sender. */
+export interface RetryOptions {
+  maxAttempts?: number | undefined;
+  backoffMs?: Duration | undefined;
+  backoffMaxMs?: Duration | undefined;
+}
+
 /** The defaults of a task's jobs, and the timeout that replaces the worker's for them. */
-export type TaskOptions = Omit<JobOptions, "id"> & { timeoutMs?: Duration | undefined };
+export type TaskOptions = Omit<JobOptions, "id"> & RetryOptions & { timeoutMs?: Duration | undefined };
 
 /** A kind of job. Its name is the topic, and its payload is stored as JSON. */
 export interface Task<Input, Result, Data = any> {
@@ -452,7 +478,7 @@ export function defineResponder<Data = never>(
  */
 export function defineSubscriber<Data = never>(
   pattern: string | readonly string[],
-  options: ServiceOptions<Data> & {
+  options: ServiceOptions<Data> & RetryOptions & {
     name: string;
     /** A starting worker deletes these, and acknowledges the jobs that match only them without calling the handler. */
     formerPatterns?: string | readonly string[] | undefined;

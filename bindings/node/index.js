@@ -2,13 +2,14 @@
 "use strict";
 require("./library.js"); // This comes first, because it explains why a bundle cannot work.
 const { call, RemoteError } = require("./call.js");
+const { StepFailed } = require("./caught.js");
 const { getLoadablePath, load } = require("./connection.js");
 const { lock, schedule, unlock, unschedule } = require("./coordination.js");
 const { Reject, Snooze } = require("./handler.js");
 const { listen } = require("./listener.js");
 const { enqueue, enqueueMany, reply, send } = require("./messages.js");
 const { enqueueStatement, signalStatement } = require("./statement.js");
-const { cancel, JobCancelled, JobFailed, result, ResultTruncated, signal, status } = require("./status.js");
+const { cancel, JobCancelled, JobFailed, result, ResultLost, ResultTruncated, signal, status } = require("./status.js");
 const { defineResponder, defineSubscriber, defineTask } = require("./task.js");
 const { serve, work, Worker } = require("./worker.js");
 
@@ -37,7 +38,9 @@ module.exports = {
   signalStatement,
   JobFailed,
   JobCancelled,
+  ResultLost,
   ResultTruncated,
+  StepFailed,
   listen,
   call,
   RemoteError,

@@ -1,5 +1,6 @@
 // Making messages from the rows of msg_await and msg_claim.
 "use strict";
+const { parseJson } = require("./json.js");
 /** @typedef {import("./index.js").Message} Message */
 
 const COLUMNS = "id, topic, value, sender, msg, map, additional, timestamp";
@@ -16,7 +17,7 @@ const events = new WeakMap();
  */
 function parseLike(text, empty) {
   try {
-    const value = text === null ? null : JSON.parse(text);
+    const value = text === null ? null : parseJson(text);
     return value !== null && typeof value === "object" && Array.isArray(value) === Array.isArray(empty) ? value : empty;
   } catch {
     return empty;
@@ -30,7 +31,8 @@ function parseLike(text, empty) {
 function messageOf(row) {
   const { id, topic, value, sender, msg, timestamp } = row;
   const [map, additional] = [parseLike(row.map, {}), parseLike(row.additional, [])];
-  return { id, topic, value, sender, msg, map, additional, timestamp, json: () => JSON.parse(value) };
+  const json = () => (typeof value === "number" ? value : parseJson(String(value)));
+  return { id, topic, value, sender, msg, map, additional, timestamp, json };
 }
 
 module.exports = { COLUMNS, events, messageOf };

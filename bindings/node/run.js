@@ -8,8 +8,9 @@ const { finishBackgroundCalls } = require("./background.js");
 const { Claimer } = require("./claimer.js");
 const { isFree, isOpen, isTemporary, query } = require("./connection.js");
 const { Snooze } = require("./handler.js");
+const { declarePolicies } = require("./policies.js");
 const { Settler } = require("./settler.js");
-const { declareSubscriptions, keepResults } = require("./task.js");
+const { declareSubscriptions } = require("./task.js");
 const { Transaction } = require("./transaction.js");
 /** @typedef {import("./attempt.js").Attempt} Attempt */
 /** @typedef {import("./index.js").Job} Job */
@@ -17,7 +18,7 @@ const { Transaction } = require("./transaction.js");
  * @typedef {object} Plan What a worker claims, and how it runs the jobs.
  * @property {string} pattern
  * @property {string[]} [onlyTopics] The pattern matches other topics besides these.
- * @property {string[]} taskNames The topics that keep their history.
+ * @property {Map<string, import("./policies.js").Row>} [taskPolicies] The retry options of each task and subscriber.
  * @property {Array<{name: string, topic: string}>} [subscriptions]
  * @property {Array<{name: string, topic: string}>} [formerSubscriptions]
  * @property {(topic: string) => import("./attempt.js").Work} handlerOf
@@ -39,6 +40,7 @@ const SLOW_MS = 4; // An async handler that takes this long is as good as a paus
 const POSTPONE_MS = 1000;
 const DRAIN_AFTER_MS = 60_000;
 const MAX_POSTPONED = 4096;
+const EXPIRED = "The job is a dead letter, because it was postponed beyond its lifetime. Give it a longer ttlMs.";
 
 /** @type {Set<Run>} A lease outlasts a normal exit, so these give back their jobs then. */
 const runs = new Set();
@@ -104,7 +106,7 @@ class Run {
     runs.add(this);
     try {
       await declareSubscriptions(this.#access, this.#plan);
-      await keepResults(this.#access, this.#plan);
+      await declarePolicies(this.#access, this.#plan);
       for (;;) {
         this.#startWaitingJobs();
         this.#claimForFreeSlots();
@@ -325,6 +327,9 @@ class Run {
         const isSettled = await this.#settler.giveBack(attempt).catch((e) => void failures.push([e, attempt.job]));
         if (!isSettled) attempt.abandon();
         if (!attempt.isPostponed) failures.push([attempt.error, attempt.job]);
+        else if (isSettled && (await this.#settler.hasExpired(attempt))) {
+          failures.push([new Error(EXPIRED, { cause: attempt.error }), attempt.job]);
+        }
       }
       this.#claimer.attempts.delete(attempt);
     }

@@ -4,7 +4,6 @@ const { setImmediate: nextTurn, setTimeout: sleep } = require("node:timers/promi
 const { inTurns } = require("./access.js");
 const { nowMs } = require("./attempt.js");
 const { isOpen, isOutage, isTemporary, query, withoutWaiting } = require("./connection.js");
-const { bind } = require("./convert.js");
 const { FILE_CODES, fileCodeOf } = require("./drivers/index.js");
 const { Snooze } = require("./handler.js");
 /** @typedef {import("./attempt.js").Attempt} Attempt */
@@ -72,7 +71,7 @@ class Settler {
     const { db, background } = this.#access;
     let placeholder, result;
     try {
-      [placeholder, result] = bind(attempt.result ?? null);
+      [placeholder, result] = attempt.bindResult();
     } catch {
       return false;
     }
@@ -107,6 +106,16 @@ class Settler {
     };
     await access.untilTransactionEnds();
     return Boolean(await this.#inTurn(() => access.persist(() => settle().catch(failForInvalidDelay))));
+  }
+
+  /**
+   * Tells whether a postponed job has become a dead letter, because it would have been due only after its expiry.
+   * @param {Attempt} attempt
+   */
+  async hasExpired({ job, expires }) {
+    if (!expires) return false;
+    const rows = this.#access.query("SELECT msg_attempt_state(?, ?) AS state", job.id, job.attempts);
+    return rows.then(([{ state }]) => state === "dead", () => false);
   }
 
   /**

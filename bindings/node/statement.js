@@ -14,13 +14,11 @@ function statementOf(sql, parameters) {
 }
 
 /**
- * Does what bind() does, for a driver that binds every number as a float.
- * @param {unknown} value
- * @param {string} [subject]
+ * Adapts what bind() has returned to a driver that binds every number as a float.
+ * @param {[string, unknown]} bound
  * @returns {[string, unknown]}
  */
-function bindForOrm(value, subject) {
-  const [placeholder, parameter] = bind(value, subject);
+function forOrm([placeholder, parameter]) {
   return [Number.isSafeInteger(parameter) ? "CAST(? AS INTEGER)" : placeholder, parameter];
 }
 
@@ -29,16 +27,16 @@ function enqueueStatement(topic, value, options) {
   if (typeof topic !== "string") {
     throw new TypeError("The first argument of enqueueStatement() is the topic. It takes no connection.");
   }
-  const [expression, parameter] = bindForOrm(value);
+  const [expression, parameter] = forOrm(bind(value));
   return statementOf(`SELECT msg_enqueue(?, ${expression}, ?) AS id`, [topic, parameter, encodeOptions(options)]);
 }
 
 /**
  * @param {{id: string, token: string}} job
- * @param {unknown} result
+ * @param {[string, unknown]} result Its placeholder and its parameter.
  */
 function completeStatement({ id, token }, result) {
-  const [expression, parameter] = bindForOrm(result ?? null, "the job's result");
+  const [expression, parameter] = forOrm(result);
   const sql = `INSERT INTO msg_acks(id, token, action, result) VALUES (?, ?, 'complete', ${expression})`;
   return statementOf(sql, [id, token, parameter]);
 }
@@ -52,7 +50,7 @@ function signalStatement(id, name, ...value) {
   if (value.length > 0 && (value[0] === undefined || Number.isNaN(value[0]))) {
     throw new TypeError(`The value of signal '${name}' is ${value[0]}. Give another, or leave it out to send true.`);
   }
-  const [expression, parameter] = bindForOrm(value.length > 0 ? value[0] : true, `the value of signal '${name}'`);
+  const [expression, parameter] = forOrm(bind(value.length > 0 ? value[0] : true, `the value of signal '${name}'`));
   const sql = `SELECT msg_signal(?, ?, ${expression}) AS accepted`;
   return statementOf(sql, [ID.test(id) ? id : null, name, parameter]);
 }

@@ -3,6 +3,8 @@
 const { setTimeout: sleep } = require("node:timers/promises");
 const { poolOf } = require("./background.js");
 const { evaluate, inTransaction, isTemporary, milliseconds, query, storeOf } = require("./connection.js");
+const { lossIn, refuseTimestamp } = require("./convert.js");
+const { parseJson, revive } = require("./json.js");
 const { ID, signalStatement } = require("./statement.js");
 
 const MAX_POLL_MS = 100;
@@ -49,22 +51,33 @@ class ResultTruncated extends Error {
   }
 }
 
-/**
- * @param {import("./index.js").Connection} db
- * @param {any[]} rows The rows of STATUS.
- */
-function parseStatus(db, [{ json }]) {
-  const found = JSON.parse(json);
-  if (found?.result_type === "blob") found.result = Buffer.from(found.result.$binary, "base64");
-  if (found?.result_type === "integer" && !Number.isSafeInteger(found.result)) {
-    found.result = evaluate(db, "? ->> 'result'", json);
+class ResultLost extends Error {
+  name = "ResultLost";
+  code = /** @type {const} */ ("MSG_RESULT_LOST");
+
+  /**
+   * @param {string} id
+   * @param {string} reason
+   * @param {ErrorOptions} [options]
+   */
+  constructor(id, reason, options) {
+    super(`Job ${id} is done, but its result cannot be stored. ${reason}`, options);
+    this.id = id;
+    this.reason = reason;
   }
+}
+
+/** @param {any[]} rows The rows of STATUS. */
+function parseStatus([{ json }]) {
+  const found = json === null ? null : parseJson(json);
+  if (found?.result_type === "blob") found.result = Buffer.from(found.result.$binary, "base64");
+  if (found?.result_type === "json") found.result = revive(found.result, json);
   return found;
 }
 
 /** @type {typeof import("./index.js").status} */
 function status(db, id) {
-  return parseStatus(db, query(db, STATUS, ID.test(id) ? id : null));
+  return parseStatus(query(db, STATUS, ID.test(id) ? id : null));
 }
 
 /**
@@ -106,7 +119,7 @@ function statusReader(db, id) {
       if (unfinished) return unfinished;
       // The application's open transaction may have added the job.
       const mayBeHidden = inTransaction(db);
-      const found = queryInPool && parseStatus(db, await queryInPool(STATUS, id));
+      const found = queryInPool && parseStatus(await queryInPool(STATUS, id));
       if (queryInPool) return found ?? (mayBeHidden ? undefined : null);
     } catch (/** @type {any} */ error) {
       if (!error.isUnreachable) throw error;
@@ -134,10 +147,22 @@ function within(promise, ms) {
 }
 
 /**
+ * @param {string} id
+ * @param {import("./index.js").Status} done
+ */
+function resultIn(id, done) {
+  if (done.truncated) throw new ResultTruncated(id, done);
+  const reason = lossIn(done.result);
+  if (reason !== undefined) throw new ResultLost(id, reason);
+  return done.result;
+}
+
+/**
  * This polls, so that a server can wait for many results without a thread for each.
  * @type {typeof import("./index.js").result}
  */
 async function result(db, id, timeoutMs) {
+  refuseTimestamp("timeoutMs", timeoutMs);
   const limitMs = timeoutMs === undefined ? Infinity : milliseconds(db, "timeoutMs", timeoutMs);
   const deadline = performance.now() + limitMs;
   const read = statusReader(db, id);
@@ -149,8 +174,7 @@ async function result(db, id, timeoutMs) {
     } catch (error) {
       if (!isTemporary(error) || leftMs <= 0) throw error;
     }
-    if (found?.state === "done" && found.truncated) throw new ResultTruncated(id, found);
-    if (found?.state === "done") return found.result;
+    if (found?.state === "done") return resultIn(id, found);
     if (found?.state === "dead") throw new JobFailed(id, found);
     if (found?.state === "cancelled") throw new JobCancelled(id, found);
     if (leftMs <= 0 || performance.now() >= deadline + ANSWER_GRACE_MS || (found === null && timeoutMs === undefined)) {
@@ -174,4 +198,4 @@ function signal(db, id, name, ...value) {
   return Boolean(query(db, sql, ...parameters)[0].accepted);
 }
 
-module.exports = { cancel, completing, JobCancelled, JobFailed, result, ResultTruncated, signal, status };
+module.exports = { cancel, completing, JobCancelled, JobFailed, result, ResultLost, ResultTruncated, signal, status };

@@ -3,13 +3,18 @@
 const { AsyncLocalStorage } = require("node:async_hooks");
 const { setImmediate: nextTurn } = require("node:timers/promises");
 const { isAsyncFunction, isDate } = require("node:util/types");
+const { CaughtFailures, PREFIX, StepFailed } = require("./caught.js");
 const { isTemporary, milliseconds, query } = require("./connection.js");
-const { bind } = require("./convert.js");
+const { bindResult, refuseTimestamp } = require("./convert.js");
 const { checkCallback, checkCallbackResult, isPromise, NamedSnooze, Snooze } = require("./handler.js");
+const { parseJson, revive } = require("./json.js");
+const { StepPromises } = require("./promises.js");
 /** @typedef {import("./transaction.js").Transaction} Transaction */
 /**
  * @typedef {object} Step A step whose function has to run.
  * @property {string} name
+ * @property {boolean} [isExplicit] It comes from job.step(), and is not the record of a sleep, a wait or a failure.
+ * @property {boolean} [isParallel] Another step of the handler has run at the same time.
  * @property {boolean} [mayBeStored] The step has not been looked up yet.
  * @property {boolean} [isComplete] The function has ended before any abort, and has no commit callback.
  * @property {Error} [refusal] The function has called another step or job.completeStatement(). It fails even if it
@@ -25,35 +30,11 @@ const { checkCallback, checkCallbackResult, isPromise, NamedSnooze, Snooze } = r
 const MAX_NAME_BYTES = 255;
 const MAX_SIGNAL_NAME_BYTES = 200;
 const NO_TIMEOUT = "36000d"; // This is close to the longest delay of a job.
+const LIST = "SELECT name FROM msg_steps WHERE id = ?";
 const LOOK_UP = "SELECT result, result_type FROM msg_steps WHERE id = ? AND name = ?";
 const LOOK_UP_SIGNAL = "SELECT value AS result, value_type AS result_type FROM msg_signals WHERE id = ? AND name = ?";
 /** @type {AsyncLocalStorage<Step>} This tells a step inside another from one that runs in parallel. */
 const currentStep = new AsyncLocalStorage();
-
-/**
- * A promise that knows whether the handler will learn of its failure.
- * @extends {Promise<unknown>}
- */
-class StepPromise extends Promise {
-  isAwaited = false;
-
-  /** @type {Promise<unknown>["then"]} */
-  then(onResult, onError) {
-    this.isAwaited = true;
-    return super.then(onResult, onError);
-  }
-}
-
-/**
- * Returns a promise of `result` that may stay without an await, because a failure has already ended the attempt.
- * @param {unknown} result
- * @returns {Promise<any>}
- */
-function awaitable(result) {
-  const promise = new StepPromise((resolve) => resolve(result));
-  Promise.prototype.then.call(promise, undefined, () => {});
-  return promise;
-}
 
 /**
  * The extension would refuse such a name only after the step's function has had its effects.
@@ -69,8 +50,16 @@ function checkName(name, kind = "step", maxBytes = MAX_NAME_BYTES) {
  * @param {any[]} rows
  * @returns {{result: any} | undefined}
  */
-function storedIn([row]) {
-  return row && { result: row.result_type === "json" ? JSON.parse(row.result) : row.result };
+function storedIn([row], parse = parseResult) {
+  return row && { result: row.result_type === "json" ? parse(row.result) : row.result };
+}
+
+/**
+ * Each bigint of a step has a tag, and earlier releases wrote large numbers without an exponent.
+ * @param {string} json
+ */
+function parseResult(json) {
+  return revive(JSON.parse(json), json);
 }
 
 class Steps {
@@ -80,10 +69,12 @@ class Steps {
   #names = new Set();
   /** @type {Set<Step>} The steps that have started and not ended. */
   #running = new Set();
-  /** @type {Array<{promise: StepPromise, error: unknown}>} */
-  #failures = [];
-  /** @type {Map<string, unknown>} What job.wait() has returned for each signal. */
-  #waits = new Map();
+  /** @type {Set<string>} */
+  #signals = new Set();
+  #caught = new CaughtFailures();
+  /** @type {Promise<unknown> | undefined} The last record of a caught failure, which later steps wait for. */
+  #recording;
+  #promises;
   #onStepEnd = () => {};
 
   /**
@@ -93,6 +84,8 @@ class Steps {
   constructor(context, attempt) {
     this.#context = context;
     this.#attempt = attempt;
+    const steps = { finish: () => this.finish(), isInStep: () => this.#callingStep !== undefined };
+    this.#promises = new StepPromises(context.access, attempt, steps);
   }
 
   /**
@@ -102,47 +95,92 @@ class Steps {
    * @param {unknown[]} parameters
    */
   run(name, action, parameters) {
-    const stored = this.#guard(() => {
-      if (typeof action !== "function") throw new TypeError("The second argument of job.step() must be a function.");
-      this.#check(name);
-      return this.#attempt.transaction && this.#lookUp(name);
+    /** @type {Step} */
+    const step = { name, isExplicit: true, mayBeStored: !this.#attempt.transaction };
+    return this.#call(step, () => {
+      const stored = this.#guard(() => {
+        if (typeof action !== "function") throw new TypeError("The second argument of job.step() must be a function.");
+        this.#begin(name);
+        return step.mayBeStored ? undefined : this.#lookUpOutcome(name);
+      });
+      if (stored && isAsyncFunction(action)) return Promise.resolve().then(() => this.#replay(name, stored));
+      if (stored) return this.#replay(name, stored);
+      for (const other of this.#running) if (other.isExplicit) other.isParallel = step.isParallel = true;
+      return this.#start(step, () => action(...parameters), isAsyncFunction(action));
     });
-    if (stored) return isAsyncFunction(action) ? Promise.resolve(stored.result) : stored.result;
-    const step = { name, mayBeStored: !this.#attempt.transaction };
-    return this.#start(step, () => action(...parameters), isAsyncFunction(action));
   }
 
   /**
-   * Throws at once, also in an async handler, so that a missing await cannot let the handler go on.
-   * The deadline is then recorded before the job is snoozed.
    * @param {string} name
    * @param {number | string | Date} until
    */
   sleep(name, until) {
-    const deadline = this.#storeDeadline(name, until, "Sleep");
     /** @param {Deadline} current */
     const snoozeUnlessOver = (current) => {
       if (current.time > Date.now()) throw this.#snooze(current, { sleep: name });
     };
-    snoozeUnlessOver(deadline);
-    if (this.#attempt.transaction) return undefined;
-    return awaitable(deadline.recorded?.then((time) => snoozeUnlessOver({ time })));
+    return this.#call({ name, pause: `sleep '${name}'` }, () => {
+      const deadline = this.#storeDeadline(name, until, "Sleep");
+      snoozeUnlessOver(deadline);
+      return deadline.recorded?.then((time) => snoozeUnlessOver({ time })) ?? this.#recording?.then(() => {});
+    });
   }
 
   /**
-   * Throws at once, as sleep() does, until the signal or the deadline has come. Then it records the outcome.
+   * Postpones the job until the signal or the deadline has come. Then it records the outcome.
    * @param {string} signal
    * @param {number | string | Date} [timeoutMs]
    */
   wait(signal, timeoutMs) {
     this.#guard(() => checkName(signal, "wait", MAX_SIGNAL_NAME_BYTES));
-    if (this.#waits.has(signal)) {
+    if (this.#signals.has(signal)) {
       throw this.#end(new Error(`The job has already waited for '${signal}'. In a loop, put the round into the name.`));
     }
-    const deadline = this.#storeDeadline(`signal:${signal}:deadline`, timeoutMs ?? NO_TIMEOUT, "Wait");
-    const outcome = this.#outcomeOfWait(signal, deadline);
-    this.#waits.set(signal, this.#attempt.transaction ? outcome : awaitable(outcome));
-    return this.#waits.get(signal);
+    this.#signals.add(signal);
+    return this.#call({ name: signal, pause: `wait for '${signal}'`, hasValue: true }, () => {
+      const deadline = this.#storeDeadline(`signal:${signal}:deadline`, timeoutMs ?? NO_TIMEOUT, "Wait");
+      return this.#outcomeOfWait(signal, deadline);
+    });
+  }
+
+  /**
+   * Runs a step, a sleep or a wait, and passes its outcome to the handler. Only a synchronous handler, which nothing
+   * else can stop, gets the error that postpones its job.
+   * @param {Step & {pause?: string, hasValue?: boolean}} step `pause` names a sleep or a wait in an error.
+   * @param {() => unknown} action
+   */
+  #call(step, action) {
+    const [isSync, wasPostponed] = [this.#attempt.transaction !== undefined, this.#promises.snooze !== undefined];
+    /** @type {(error: unknown, isCaught: () => boolean) => void} */
+    const noteFailure = (error, isCaught) => {
+      if (step.isExplicit && !step.isParallel) this.#caught.add(step.name, error, isCaught);
+    };
+    let outcome;
+    let postpones = false;
+    try {
+      outcome = action();
+    } catch (error) {
+      postpones = error instanceof Snooze;
+      if (postpones) this.#end(error);
+      else noteFailure(error, () => true);
+      if (isSync || !postpones) throw error;
+      outcome = Promise.reject(error);
+    }
+    if (isSync && !isPromise(outcome)) return outcome;
+    const promise = this.#promises.create(Promise.resolve(outcome), noteFailure);
+    const mustBeAwaited = !wasPostponed && (postpones || step.hasValue);
+    if (step.pause && mustBeAwaited) this.#promises.requireAwait(promise, step.pause, postpones);
+    return promise;
+  }
+
+  /**
+   * Returns what an earlier run has stored for a step, or throws its stored failure.
+   * @param {string} name
+   * @param {{result: any}} stored
+   */
+  #replay(name, { result }) {
+    if (this.#caught.storedName(name)) throw new StepFailed(name, result);
+    return result;
   }
 
   /**
@@ -152,11 +190,11 @@ class Steps {
   #outcomeOfWait(signal, deadline) {
     const name = `signal:${signal}:outcome`;
     const stored = this.#guard(() => this.#lookUp(name));
-    if (stored) return stored.result;
+    if (stored) return this.#recording?.then(() => stored.result) ?? stored.result;
     /** @param {Deadline} current */
     const outcome = (current) => {
       const isOver = current.time <= Date.now();
-      const found = this.#guard(() => this.#lookUp(signal, LOOK_UP_SIGNAL));
+      const found = this.#guard(() => storedIn(this.#read(LOOK_UP_SIGNAL, signal), parseJson));
       if (!found && !isOver) throw this.#snooze(current, { signal });
       return found ? found.result : null;
     };
@@ -172,6 +210,9 @@ class Steps {
    * @param {{signal?: string, sleep?: string}} names
    */
   #snooze({ time, recorded }, names) {
+    // The first wait of a race is not awaited yet when the second one postpones the job.
+    const skipped = this.#promises.refuseSkippedPause();
+    if (skipped) return skipped;
     recorded?.then((stored) => stored === time || this.#end(new NamedSnooze(stored, names)), () => {});
     return this.#end(new NamedSnooze(time, names));
   }
@@ -191,31 +232,44 @@ class Steps {
       throw this.#end(new RangeError(`${kind} '${name}' has no valid deadline. ${advice}`));
     };
     return this.#guard(() => {
-      this.#check(name);
+      this.#begin(name);
       const stored = this.#lookUp(name);
       if (stored) return { time: checked(stored.result) };
       const time = checked(this.#deadlineOf(`The time of ${kind.toLowerCase()} '${name}'`, until));
       const result = this.#start({ name }, () => time, false);
       if (!isPromise(result)) return { time: checked(result) };
-      return { time, recorded: awaitable(result.then(checked, (error) => Promise.reject(this.#end(error)))) };
+      const recorded = Promise.resolve(result).then(checked, (error) => Promise.reject(this.#end(error)));
+      recorded.catch(() => {}); // The attempt has ended, whether or not anybody awaits this.
+      return { time, recorded };
     });
+  }
+
+  /** Returns the running step from whose function this call comes. */
+  get #callingStep() {
+    const step = currentStep.getStore();
+    return step && this.#running.has(step) ? step : undefined;
   }
 
   get isRunning() {
     return this.#running.size > 0;
   }
 
+  /** Tells whether a step is running, or its outcome has yet to reach its promise. */
+  get isUnfinished() {
+    return this.isRunning || this.#promises.hasPending;
+  }
+
   /** Waits for the running steps, and for those that the handler has chained to them. */
   async finish() {
-    while (this.isRunning) {
-      await new Promise((resolve) => (this.#onStepEnd = () => resolve(undefined)));
+    do {
+      if (this.isRunning) await new Promise((resolve) => (this.#onStepEnd = () => resolve(undefined)));
       await nextTurn();
-    }
+    } while (this.isRunning);
   }
 
   /** Throws if the steps do not allow the job to be acknowledged. */
   checkOutcome() {
-    this.endIfFailureIsUnseen();
+    this.#promises.noteHandlerReturn();
     this.#attempt.throwIfDecided();
     if (!this.isRunning) return;
     const [{ name }] = this.#running;
@@ -224,40 +278,26 @@ class Steps {
 
   /** Throws if the steps do not allow the handler to complete its job now. */
   checkCompletion() {
+    this.#promises.refuseSkippedPause();
     this.#attempt.throwIfDecided();
     const [step] = this.#running;
     if (step) {
       const advice = "Call it after the steps, and write a step's rows in its commit callback.";
       const error = new Error(`job.completeStatement() came during step '${step.name}'. ${advice}`);
-      const caller = currentStep.getStore();
-      if (caller && this.#running.has(caller)) caller.refusal = error;
+      if (this.#callingStep) this.#callingStep.refusal = error;
       this.#end(error);
     }
     this.checkOutcome();
   }
 
-  endIfFailureIsUnseen() {
-    const unseen = this.#failures.find(({ promise }) => !promise.isAwaited);
-    const error = unseen ? unseen.error : this.#errorOfSkippedWait();
-    if (unseen || error) this.#end(error);
-  }
-
-  /**
-   * A promise is truthy, so a missing await would approve anything. The first wait of a race is not
-   * awaited either, because the next one throws before the race begins.
-   */
-  #errorOfSkippedWait() {
-    const [signal] = [...this.#waits].find(([, wait]) => wait instanceof StepPromise && !wait.isAwaited) ?? [];
-    if (!signal) return undefined;
-    return new TypeError(
-      `The wait for '${signal}' was not awaited, or ran beside another wait or a sleep. Await one after the other. ` +
-        "For either of two events, use one name with two values, or the timeout.",
-    );
+  /** @type {StepPromises["noteHandlerError"]} */
+  noteHandlerError(error, isFinal) {
+    this.#promises.noteHandlerError(error, isFinal);
   }
 
   /** @param {unknown} error The attempt ends with this, even if the handler catches it. */
   #end(error) {
-    return this.#attempt.decide(error);
+    return this.#promises.end(error);
   }
 
   /**
@@ -274,36 +314,68 @@ class Steps {
   }
 
   /**
-   * Checks that a step may start now.
+   * Checks that a step may start now, and records the failures that the handler has caught before it.
    * @param {string} name
    */
+  #begin(name) {
+    this.#check(name);
+    for (const record of this.#caught.takeRecords()) {
+      if (Buffer.byteLength(record.name) > MAX_NAME_BYTES) {
+        throw new TypeError(`The record '${record.name}' exceeds ${MAX_NAME_BYTES} bytes. Shorten the step's name.`);
+      }
+      const result = this.#start({ name: record.name }, () => record.failure, false);
+      if (!isPromise(result)) continue;
+      const recording = (this.#recording = Promise.resolve(result).catch((error) => Promise.reject(this.#end(error))));
+      recording.then(() => this.#recording === recording && (this.#recording = undefined), () => {});
+    }
+  }
+
+  /** @param {string} name */
   #check(name) {
     const { job, isActive, transaction, isCompleting } = this.#attempt;
     checkName(name);
-    const outer = currentStep.getStore();
-    if (outer && this.#running.has(outer)) {
+    if (name.startsWith(PREFIX)) throw new TypeError(`Rename step '${name}', because '${PREFIX}' marks a failure.`);
+    const outer = this.#callingStep;
+    if (outer) {
       outer.refusal = new Error(`Step '${name}' is inside step '${outer.name}'. Call it from the handler instead.`);
       throw outer.refusal;
     }
+    if (this.#promises.snooze) throw this.#promises.snooze;
     this.#attempt.throwIfDecided();
     if (!isActive) throw new Error(`Step '${name}' came after the end of job ${job.id}'s handler. Await it.`);
-    if (this.#names.has(name)) throw new Error(`Job ${job.id} has two steps named '${name}'. Give each its own name.`);
+    if (this.#names.has(name)) {
+      const error = new Error(`Job ${job.id} has two steps named '${name}'. In a loop, put the round into the name.`);
+      // After a stored failure, every retry would come here again.
+      throw this.#attempt.decide(error, this.#caught.storedName(name) !== undefined);
+    }
     if (isCompleting) throw new Error(`Step '${name}' came after job.completeStatement(). Complete the job last.`);
     this.#names.add(name);
     transaction?.checkStep(name);
     this.#attempt.throwIfAborted();
   }
 
+  /** @param {string} name */
+  #lookUp(name) {
+    return storedIn(this.#read(LOOK_UP, name));
+  }
+
+  /** @param {string} name A step of the handler, which may have a stored result or a stored failure. */
+  #lookUpOutcome(name) {
+    if (this.#caught.needsList && !this.#caught.setList(this.#read(LIST))) return undefined;
+    return this.#lookUp(this.#caught.storedName(name) ?? name);
+  }
+
   /**
-   * Returns a step's stored result, or a signal, at once. A locked file or an outage snoozes the job.
-   * @param {string} name
+   * Reads the job's steps or signals at once. A locked file or an outage snoozes the job.
+   * @param {string} sql
+   * @param {string[]} parameters They follow the job's id.
    */
-  #lookUp(name, sql = LOOK_UP) {
+  #read(sql, ...parameters) {
     const { db, access } = this.#context;
     try {
       // During a known outage this call fails at once, but a read outside of a transaction would wait.
       if (!access.isLocal && !this.#attempt.transaction) query(db, "SELECT msg_ping()");
-      return storedIn(query(db, sql, this.#attempt.job.id, name));
+      return query(db, sql, this.#attempt.job.id, ...parameters);
     } catch (error) {
       throw isTemporary(error) ? new Snooze(0) : error;
     }
@@ -315,6 +387,7 @@ class Steps {
    */
   #deadlineOf(subject, until) {
     if (isDate(until)) return until.getTime();
+    refuseTimestamp(subject, until);
     const duration = typeof until === "number" ? Math.max(0, until) : until;
     return Date.now() + milliseconds(this.#context.db, subject, duration);
   }
@@ -334,25 +407,11 @@ class Steps {
     } finally {
       if (!isPromise(result)) this.#running.delete(step);
     }
-    return isPromise(result) ? this.#track(step, result) : result;
-  }
-
-  /**
-   * @param {Step} step
-   * @param {unknown} running The promise of the step's result.
-   */
-  #track(step, running) {
-    const promise = new StepPromise((resolve) => resolve(running));
-    const end = () => {
+    if (!isPromise(result)) return result;
+    return Promise.resolve(result).finally(() => {
       this.#running.delete(step);
       this.#onStepEnd();
-    };
-    // Unlike the override, this `then` does not count as an await. It runs before the handler goes on.
-    Promise.prototype.then.call(promise, end, (error) => {
-      this.#failures.push({ promise, error });
-      end();
     });
-    return promise;
   }
 
   /**
@@ -381,7 +440,7 @@ class Steps {
    */
   async #runAsync(step, action, isAsync) {
     const stored = await this.#prepare(step).catch((error) => Promise.reject(this.#end(error)));
-    if (stored) return stored.result;
+    if (stored) return this.#replay(step.name, stored);
     if (isAsync) return this.#recordLater(step, currentStep.run(step, action));
     return this.#commitAlone(step, action);
   }
@@ -393,14 +452,19 @@ class Steps {
    */
   async #prepare({ name, mayBeStored }) {
     const { db, access, pause } = this.#context;
+    await this.#recording;
     await pause();
     if (!(await access.untilTransactionEnds(query(db, "PRAGMA busy_timeout")[0].timeout))) {
       throw new Error(`The connection has a transaction or an iterator open. End it before step '${name}'.`);
     }
     if (!mayBeStored) return undefined;
-    const skipped = this.#errorOfSkippedWait();
+    const skipped = this.#promises.refuseSkippedPause();
     if (skipped) throw skipped;
-    const lookUp = () => access.read(LOOK_UP, this.#attempt.job.id, name);
+    const { id } = this.#attempt.job;
+    const lookUp = async () => {
+      if (this.#caught.needsList && !this.#caught.setList(await access.read(LIST, id))) return [];
+      return access.read(LOOK_UP, id, this.#caught.storedName(name) ?? name);
+    };
     const rows = await this.#attempt.withoutTimeout(() => access.persist(lookUp));
     if (!rows) throw new Snooze(0); // The worker was stopped during an outage.
     this.#attempt.throwIfAborted();
@@ -499,15 +563,15 @@ class Steps {
     const { id, token } = this.#attempt.job;
     let isConverted = false;
     try {
-      const [placeholder, parameter] = bind(value, `the result of step '${name}'`);
+      const [placeholder, parameter] = bindResult(value, `the result of step '${name}'`);
       const [{ result }] = query(db, `SELECT ${placeholder} AS result`, parameter);
-      if (typeof value === "string" && result !== value) {
+      if (placeholder === "?" && typeof value === "string" && result !== value) {
         throw new TypeError(`The result of step '${name}' is text that the driver would change. Put it in an array.`);
       }
       isConverted = true;
       const sql = `INSERT INTO msg_steps(id, token, name, result) VALUES (?, ?, ?, ${placeholder})`;
       query(db, sql, id, token, name, parameter);
-      return placeholder === "?" ? result : JSON.parse(result);
+      return placeholder === "?" ? result : parseResult(result);
     } catch (error) {
       // A retry would repeat the function's effect, and get a result of the same kind.
       if (!isConverted || String(error).includes("msg: TOOBIG")) this.#attempt.decide(error, true);

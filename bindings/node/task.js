@@ -3,8 +3,10 @@
 "use strict";
 const { isAsyncFunction } = require("node:util/types");
 const { query } = require("./connection.js");
-const { encodeOptions, toJson } = require("./convert.js");
+const { encodeOptions, sqlNameOf } = require("./convert.js");
 const { checkHandler, isPromise, Reject } = require("./handler.js");
+const { parseJson, toJson } = require("./json.js");
+const { RETRY_COLUMNS } = require("./policies.js");
 const { events } = require("./received.js");
 const { statementOf } = require("./statement.js");
 const { result } = require("./status.js");
@@ -17,8 +19,10 @@ const MAX_NAME_BYTES = 255;
 const MAX_PATTERN_BYTES = 512;
 const MAX_TASKS = 1000; // A claim tests this many topics before it leases a job.
 const MAX_ISSUES = 10;
-const WITHOUT_HISTORY = "SELECT value FROM json_each(?) WHERE msg_policy(value, 'keep_ms') IS NULL";
-const KEEP_HISTORY = "INSERT OR IGNORE INTO msg_policies(topic, keep_ms) SELECT value, '7d' FROM json_each(?)";
+// No connection exists where a task is defined, so the extension cannot check these names yet.
+const JOB_OPTIONS = `priority delay_ms deliver_at ttl_ms timing_out key on_duplicate group part_of wait_for on_failure
+  recipient recipients msg map additional in_answer_to delete_after_processing delete_after_processing_ms
+  call_timeout_ms node`.split(/\s+/);
 const SUBSCRIBE = `INSERT OR IGNORE INTO msg_subscriptions(name, topic)
   SELECT value ->> 'name', value ->> 'topic' FROM json_each(?) EXCEPT SELECT name, topic FROM msg_subscriptions`;
 const SKIP_REASON = "SELECT msg_skip_reason(?, ?, ?) AS reason";
@@ -29,6 +33,7 @@ const UNSUBSCRIBE = `DELETE FROM msg_subscriptions
  * @typedef {object} Definition
  * @property {import("./index.js").Handler} handler
  * @property {import("./index.js").Duration} [timeoutMs]
+ * @property {Record<string, unknown>} options They have their names in SQL.
  * @property {boolean} [answers] It is a responder.
  * @property {readonly string[]} [patterns] It is a subscriber to these.
  * @property {readonly string[]} [formerPatterns] Its earlier code subscribed to these.
@@ -104,6 +109,24 @@ function checkSchema(subject, options) {
 }
 
 /**
+ * Returns the options that are set, under their names in SQL, and refuses an unknown one.
+ * @param {string} subject
+ * @param {object} given
+ * @param {string[]} known
+ * @param {string[]} taken The caller has read these options already.
+ */
+function readOptions(subject, given, known, taken = []) {
+  const unknown = Object.keys(given).find((name) => !known.includes(sqlNameOf(name)));
+  if (unknown !== undefined) {
+    const names = known.map((name) => name.replace(/_(.)/g, (_, letter) => letter.toUpperCase()));
+    const all = [...taken, "schema", "timeoutMs", ...names].join(", ");
+    throw new TypeError(`'${unknown}' is not an option of ${subject}. Use ${all}.`);
+  }
+  const entries = Object.entries(given).filter(([, value]) => value !== undefined);
+  return Object.fromEntries(entries.map(([name, value]) => [sqlNameOf(name), value]));
+}
+
+/**
  * @param {string} name
  * @param {any} options
  * @param {any} [handler]
@@ -113,15 +136,16 @@ function defineTask(name, options, handler) {
   if (typeof options === "function" && handler === undefined) return defineTask(name, {}, options);
   checkName(name, "The first argument of defineTask() is the task's name.");
   checkHandler(handler);
-  const { schema, timeoutMs, ...defaults } = options ?? {};
+  const { schema, timeoutMs, ...others } = options ?? {};
   const subject = `task '${name}'`;
   checkSchema(subject, options);
+  const checked = readOptions(subject, others, [...RETRY_COLUMNS, ...JOB_OPTIONS]);
+  const defaults = { ...checked, backoff_ms: undefined, backoff_max_ms: undefined }; // Only a policy has these.
   /** @type {import("./index.js").Task<any, any>["statement"]} */
   const statement = (data, overrides) => {
     if (typeof data?.prepare === "function") throw new TypeError(`${name}.statement() takes no connection.`);
-    const json = data === undefined ? null : toJson(data, `the payload of task '${name}'`);
-    if (json === undefined) throw new TypeError(`JSON cannot hold the payload of task '${name}', a ${typeof data}.`);
-    const outcome = schema?.["~standard"].validate(json === null ? undefined : JSON.parse(json)) ?? {};
+    const json = data === undefined ? null : toJson(data, `the payload of ${subject}`, schema ? "toJSON" : "plain");
+    const outcome = schema?.["~standard"].validate(json === null ? undefined : parseJson(json)) ?? {};
     if (isPromise(outcome)) outcome.then(undefined, () => {}); // Only the worker can wait for this one.
     else outputOf(subject, outcome, TypeError);
     return statementOf("SELECT msg_enqueue(?, json(?), ?) AS id", [name, json, encodeOptions(overrides, defaults)]);
@@ -137,7 +161,7 @@ function defineTask(name, options, handler) {
     },
     result: (db, id, limitMs) => result(db, id, limitMs),
   };
-  definitions.set(task, { handler: adapt(subject, schema, handler), timeoutMs });
+  definitions.set(task, { handler: adapt(subject, schema, handler), timeoutMs, options: checked });
   return Object.freeze(task);
 }
 
@@ -153,9 +177,9 @@ function defineService(name, options, handler, role) {
   checkHandler(handler);
   checkSchema(subject, options);
   const { schema, timeoutMs, ...others } = options ?? {};
-  const [unknown] = Object.keys(others);
-  const known = role.answers ? "schema or timeoutMs" : "formerPatterns, schema or timeoutMs";
-  if (unknown) throw new TypeError(`'${unknown}' is not an option of ${subject}. Use ${known}.`);
+  const checked = role.answers
+    ? readOptions(subject, others, [])
+    : readOptions(subject, others, RETRY_COLUMNS, ["name", "formerPatterns"]);
   /** @type {(job: Job, more?: object) => unknown} */
   const run = (job, more) => {
     const { id, topic, value, sender, msg, map, additional, timestamp, json } = job;
@@ -167,7 +191,7 @@ function defineService(name, options, handler, role) {
   let adapted = isAsync ? async (job) => run(job) : (job) => run(job);
   if (schema) adapted = adapt(subject, schema, (data, job) => run(job, { data }), isAsync);
   const service = Object.freeze({ name, handler });
-  definitions.set(service, { ...role, handler: adapted, timeoutMs });
+  definitions.set(service, { ...role, handler: adapted, timeoutMs, options: checked });
   return service;
 }
 
@@ -256,25 +280,6 @@ function patternOf(names) {
 }
 
 /**
- * Keeps the runs of the worker's tasks for seven days, unless a policy gives them a keep_ms. The engine
- * knows these rows by their spelling (policy_set.c), and lets any other keep_ms override them.
- * @param {import("./access.js").Access} access
- * @param {import("./run.js").Plan} plan
- */
-async function keepResults(access, { taskNames, onError }) {
-  const keep = async () => {
-    const missing = await access.query(WITHOUT_HISTORY, JSON.stringify(taskNames));
-    const patterns = missing.map(({ value }) => value.replace(/^./u, "[$&]"));
-    if (patterns.length > 0) await access.query(KEEP_HISTORY, JSON.stringify(patterns));
-  };
-  try {
-    if (taskNames.length > 0) await access.persist(keep, true);
-  } catch (cause) {
-    onError(new Error(`The tasks' results may not be kept. Give them a policy with keep_ms. ${cause}`, { cause }));
-  }
-}
-
-/**
  * Stores the patterns of the worker's subscribers, and only then deletes their former ones, so that no event falls
  * between. Any other stored pattern stays, because another deployment may need it.
  * @param {import("./access.js").Access} access
@@ -305,7 +310,6 @@ module.exports = {
   defineSubscriber,
   defineTask,
   definitionsOf,
-  keepResults,
   patternOf,
   skippingFormerEvents,
 };

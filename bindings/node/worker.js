@@ -3,7 +3,9 @@
 const { isAsyncFunction } = require("node:util/types");
 const { inTransaction, milliseconds, query } = require("./connection.js");
 const { encodeOptions } = require("./convert.js");
+const { detailOf } = require("./errors.js");
 const { checkHandler } = require("./handler.js");
+const { retryColumnsOf } = require("./policies.js");
 const { Run } = require("./run.js");
 const { withSignals } = require("./signals.js");
 const { definitionsOf, patternOf, skippingFormerEvents } = require("./task.js");
@@ -16,11 +18,7 @@ const MAX_TIMER_MS = 2 ** 31 - 1;
 /** @type {(error: unknown, job?: Job) => void} */
 function printError(error, job) {
   const what = job ? `Job ${job.id} on '${job.topic}' (attempt ${job.attempts})` : "The worker";
-  try {
-    console.error("sqlite-msg: %s met an error:", what, error);
-  } catch {
-    console.error("sqlite-msg: %s met an error that cannot be shown.", what);
-  }
+  console.error("sqlite-msg: %s met an error: %s", what, detailOf(error));
 }
 
 /**
@@ -97,7 +95,7 @@ function planForHandler(db, pattern, handler, given = {}) {
         "concurrency or an async handler.",
     );
   }
-  return { ...options, pattern, taskNames: [], handlerOf: () => ({ handler, timeoutMs }), isAsync, hasTimeouts };
+  return { ...options, pattern, handlerOf: () => ({ handler, timeoutMs }), isAsync, hasTimeouts };
 }
 
 /**
@@ -116,14 +114,15 @@ function planForTasks(db, tasks, given = {}) {
   // When one job hangs, the extension tells the running ones from the others by their clocks.
   if (hasTimeouts) for (const entry of entries) entry.timeoutMs ??= MAX_TIMER_MS;
   const byName = new Map(entries.map((entry) => [entry.name, entry]));
-  const taskNames = entries.filter(({ answers }) => !answers).map(({ name }) => name);
+  const retried = entries.filter(({ answers }) => !answers);
+  const taskPolicies = new Map(retried.map((task) => [task.name, retryColumnsOf(db, task.name, task.options)]));
   /** @param {"patterns" | "formerPatterns"} list */
   const rowsOf = (list) => entries.flatMap(({ name, [list]: some = [] }) => some.map((topic) => ({ name, topic })));
   const rows = { subscriptions: rowsOf("patterns"), formerSubscriptions: rowsOf("formerPatterns") };
   /** @param {string} topic */
   const handlerOf = (topic) => /** @type {import("./attempt.js").Work} */ (byName.get(topic));
   const isAsync = entries.every(({ handler }) => isAsyncFunction(handler));
-  return { ...options, ...patternOf([...byName.keys()]), taskNames, ...rows, handlerOf, isAsync, hasTimeouts };
+  return { ...options, ...patternOf([...byName.keys()]), taskPolicies, ...rows, handlerOf, isAsync, hasTimeouts };
 }
 
 class Worker {

@@ -13,7 +13,7 @@ const ship = defineTask("ship", { schema, maxAttempts: 5, timeoutMs: "1m" }, asy
   return () => ({ at: data.due });
 });
 const id = ship.enqueue(db, { orderId: 7, due: "2030-01-31" }, { delayMs: "1s", key: 7, map: { a: 1 } });
-isSame<Awaited<ReturnType<typeof ship.result>>, { at: string }>(true);
+isSame<Awaited<ReturnType<typeof ship.result>>, { at: Date }>(true);
 // @ts-expect-error The payload is the schema's input.
 ship.enqueue(db, { orderId: 7, due: new Date() });
 // @ts-expect-error A field is missing.
@@ -47,16 +47,19 @@ loose.enqueue(db, { fields: { a: 1 }, rest: 2 });
 type Tree<Leaf> = Leaf | Tree<Leaf>[] | { [key: string]: Tree<Leaf> };
 declare const tree: Tree<Date>;
 const recursive = defineTask("recursive", async (_: Tree<number>) => tree);
-export const parsed: Promise<Tree<string>> = recursive.result(db, recursive.enqueue(db, [1, { a: [2] }]));
+export const parsed: Promise<Tree<Date>> = recursive.result(db, recursive.enqueue(db, [1, { a: [2] }]));
 defineTask("json", { schema: z.json() }, async (data) => data).result(db, id);
 const pair = defineTask("pair", (): [Date, readonly Date[]] => [new Date(), []]);
-isSame<Awaited<ReturnType<typeof pair.result>>, [string, readonly string[]]>(true);
+isSame<Awaited<ReturnType<typeof pair.result>>, [Date, readonly Date[]]>(true);
 
-const sweep = defineTask("sweep", { priority: 1 }, async () => {});
+const link = defineTask("link", () => ({ id: 7n, pdf: new Uint8Array(), url: { toJSON: () => "text" } }));
+isSame<Awaited<ReturnType<typeof link.result>>["id" | "url"], bigint | string>(true);
+
+const sweep = defineTask("sweep", { priority: 1, backoffMs: "1m", backoffMaxMs: "1h" }, async () => {});
 sweep.enqueue(db);
 
 const remind = defineTask("remind", async (data: { at: Date }) => data.at.getTime());
-// @ts-expect-error The handler would get text.
+// @ts-expect-error A payload without a schema is plain JSON.
 remind.enqueue(db, { at: new Date() });
 
 new Worker(db, [ship, count, mail, sweep], { concurrency: 20 });

@@ -8,6 +8,8 @@ const fs = require("node:fs");
 const path = require("node:path");
 const { afterEach, beforeEach, test } = require("node:test");
 const { setTimeout: sleep } = require("node:timers/promises");
+const { format } = require("node:util");
+const vm = require("node:vm");
 const msg = require("sqlite-msg");
 const driver = require("./node_driver.js");
 
@@ -281,6 +283,31 @@ test("a snooze costs no attempt", async () => {
   assertState([], ["delayed"]);
 });
 
+test("a snooze beyond the job's lifetime is reported", async () => {
+  for (const ttlMs of ["10m", "1d"]) msg.enqueue(db, topic, ttlMs, { ttlMs });
+  await worker(() => Promise.reject(new msg.Snooze("1h"))).run();
+  assert.deepEqual(jobs("state"), ["dead", "delayed"]);
+  assert.match(errors.join("\n"), /^Error: The job is a dead letter, because it was postponed beyond its lifetime.*$/);
+});
+
+test("a timestamp is not taken for a duration", async () => {
+  const id = msg.enqueue(db, topic, 1, { maxAttempts: 1 });
+  assert.throws(() => msg.enqueue(db, topic, 2, { delayMs: Date.now() }), /more than ten years/);
+  await assert.rejects(msg.result(db, id, Date.now()), /more than ten years/);
+  await worker(() => Promise.reject(new msg.Snooze(Date.now()))).run();
+  assert.match(jobs("state || ' ' || reason").join(), /^dead RangeError: .* more than ten years/);
+});
+
+test("the default log has the texts of an error and its causes, but no other property", async (t) => {
+  const log = t.mock.method(console, "error", () => {});
+  const failure = (text, options) => Object.assign(new Error(text, options), { auth: "secret" });
+  msg.enqueue(db, topic, 1, { maxAttempts: 1 });
+  await worker(() => Promise.reject(failure("outer", { cause: failure("inner") })), { onError: undefined }).run();
+  const text = format(...log.mock.calls[0].arguments);
+  assert.match(text, /\(attempt 1\) met an error: Error: outer\n +at [^]*\nCaused by: Error: inner\n/);
+  assert.doesNotMatch(text, /secret/);
+});
+
 test("a snooze of 0 ms lets the other jobs run", async () => {
   msg.enqueueMany(db, topic, [1, 2], { deliverAt: 1 });
   const seen = [];
@@ -389,13 +416,15 @@ if (target !== "local") {
 }
 
 test("what JSON would lose is refused at any depth", () => {
-  for (const lost of [new Set([1]), new Map(), sleep(0), NaN, 1 / 0, new Date(NaN), /a/, Error(), () => {}]) {
+  const changed = [new Date(0), Buffer.alloc(1), new (class Order { id = 7 })(), undefined, 5n];
+  for (const lost of [new Set([1]), new Map(), sleep(0), NaN, 1 / 0, /a/, Error(), () => {}, ...changed]) {
     assert.throws(() => msg.enqueue(db, topic, { a: [{ b: [lost] }] }), /JSON cannot hold '0'/);
+    assert.throws(() => msg.signalStatement("id", "go", [lost]), /JSON cannot hold '0'/);
     assert.throws(() => msg.enqueue(db, topic, 1, { map: { a: [lost] } }), /JSON cannot hold '0'/);
   }
   assert.throws(() => msg.enqueue(db, topic, 1, new Map([["priority", 1]])), /plain object/);
-  msg.enqueue(db, topic, { at: new Date(0), unset: undefined, empty: {} });
-  assert.deepEqual(jobs("value"), ['{"at":"1970-01-01T00:00:00.000Z","empty":{}}']);
+  msg.enqueue(db, topic, { unset: undefined, empty: Object.create(null), foreign: vm.runInNewContext("[{}]") });
+  assert.deepEqual(jobs("value"), ['{"empty":{},"foreign":[{}]}']);
 });
 
 test("dates and fractions are converted by what the option means", async () => {
@@ -520,7 +549,6 @@ for (const [kind, handler] of Object.entries({
     while (!signal.aborted) block(5);
     record(job);
   },
-  "a synchronous handler that does not look": (job) => record(job) && block(100),
 })) {
   test(`a timeout fails ${kind}`, async () => {
     msg.enqueue(db, topic, 1, { maxAttempts: 1 });
@@ -530,6 +558,24 @@ for (const [kind, handler] of Object.entries({
     assert.deepEqual(jobs("reason"), ["TimeoutError: The handler exceeded its timeout of 50 ms."]);
   });
 }
+
+for (const [kind, handler] of Object.entries({
+  "a synchronous handler": (job) => record(job) && block(100),
+  "an async handler": (job) => sleep(100).then(() => void record(job)),
+  "an async handler with a commit callback": (job) => sleep(100).then(() => () => job.signal.aborted || record(job)),
+})) {
+  test(`a late end finishes the job of ${kind} that has not seen its signal`, async () => {
+    msg.enqueue(db, topic, 1, { maxAttempts: 1 });
+    assert.deepEqual([await worker(handler, { timeoutMs: 20 }).run(), errors], [1, []]);
+    assertState([1], []);
+  });
+}
+
+test("a late rejection stands if the handler has not seen its signal", async () => {
+  msg.enqueue(db, topic, 1);
+  await worker(() => sleep(50).then(() => Promise.reject(new msg.Reject("declined"))), { timeoutMs: 10 }).run();
+  assert.deepEqual(jobs("state || ' ' || reason"), ["dead Reject: declined"]);
+});
 
 test("after its timeout a hung handler keeps neither its job nor the worker", async () => {
   msg.enqueueMany(db, topic, [1, 2], { maxAttempts: 1 });
@@ -700,14 +746,18 @@ test("a batch survives a handler that loses its transaction or returns a promise
 test("results keep their type, and an error its causes", async () => {
   policy({ keep_ms: "1h" });
   const stored = [null, 7, 2n ** 62n + 1n, 0.1, "[1]", Buffer.from([0, 255]), { $binary: "" }, true];
+  stored.push([new Date(0), 5n]);
   const tooDeep = [...Array(2500)].reduce((inner) => [inner], []);
-  const values = [...stored, undefined, new Set([1]), NaN, 2n ** 70n, Symbol(), tooDeep];
+  const values = [...stored, undefined, new Set([1]), NaN, { $error: "mine" }, Symbol(), tooDeep];
   const ids = values.map((_, i) => msg.enqueue(db, topic, i));
-  const results = Promise.all(ids.map((id) => msg.result(db, id)));
+  const results = Promise.all(ids.map((id) => msg.result(db, id).catch((error) => error)));
   assert.equal(await worker(async (job) => () => values[job.value]).run(), values.length, errors[0]);
-  assert.deepEqual(await results, values.map((_, i) => stored[i] ?? null));
+  assert.deepEqual((await results).slice(0, stored.length + 1), [...stored, null]);
   const lost = ids.slice(stored.length + 1).map((id) => `MSG_RESULT_LOST Job ${id}`);
-  assert.deepEqual(errors.map(({ code, message }) => `${code} ${message.slice(0, 28)}`), lost);
+  for (const reported of [errors, (await results).slice(stored.length + 1)]) {
+    assert.deepEqual(reported.map(({ code, message }) => `${code} ${message.slice(0, 28)}`), lost);
+    assert.match(reported[0].message, /is done, but its result cannot be stored. .* of type Set/);
+  }
 
   const id = msg.enqueue(db, topic, 1, { maxAttempts: 1 });
   await assert.rejects(msg.result(db, id, "1ms"), { code: "MSG_TIMEOUT", message: /still ready/ });

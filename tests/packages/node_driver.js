@@ -100,11 +100,17 @@ function recordLate(db, { step, result, before = "INSERT" }, target, settings) {
   };
 }
 
+/** Returns a function that gives the same numbers from 0 to 1 for the same seed. */
+function randomFrom(seed) {
+  return () => (seed = (Math.imul(seed, 1664525) + 1013904223) >>> 0) / 2 ** 32;
+}
+
 module.exports = {
   ...driver,
   LEASE_MS,
   advance,
   block,
+  randomFrom,
   recordLate,
   skip,
   skipOwnClock,

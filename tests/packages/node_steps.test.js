@@ -8,8 +8,9 @@ const { once } = require("node:events");
 const { afterEach, beforeEach, test } = require("node:test");
 const { setTimeout: sleep } = require("node:timers/promises");
 const msg = require("sqlite-msg");
-const { LEASE_MS, block, codeOf, inTransaction, open, recordLate, skip } = require("./node_driver.js");
+const driver = require("./node_driver.js");
 
+const { LEASE_MS, block, codeOf, inTransaction, open, randomFrom, recordLate, skip, skipOwnClock } = driver;
 const target = process.env.MSG_TEST_TARGET;
 const isLocal = target === "local";
 const runsAll = Boolean(process.env.MSG_SLOW_TESTS);
@@ -78,17 +79,22 @@ const KINDS = {
   }),
 };
 
-const DATE = "1970-01-01T00:00:00.000Z";
+class Money {
+  #cents = 1999;
+  get cents() {
+    return this.#cents;
+  }
+}
+
 const KEPT = [null, true, false, 0, 7, 0.1, 2 ** 60, Infinity, 2n ** 62n + 1n, "", "[1]", "it's ü"];
 KEPT.push(Buffer.alloc(0), Buffer.from([0, 255]), [], { b: [1.5, null, "\ud800\0"], a: { $binary: "" } });
+KEPT.push(5n, 2n ** 70n, "\ud800", new Date(0), [{ id: 1n, pdf: Buffer.from("P") }], { $date: "2030-01-31" });
 const RESULTS = [
   ...KEPT.map((value) => [value, value]),
   [undefined, null],
-  [5n, 5],
   [-0, 0],
   [new Uint8Array([1]), Buffer.from([1])],
-  [new Date(0), DATE],
-  [{ at: new Date(0), unset: undefined }, { at: DATE }],
+  [{ at: new Date(0), unset: undefined }, { at: new Date(0) }],
 ];
 
 for (const [kind, handlerOf] of Object.entries(KINDS)) {
@@ -195,7 +201,7 @@ for (const [kind, handlerOf] of Object.entries(KINDS)) {
     });
     await run(handler);
     assertErrors(/ended the worker's transaction/);
-    assert.deepEqual([written(), steps(id)], [["declined"], ["invoice"]]);
+    assert.deepEqual([written(), steps(id)], [["declined"], ["failed:card", "invoice"]]);
   });
 
   test(`a refused step ends the attempt in spite of a catch: ${kind}`, async () => {
@@ -206,15 +212,16 @@ for (const [kind, handlerOf] of Object.entries(KINDS)) {
       [returning(NaN), /result of step 'x', which is NaN/],
       [returning(new Date(NaN)), /result of step 'x', which is Invalid Date/],
       [returning({ a: new Map() }), /'a' in the result of step 'x'/],
-      [returning([1n]), /BigInt/],
-      [returning(2n ** 70n), /too (big|large)|out of range/],
-      [returning("\ud800"), /driver would change/],
+      [returning([new Money()]), /'0' in the result of step 'x', which is of type Money/],
+      [named("failed:x"), /marks a failure/],
       [returning("x".repeat(2 ** 20 + 1)), /msg: TOOBIG/],
       [returning(async () => {}), /commit callback is async/],
       [returning(() => sleep(1)), /commit callback returned a promise/],
       [(job, as) => job.step("first", as(write), "lost"), /two steps named 'first'/],
       [(job) => job.step("x", 7), /must be a function/],
       [(job) => job.sleep("x", "soon"), /sleep 'x' must be a duration/],
+      [(job) => job.sleep("x", Date.now()), /sleep 'x' is \d+ ms, which is more than ten years/],
+      [(job) => job.wait("x", `${Date.now()}`), /more than ten years/],
       [(job) => job.sleep("x", Infinity), /no valid deadline/],
       [(job) => job.sleep("x", new Date(NaN)), /no valid deadline/],
       [(job, as) => job.step("x", as(catchInnerSleep), job), /'y' is inside step 'x'/],
@@ -235,7 +242,7 @@ for (const [kind, handlerOf] of Object.entries(KINDS)) {
   });
 
   test(`a step whose result cannot be stored is not repeated: ${kind}`, async () => {
-    const [results, calls] = [[NaN, { a: new Map() }, [1n], 2n ** 70n, "\ud800", "x".repeat(2 ** 20 + 1)], []];
+    const [results, calls] = [[NaN, { a: new Map() }, new Money(), "x".repeat(2 ** 20 + 1)], []];
     msg.enqueueMany(db, topic, results.keys(), { maxAttempts: 3 });
     const handler = handlerOf(function* (job, as) {
       yield job.step("charge", as(() => calls.push(job.value) && results[job.value]));
@@ -286,6 +293,74 @@ for (const [kind, handlerOf] of Object.entries(KINDS)) {
     assert.ok(Math.abs(jobs("deliver_at")[0] - deadline) < PATIENCE_MS);
     assert.deepEqual([jobs("state || attempts"), written(), errors], [["delayed0"], [], []]);
   });
+
+  test(`a later run gets the failure that the handler has caught and gone past: ${kind}`, async () => {
+    const nextCalls = [(job) => job.step("other", () => 1), (job) => job.sleep("rest", 0), (job) => job.wait("go", 0)];
+    msg.enqueueMany(db, topic, nextCalls.keys(), { maxAttempts: 2 });
+    const [calls, caught] = [[], []];
+    const decline = (value) => {
+      calls.push(value);
+      throw Object.assign(new RangeError("declined"), { code: "E_CARD", password: "secret" });
+    };
+    const handler = handlerOf(function* (job, as) {
+      try {
+        yield job.step("charge", as(decline), job.value);
+      } catch (error) {
+        if (job.attempts === 2) caught.push([error instanceof msg.StepFailed, error.name, error.message, error.code]);
+      }
+      yield nextCalls[job.value](job);
+      const stored = column("SELECT result FROM msg_steps WHERE id = ? AND name = 'failed:charge'", job.id);
+      assert.deepEqual(stored.map(JSON.parse), [{ name: "RangeError", message: "declined", code: "E_CARD" }]);
+      if (job.attempts === 1) fail("again");
+    });
+    assert.equal(await run(handler), 3, errors.at(-1));
+    assertErrors(/again/, /again/, /again/);
+    assert.deepEqual([calls, caught], [[0, 1, 2], Array(3).fill([true, "RangeError", "declined", "E_CARD"])]);
+  });
+
+  test(`a stored failure that escapes makes a dead letter, until it is deleted: ${kind}`, async () => {
+    const id = enqueue(5);
+    let calls = 0;
+    const handler = handlerOf(function* (job, as) {
+      try {
+        yield job.step("ship", as(() => ++calls === 1 && fail("no courier")));
+      } catch (error) {
+        yield job.step("refund", as(write), "refunded");
+        throw error;
+      }
+    });
+    await run(handler);
+    assertErrors(/^Error: no courier/, /Step 'ship' has failed .* delete 'failed:ship' .* Error: no courier/);
+    assert.deepEqual([jobs("state || attempts"), calls, written()], [["dead2"], 1, ["refunded"]]);
+    db.prepare("DELETE FROM msg_steps WHERE id = ? AND name = 'failed:ship'").run(id);
+    column("SELECT msg_redrive(?)", topic);
+    assert.deepEqual([await run(handler), calls], [1, 2]);
+  });
+
+  test(`a caught failure that no step follows is retried: ${kind}`, async () => {
+    enqueue(2);
+    const handler = handlerOf(function* (job, as) {
+      try {
+        yield job.step("charge", as(() => (job.attempts === 1 ? fail("declined") : write("charged"))));
+      } catch (cause) {
+        throw new Error("wrapped", { cause });
+      }
+    });
+    assert.deepEqual([await run(handler), written()], [1, ["charged"]]);
+  });
+
+  test(`a step that throws Snooze postpones its job, and is no failure: ${kind}`, async () => {
+    enqueue();
+    const endings = [new msg.Snooze(0)];
+    const handler = handlerOf(function* (job, as) {
+      try {
+        yield job.step("charge", as(() => (endings.length > 0 ? assert.fail(endings.pop()) : write("charged"))));
+      } catch {
+        yield job.step("fallback", as(write), "lost");
+      }
+    });
+    assert.deepEqual([await run(handler), errors, written()], [1, [], ["charged"]]);
+  });
 }
 
 test("a job goes on after its sleep", async () => {
@@ -298,6 +373,112 @@ test("a job goes on after its sleep", async () => {
   };
   const worker = new msg.Worker(db, topic, handler, { onError: (error) => errors.push(error) && worker.stop() });
   assert.deepEqual([await worker.run(), written(), errors], [1, ["charged", "shipped"], []]);
+});
+
+test("a postponed async handler runs no catch or finally block", async () => {
+  const pauses = [
+    (job) => job.sleep("rest", "1h"),
+    (job) => job.wait("go"),
+    (job) => job.step("limited", async () => Promise.reject(new msg.Snooze("1h"))),
+    (job) => Promise.all([job.step("slow", withPromise(write), "slow"), job.sleep("rest", "1h"), job.wait("go")]),
+    (job) => job.sleep("rest", "1h").catch(() => errors.push("The callback ran.")),
+  ];
+  msg.enqueueMany(db, topic, pauses.keys());
+  const handler = async (job) => {
+    try {
+      await pauses[job.value](job);
+    } finally {
+      errors.push("The block ran.");
+    }
+  };
+  await run(handler);
+  db.prepare("UPDATE msg_jobs SET state = 'ready' WHERE topic = ?").run(topic); // Now the deadlines are stored.
+  await run(handler);
+  assert.deepEqual([errors, written(), jobs("state || attempts")], [[], ["slow"], pauses.map(() => "delayed0")]);
+});
+
+test("a branch that outlives its postponed attempt stops at its next step", async () => {
+  enqueue();
+  let goOn;
+  const branch = async (job) => {
+    await new Promise((resolve) => (goOn = resolve));
+    await job.step("late", write, "lost");
+  };
+  await run(async (job) => Promise.all([branch(job).catch((error) => errors.push(error)), job.sleep("rest", "1h")]));
+  await sleep(10, goOn());
+  assert.deepEqual([errors, written(), jobs("state")], [[], [], ["delayed"]]);
+});
+
+test("a failure beside a sleep fails the attempt, also if another step awaits it", async () => {
+  const handlers = [
+    async (job) => {
+      const first = job.step("first", async () => fail("boom"));
+      await Promise.all([job.step("second", async () => await first), job.sleep("rest", "1h")]);
+    },
+    async (job) => Promise.all([job.step("first", async () => fail("boom")).then(write), job.sleep("rest", "1h")]),
+  ];
+  for (const handler of handlers) await run(handler, enqueue() && {});
+  assertErrors(/boom/, /boom/);
+});
+
+test("a sleep inside a transaction is rejected, so that the transaction ends", async (t) => {
+  db.exec("PRAGMA busy_timeout = 20");
+  const timer = setInterval(() => inTransaction(other) && skipOwnClock(30_000), 50);
+  t.after(() => clearInterval(timer));
+  for (const connection of [db, other]) {
+    enqueue(3);
+    await run(async (job) => {
+      connection.exec("BEGIN IMMEDIATE");
+      try {
+        await job.sleep("rest", "1h");
+      } finally {
+        connection.exec("ROLLBACK");
+      }
+    });
+  }
+  assert.deepEqual(jobs("state || attempts"), ["dead1", "dead1"]);
+  for (const reason of jobs("reason")) assert.match(reason, /a transaction or an iterator has stayed open/);
+});
+
+test("a sleep waits out the lock of another connection", async () => {
+  enqueue();
+  db.exec("PRAGMA busy_timeout = 10");
+  const handler = async (job) => {
+    other.exec("BEGIN IMMEDIATE");
+    await job.sleep("rest", "1h").finally(() => errors.push("The sleep has settled."));
+  };
+  await run(handler, { onError: (error) => errors.push(codeOf(error)) === 2 && other.exec("COMMIT") });
+  assert.deepEqual([new Set(errors), jobs("state || attempts")], [new Set(["SQLITE_BUSY"]), ["delayed0"]]);
+});
+
+test("steps that have run in parallel are retried, although the handler has gone past their failures", async () => {
+  enqueue(2);
+  const handler = async (job) => {
+    const send = (name) => (job.attempts === 1 ? fail(name) : write(name));
+    const sent = await Promise.allSettled(["a", "b"].map((name) => job.step(name, withPromise(send), name)));
+    await job.step("report", () => {});
+    if (sent.some(({ reason }) => reason)) fail("again");
+  };
+  assert.deepEqual([await run(handler), written().sort()], [1, ["a", "b"]]);
+});
+
+test("a loop that repeats a failed step's name makes a dead letter once that failure is stored", async () => {
+  enqueue(5);
+  await run(async (job) => {
+    for (const round of [1, 2]) await job.step("charge", () => fail("declined")).catch(() => job.sleep(`${round}`, 0));
+  });
+  assertErrors(/two steps named 'charge'. In a loop/);
+  assert.deepEqual(jobs("state || attempts"), ["dead1"]);
+});
+
+test("a step that an earlier release has stored reads as it did", async () => {
+  const id = enqueue();
+  const json = '{"big":1152921504606847000,"at":{"$date":"2030-01-31T00:00:00.000Z"}}';
+  const handler = async (job) => {
+    db.prepare("INSERT INTO msg_steps(id, token, name, result) VALUES (?, ?, 'old', json(?))").run(id, job.token, json);
+    assert.deepEqual(await job.step("old", () => null), JSON.parse(json));
+  };
+  assert.equal(await run(handler), 1, errors[0]);
 });
 
 test("a step refuses uncommitted writes and sends, also on a replay", async () => {
@@ -424,7 +605,7 @@ test("the worker waits for a step that is not awaited, and does not miss its fai
     const first = job.step("a", withPromise(write), "a");
     if (job.attempts === 1) first.then(() => job.step("b", withPromise(write), "b"));
     job.step("c", withPromise(() => (job.attempts < 3 ? fail("unseen") : write("c"))));
-    if (job.attempts === 2) job.sleep("wait", "1h");
+    if (job.attempts === 2) await job.sleep("wait", "1h");
     return () => write("end");
   };
   assert.equal(await run(handler), 1);
@@ -433,14 +614,19 @@ test("the worker waits for a step that is not awaited, and does not miss its fai
   assert.throws(() => late.step("d", write, "d"), /after the end of job \w+'s handler/);
 });
 
-test("a sleep that is not awaited stops the handler", async () => {
-  const id = enqueue();
-  await run(async (job) => {
-    job.step("charge", withCallback(write), "charged");
-    job.sleep("wait", "1h");
-    write("shipped");
-  });
-  assert.deepEqual([errors, written(), steps(id), jobs("state")], [[], ["charged"], ["charge", "wait"], ["delayed"]]);
+test("a sleep that is not awaited makes a dead letter, and no step follows it", async () => {
+  const handlers = [
+    async (job) => void job.sleep("rest", "1h"),
+    async (job) => job.sleep("rest", "1h") && job.step("ship", write, "lost"),
+    async (job) => job.sleep("rest", "1h") && (() => write("lost")),
+    async (job) => job.sleep("rest", "1h") && job.completeStatement(),
+    async (job) => job.sleep("rest", "1h") && fail("later"),
+    async (job) => [1].forEach(async () => await job.sleep("rest", "1h")),
+  ];
+  msg.enqueueMany(db, topic, handlers.keys(), { maxAttempts: 2 });
+  await run(async (job) => handlers[job.value](job));
+  assertErrors(...handlers.map(() => /sleep 'rest' was not awaited/));
+  assert.deepEqual([written(), jobs("state || attempts")], [[], handlers.map(() => "dead1")]);
 });
 
 test("a synchronous handler fails with an async step, which is still recorded", async () => {
@@ -567,11 +753,6 @@ test("progress that cannot be stored is an error", async () => {
   assertErrors(/msg: TOOBIG/, /the job's progress, which is NaN/, /the job's progress, which is of type Set/);
 });
 
-/** Returns a function that gives the same numbers from 0 to 1 for the same seed. */
-function randomFrom(seed) {
-  return () => (seed = (Math.imul(seed, 1664525) + 1013904223) >>> 0) / 2 ** 32;
-}
-
 /** The program of a worker that dies at a random place: in a step, between two, or at any moment. */
 function dyingWorker(target, topic, seed) {
   const msg = require("sqlite-msg");
@@ -644,7 +825,7 @@ test("a wait that is not awaited, raced or repeated fails its job", async () => 
     msg.signal(db, enqueue(2), "go", false);
     await run(handler);
   }
-  assertErrors(...Array(8).fill(/'go' was not awaited/), /already waited/, /already waited/);
+  assertErrors(...Array(4).fill(/'go' was not awaited/), /already waited/, /already waited/);
   assert.deepEqual(written(), []);
 });
 

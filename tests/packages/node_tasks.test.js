@@ -35,11 +35,6 @@ function assertErrors(...patterns) {
   patterns.forEach((pattern, i) => assert.match(String(errors[i]), pattern));
 }
 
-test("a policy among the options of a task shows the row to write", () => {
-  const task = msg.defineTask(name, { backoffMs: 5 }, () => {});
-  assert.throws(() => task.enqueue(db), new RegExp(`msg_policies\\(topic, backoff_ms\\) VALUES \\('${name}', `));
-});
-
 /** This schema doubles the number `order.id`. */
 function checkOrder(data) {
   if (typeof data?.order?.id === "number") return { value: 2 * data.order.id };
@@ -59,7 +54,7 @@ test("one worker runs several tasks, each with its own options, and keeps their 
   assert.deepEqual(jobs("value").sort(), values.map((value) => JSON.stringify(value)).sort());
   assert.equal(await run([ship, mail], { concurrency: 3 }), 7, errors[0]);
   assert.deepEqual(await Promise.all(ids.map((id) => ship.result(db, id))), values.map((value) => [value, name]));
-  assert.deepEqual([await mail.result(db, mailId), written()], [new Date(0).toJSON(), ["to"]]);
+  assert.deepEqual([await mail.result(db, mailId), written()], [new Date(0), ["to"]]);
   assert.deepEqual(strangers.flatMap((topic) => jobs("state || attempts", topic)), Array(3).fill("ready0"));
 });
 
@@ -71,6 +66,40 @@ test("any keep_ms overrides the default of seven days", async () => {
   db.prepare("INSERT INTO msg_policies(topic, keep_ms) VALUES (?, 5000)").run(`*${name}`);
   await run([first, second]);
   assert.deepEqual(kept(), [5000, 5000]);
+});
+
+const RETRY_COLUMNS = "json_array(max_attempts, backoff_ms, backoff_max_ms)";
+const ownRow = () => `[${name[0]}]${name.slice(1)}`;
+const policyOf = (topic, what = RETRY_COLUMNS) => column(`SELECT ${what} FROM msg_policies WHERE topic = ?`, topic);
+const start = (options) => run([msg.defineTask(name, options, () => assert.fail("boom"))]);
+
+test("a task's retry options apply to every sender's jobs, unless a job or the exact row has its own", async () => {
+  const options = { maxAttempts: 2, backoffMs: 0 };
+  db.prepare("INSERT INTO msg_jobs(topic, value, max_attempts) VALUES (?, '1', NULL), (?, '2', 3)").run(name, name);
+  await start(options);
+  db.prepare("INSERT INTO msg_policies(topic, max_attempts, backoff_ms) VALUES (?, 4, 'none')").run(name);
+  msg.enqueue(db, name, "3");
+  await start(options);
+  assert.deepEqual(jobs("state || attempts"), ["dead2", "dead3", "dead4"]);
+});
+
+test("a subscriber takes the retry options too", async () => {
+  const options = { name, maxAttempts: 1, backoffMs: "1m", backoff_max_ms: "1h" };
+  await run([msg.defineSubscriber(`${name}.event`, options, () => {})]);
+  assert.deepEqual([policyOf(ownRow()), errors], [["[1,60000,3600000]"], []]);
+});
+
+test("a starting worker clears the options that its code no longer sets, and keeps an operator's columns", async () => {
+  await start({ maxAttempts: 2, backoffMs: "1m" });
+  db.prepare("UPDATE msg_policies SET max_claimed = 3 WHERE topic = ?").run(ownRow());
+  await start({ backoffMaxMs: "1h" });
+  assert.deepEqual(policyOf(ownRow()), ["[null,null,3600000]"]);
+  await start({});
+  assert.deepEqual(policyOf(ownRow(), "json_array(backoff_max_ms, max_claimed, keep_ms)"), [`[null,3,${WEEK_MS}]`]);
+  db.prepare("REPLACE INTO msg_policies(topic, max_attempts) VALUES (?, 5)").run(ownRow());
+  db.prepare("INSERT INTO msg_policies(topic, keep_ms) VALUES (?, 5000)").run(name);
+  await start({});
+  assert.deepEqual([policyOf(ownRow()), errors], [[], []]);
 });
 
 test("a worker takes more tasks than a pattern can name, and no other topic", async () => {
@@ -96,7 +125,7 @@ for (const [kind, handlerOf] of Object.entries({
       else {
         assert.throws(() => task.enqueue(db, wrong), { name: "TypeError", code: "MSG_INVALID_PAYLOAD" });
         assert.throws(() => task.statement(wrong), /order\.id: Expected a number/);
-        msg.enqueue(db, name, wrong);
+        msg.enqueue(db, name, JSON.stringify(wrong));
       }
       msg.enqueue(db, name, "no JSON");
       assert.deepEqual([await run([task]), written()], [1, [8]]);
@@ -105,6 +134,16 @@ for (const [kind, handlerOf] of Object.entries({
     });
   }
 }
+
+test("only a task with a schema takes a value that has toJSON()", async () => {
+  const [due, schema] = [new Date(0), schemaOf((data) => ({ value: new Date(data.due) }))];
+  assert.throws(() => msg.defineTask(name, () => {}).enqueue(db, { due }), /'due' .* of type Date/);
+  const task = msg.defineTask(name, { schema }, async (data) => data);
+  assert.throws(() => task.enqueue(db, { due, order: new (class Order {})() }), /'order' .* of type Order/);
+  const id = task.enqueue(db, { due });
+  await run([task]);
+  assert.deepEqual(await task.result(db, id), due);
+});
 
 test("a missing payload stays undefined, so that a schema can give its default", async () => {
   const schema = schemaOf((value = "default") => ({ value }));
@@ -123,14 +162,18 @@ test("a task's timeout replaces the worker's", async () => {
 });
 
 test("a wrong definition, payload or worker is refused", () => {
-  const [handler, task] = [() => {}, msg.defineTask(name, { attempts: 3 }, () => {})];
+  const [handler, task] = [() => {}, msg.defineTask(name, () => {})];
   for (const wrong of ["", "a*", "/a/", "ü".repeat(128), "a\0", db]) {
     assert.throws(() => msg.defineTask(wrong, handler), /the task's name/);
   }
   assert.throws(() => msg.defineTask(name, {}), /must be a function/);
   assert.throws(() => msg.defineTask(name, { schema: {} }, handler), /Standard Schema/);
   assert.throws(() => msg.defineTask(name, schemaOf(checkOrder), handler), /as \{ schema \}/);
-  assert.throws(() => task.enqueue(db, 1), /attempts/);
+  assert.throws(() => msg.defineTask(name, { attempts: 3 }, handler), /'attempts' is not an option .* maxAttempts/);
+  assert.throws(() => msg.defineResponder(name, { maxAttempts: 3 }, handler), /not an option/);
+  for (const options of [{ maxAttempts: 0 }, { backoffMs: "soon" }, { backoffMs: "1h", backoffMaxMs: "1m" }]) {
+    assert.throws(() => start(options), RegExp(`${Object.keys(options).at(-1)} of task`));
+  }
   assert.throws(() => task.enqueue({ id: 1 }), /first argument must be a connection/);
   assert.throws(() => task.statement(db), /takes no connection/);
   for (const value of [handler, { a: new Map() }, NaN]) assert.throws(() => task.enqueue(db, value), /JSON cannot hold/);
@@ -187,6 +230,38 @@ test("a job whose completion was rolled back or never ran fails", async () => {
   assert.deepEqual(await runOne((_, job) => write("lost") ?? void job.completeStatement()), ["dead", null, []]);
   assert.deepEqual(await runOne(async (_, job) => job.completeStatement() && (() => write(1))), ["dead", null, []]);
   assertErrors(...Array(3).fill(/no transaction with that statement has committed/));
+});
+
+test("a completion that has missed its transaction is not retried, but an error of the commit is", async () => {
+  const afterCommit = async (_, job) => {
+    write("outside");
+    const { sql, parameters } = job.completeStatement();
+    try {
+      db.prepare(sql).run(...parameters);
+    } catch (cause) {
+      throw new Error("The query failed.", { cause });
+    }
+  };
+  const neverRun = async (_, job) => write("never run") ?? void job.completeStatement();
+  const failedCommit = async (_, job) => transaction(db, job, { end: job.attempts === 1 ? "NO COMMIT" : "COMMIT" });
+  const states = [];
+  for (const handler of [afterCommit, neverRun, (_, job) => void job.completeStatement(), failedCommit]) {
+    states.push((await runOne(handler, { maxAttempts: 2, backoffMs: 0 }))[0]);
+  }
+  assert.deepEqual([states, jobs("attempts")], [["dead", "dead", "dead", "done"], [1, 1, 1]]);
+  assert.deepEqual(written(), ["outside", "never run", 2]);
+});
+
+test("a handler completes its job after the timeout, unless it has seen its signal", async () => {
+  const late = async (_, job) => sleep(50).then(() => transaction(db, job));
+  assert.deepEqual(await runOne(late, { timeoutMs: 10 }), ["done", 7, [1]]);
+  assert.deepEqual(await runOne(async (_, job) => job.signal && late(_, job), { timeoutMs: 10 }), ["dead", null, [1]]);
+});
+
+test("a completion whose result cannot be stored still commits", async () => {
+  const [state, result, rows] = await runOne(async (_, job) => transaction(db, job, { result: new Map() }));
+  assert.deepEqual([state, rows, errors.map(({ code }) => code)], ["done", [1], ["MSG_RESULT_LOST"]]);
+  assert.match(result.$error, /of type Map/);
 });
 
 test("result() does not take a completion that has not committed", async () => {

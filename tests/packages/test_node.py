@@ -21,6 +21,9 @@ class Local(Case):
     def test_tasks(self):
         self.check("node_tasks.test.js")
 
+    def test_values(self):
+        self.check("node_values.test.js")
+
     def test_bus(self):
         self.check("node_bus.test.js")
 
