@@ -67,9 +67,9 @@ class WithEngine(test_threads.Threaded):
             session.add(Row(value=value))
             job.complete(session, result=value)
 
-    def assertFailed(self, job, pattern, rows=()):
+    def assertFailed(self, job, pattern, rows=(), state="delayed"):
         status = job.status()
-        self.assertEqual((status["state"], status["attempts"], self.done()), ("delayed", 1, list(rows)))
+        self.assertEqual((status["state"], status["attempts"], self.done()), (state, 1, list(rows)))
         self.assertRegex(status["error"], pattern)
 
     def assertDone(self, job, result=1, rows=(1,)):
@@ -213,11 +213,93 @@ class Local(WithEngine):
 
         return rolls_back, leaves_open, leaves_open_async, catches_the_refusal, rolls_a_savepoint_back
 
-    def test_the_attempt_fails_unless_a_transaction_commits(self):
+    def test_the_job_is_a_dead_letter_unless_a_transaction_commits(self):
         for function in self.uncommitted():
             for options in {}, {"threads": 2, "concurrency": 2}:
                 with self.subTest(function=function.__name__, **options):
-                    self.assertFailed(self.run_task(function, **options), "no transaction with that call has committed")
+                    self.assertFailed(self.run_task(function, **options), "no transaction with that call", state="dead")
+
+    def test_a_call_after_the_commit_makes_a_dead_letter(self):
+        def closed_driver(job):
+            with closing(self.tasks.connect()) as db, db:
+                db.execute("INSERT INTO done VALUES (1)")
+            job.complete(db)
+
+        def closed_connection(job):
+            with self.engine.begin() as connection:
+                connection.execute(insert(1))
+            job.complete(connection)
+
+        def committed_block(job):
+            with Session(self.engine) as session, session.begin():
+                session.add(Row(value=1))
+                session.commit()
+                job.complete(session)
+
+        def autocommit(job):
+            with Session(self.new_engine(isolation_level="AUTOCOMMIT")) as session:
+                session.add(Row(value=1))
+                try:
+                    job.complete(session)
+                except sqlite3.Error as error:
+                    raise OSError from error
+
+        async def closed_async_driver(job):
+            async with aiosqlite.connect(self.tasks.path) as db:
+                await db.execute("INSERT INTO done VALUES (1)")
+                await db.commit()
+            await job.complete_async(db)
+
+        async def closed_async_connection(job):
+            async with self.async_engine.begin() as connection:
+                await connection.execute(insert(1))
+            await job.complete_async(connection)
+
+        sync = closed_driver, closed_connection, committed_block, autocommit
+        for function in *sync, closed_async_driver, closed_async_connection:
+            for task in function, self.in_step(function):
+                with self.subTest(function.__name__, in_step=task is not function):
+                    self.assertFailed(self.run_task(task), "Error", rows=[1], state="dead")
+                with self.db:
+                    self.db.execute("DELETE FROM done")
+
+    def test_an_error_of_the_flush_or_the_commit_is_retried(self):
+        def flush(job):
+            with Session(self.engine) as session:
+                session.add(Row(value=object()))
+                job.complete(session)
+
+        def commit(job):
+            with closing(sqlite3.connect(self.tasks.path, isolation_level=None)) as db:
+                self.assertRaisesRegex(sqlite3.Error, "autocommit", job.complete, db)
+                db.executescript(
+                    "PRAGMA foreign_keys = on; CREATE TEMP TABLE t(id PRIMARY KEY, parent REFERENCES t DEFERRABLE "
+                    "INITIALLY DEFERRED); BEGIN; INSERT INTO t VALUES (1, 2)"
+                )
+                job.complete(db)
+                db.execute("COMMIT")
+
+        for pattern, task in ("binding parameter", flush), ("FOREIGN KEY", commit):
+            with self.subTest(pattern):
+                self.assertFailed(self.run_task(task), pattern)
+
+    def test_a_late_task_that_was_not_told_to_stop_is_done(self):
+        def late(job):
+            job._attempt.expire()
+            self.complete(job)
+
+        async def blocks_the_loop(job):
+            late(job)
+
+        async def returns(job):
+            job._attempt.expire()
+            return 1
+
+        for task in late, blocks_the_loop, self.in_step(late):
+            self.assertDone(self.run_task(task, timeout_ms="1h"))
+            with self.db:
+                self.db.execute("DELETE FROM done")
+        self.assertDone(self.run_task(returns, timeout_ms="1h"), rows=[])
 
     def test_a_rolled_back_call_may_be_repeated_but_a_committed_one_may_not(self):
         def task(job):
@@ -246,6 +328,7 @@ class Local(WithEngine):
 
         def time_out(job, _):
             job._attempt.expire()
+            self.assertTrue(job.cancelled)
 
         for pattern, prepare in (
             ("begin_nested", lambda _, session: (session.execute(insert(3)), session.begin_nested())),
@@ -267,6 +350,7 @@ class Local(WithEngine):
         def other_queue():
             db = sqlite3.connect(self.tasks.path)
             msg.load(db, self.target, queue="other")
+            db.execute("BEGIN")
             return db
 
         async def without_await(job):
@@ -275,17 +359,17 @@ class Local(WithEngine):
         async def sync_host(job):
             await job.complete_async(Session(self.engine))
 
-        for pattern, function in (
-            ("autocommit", on(lambda: sqlite3.connect(self.tasks.path, isolation_level=None))),
-            ("autocommit", on(lambda: Session(autocommit))),
-            ("the queue 'other'", on(other_queue)),
-            ("An engine has no transaction", lambda job: job.complete(self.engine)),
-            ("needs a sqlite3.Connection", lambda job: job.complete()),
-            ("Await job.complete_async", without_await),
-            ("Otherwise call job.complete", sync_host),
+        for pattern, function, state in (
+            ("autocommit", on(lambda: sqlite3.connect(self.tasks.path, isolation_level=None)), "dead"),
+            ("autocommit", on(lambda: Session(autocommit)), "dead"),
+            ("the queue 'other'", on(other_queue), "delayed"),
+            ("An engine has no transaction", lambda job: job.complete(self.engine), "dead"),
+            ("needs a sqlite3.Connection", lambda job: job.complete(), "dead"),
+            ("Await job.complete_async", without_await, "delayed"),
+            ("Otherwise call job.complete", sync_host, "delayed"),
         ):
             with self.subTest(pattern):
-                self.assertFailed(self.run_task(function), pattern)
+                self.assertFailed(self.run_task(function), pattern, state=state)
 
     def test_a_job_that_is_no_longer_ours_commits_no_row(self):
         def task(job):
@@ -436,7 +520,7 @@ class Local(WithEngine):
             self.db.execute("UPDATE msg_jobs SET state = 'ready'")
         self.assertEqual((self.drain(), job.result("60s"), results, self.done()), (1, 2, [1, 1], [1, 2]))
 
-    def test_the_attempt_fails_unless_the_transaction_of_a_step_commits(self):
+    def test_the_job_is_a_dead_letter_unless_the_transaction_of_a_step_commits(self):
         def catches(job):
             with suppress(RuntimeError):
                 job.step("book", self.uncommitted()[0], job)
@@ -445,7 +529,7 @@ class Local(WithEngine):
             for options in {}, {"threads": 2, "concurrency": 2}:
                 with self.subTest(**options):
                     job = self.run_task(task, **options)
-                    self.assertFailed(job, "The step 'book' called job.complete.*no transaction with that call")
+                    self.assertFailed(job, "The step 'book' called job.complete.*no transaction", state="dead")
                     self.assertEqual(self.steps_of(job), [])
 
     def test_an_error_before_the_commit_of_a_step_reaches_the_handler(self):
@@ -499,9 +583,10 @@ class Local(WithEngine):
         self.assertDone(self.run_task(task), result=[1, 2, 3], rows=[1, 2])
 
     def test_a_refusal_in_a_step_commits_neither_a_row_nor_the_step(self):
-        def in_autocommit(job):
-            with closing(sqlite3.connect(self.tasks.path, isolation_level=None)) as db:
-                job.complete(db)
+        def told_of_timeout(job):
+            job._attempt.expire()
+            self.assertTrue(job.cancelled)
+            self.complete(job)
 
         def in_other_thread(job):
             with ThreadPoolExecutor() as pool:
@@ -521,11 +606,10 @@ class Local(WithEngine):
             contexts[0].run(self.complete, job)
 
         for pattern, task, steps in (
-            ("autocommit", self.in_step(in_autocommit), []),
             ("beside the step 'book'", self.in_step(in_other_thread), []),
             ("beside the step 'book'", self.in_step(ignores_its_thread), []),
             ("beside the step 'book'", self.in_step(ignores_its_executor), []),
-            ("timeout", self.in_step(lambda job: job._attempt.expire() or self.complete(job)), []),
+            ("timeout", self.in_step(told_of_timeout), []),
             ("'first' has left running", after_the_step, [("first", None)]),
         ):
             with self.subTest(pattern):

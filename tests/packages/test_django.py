@@ -264,7 +264,7 @@ class Settings(Project):
         mails = "".join(path.read_text() for path in (self.folder / "mails").iterdir())
         self.assertEqual(mails.count("Subject: "), 3, mails)
         self.assertCountEqual(re.findall(r"Subject: .*\s+app\S+\s+(\w{24})", mails), ids[:3], log)
-        self.assertEqual(log.count(" ERROR "), 7, log)
+        self.assertEqual(log.count(" ERROR "), 6, log)
 
     def test_a_mail_server_that_hangs_does_not_hold_up_the_supervisor(self):
         (self.folder / "slow.py").write_text(

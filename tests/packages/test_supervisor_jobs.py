@@ -100,7 +100,8 @@ class Local(Command):
 
     def test_the_other_threads_finish_before_a_process_is_killed_for_a_timeout(self):
         (self.folder / "patient").touch()
-        for name, arguments, error in ("hangs", ["sleep"], "Its process was killed"), ("late", [], r"100 ms\.$"):
+        cases = ("hangs", ["sleep"], "dead", "Its process was killed"), ("late", [], "done", "^$")
+        for name, arguments, state, error in cases:
             healthy = [self.enqueue("until_stopping", f"{name}{n}") for n in range(2)]
             hung = self.enqueue(name, *arguments, timeout_ms=100, max_attempts=1)
             waiting = self.enqueue("pid")
@@ -109,9 +110,9 @@ class Local(Command):
             [pid] = {self.pid(f"{name}{n}") for n in range(2)}
             self.time_out()
             self.assertEqual(supervisor.wait(PATIENCE_S), 0, self.log())
-            self.assertEqual(self.summary(*healthy, hung, waiting), [("done", 1)] * 2 + [("dead", 1), ("done", 1)])
+            self.assertEqual(self.summary(*healthy, hung, waiting), [("done", 1)] * 2 + [(state, 1), ("done", 1)])
             self.assertEqual([job.result(0) == pid for job in (*healthy, waiting)], [True, True, False])
-            self.assertRegex(hung.status()["error"], error)
+            self.assertRegex(hung.status()["error"] or "", error)
             self.assertNotIn("WARNING", self.log())
 
     def test_a_burst_waits_only_for_limits_that_lift(self):
@@ -168,7 +169,7 @@ class Board(unittest.TestCase):
         memory = mmap.mmap(-1, board.SIZE)
         writer = board.Writer(memory)
         running, *lost = (Job(str(n), "token", "topic", None, "sender", 1, None, None) for n in range(2100))
-        writer.start(running, "é" * 200, 5)
+        writer.start(running, "é" * 200, 5, False)
         writer.set_running(running, True)
         for job in lost:
             writer.add(job)

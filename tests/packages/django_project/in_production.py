@@ -348,7 +348,9 @@ class Command(Case):
             (tasks.note_at_commit.enqueue("never", True), ["FAILED", 1, ValueError]),
             (tasks.note_at_commit.enqueue("committed", False), ["FAILED", 1, IntegrityError]),
             (tasks.leave_transaction_open.enqueue(), ["FAILED", 1, transaction.TransactionManagementError]),
+            (tasks.complete_after_commit.enqueue("once"), ["FAILED", 1, transaction.TransactionManagementError]),
             (tasks.hang_async.enqueue(), ["FAILED", 1, TimeoutError]),
+            (tasks.hang.using(timeout_ms=100).enqueue(), ["FAILED", 1, TimeoutError]),
             (tasks.reject.using(max_attempts=5).enqueue(), ["FAILED", 1, sqlite_msg.Reject]),
             (tasks.call_exit.enqueue(), ["FAILED", 1, SystemExit]),
             (tasks.stop_iteration.enqueue(), ["FAILED", 1, RuntimeError]),
@@ -356,7 +358,7 @@ class Command(Case):
         ]
         log = self.work()
         self.assertEqual([summary(result) for result, _ in expected], [ending for _, ending in expected], log)
-        self.assertEqual(notes(), ["before", "between", "committed"])
+        self.assertEqual(notes(), ["before", "between", "committed", "once"])
 
     def test_threads_and_concurrency(self):
         meetings = [tasks.meet.enqueue(text) for text in "abc"]

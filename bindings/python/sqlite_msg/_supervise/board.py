@@ -16,7 +16,7 @@ from .._work.attempt import Job
 
 _ROWS = 2048  # A worker holds one batch of 1,000 jobs at most, and the next one while it commits.
 _CLAIM = struct.Struct("32p32pq")  # These are the id, the token and the attempts.
-_START = struct.Struct("dd256p")  # These are the time, the timeout in milliseconds or 0, and the name.
+_START = struct.Struct("dd?255p")  # These are the time, the timeout in milliseconds or 0, its finality, and the name.
 _ROW_SIZE = _CLAIM.size + _START.size
 _STATES_SIZE = 8 * _ROWS
 SIZE = _STATES_SIZE + _ROWS * _ROW_SIZE
@@ -27,7 +27,7 @@ _FREE, _WAITING, _RETURNED = 0.0, -1.0, -2.0
 
 
 class Entry(NamedTuple):
-    """A job that a process has claimed and not settled. The last three fields need `has_started`."""
+    """A job that a process has claimed and not settled. The last four fields need `has_started`."""
 
     id: str
     token: str
@@ -35,6 +35,7 @@ class Entry(NamedTuple):
     state: float
     started_at: float
     timeout_ms: int
+    is_timeout_final: bool  # A timeout makes the job a dead letter, whatever attempts it has left.
     name: str
 
     @property
@@ -68,9 +69,9 @@ class Reader:
 
     def _entry(self, row: int, state: float) -> Entry:
         id, token, attempts = _CLAIM.unpack_from(self._memory, _offset(row))
-        started_at, timeout_ms, name = _START.unpack_from(self._memory, _offset(row) + _CLAIM.size)
+        started_at, timeout_ms, is_timeout_final, name = _START.unpack_from(self._memory, _offset(row) + _CLAIM.size)
         id, token, name = (text.decode(errors="ignore") for text in (id, token, name))
-        return Entry(id, token, attempts, state, started_at, int(timeout_ms), name)
+        return Entry(id, token, attempts, state, started_at, int(timeout_ms), is_timeout_final, name)
 
 
 class Writer:
@@ -96,11 +97,11 @@ class Writer:
         self._rows[job.id, job.token] = row
         return row
 
-    def start(self, job: Job, name: str, timeout_ms: int | None) -> None:
+    def start(self, job: Job, name: str, timeout_ms: int | None, is_timeout_final: bool) -> None:
         if (row := self._rows.get((job.id, job.token))) is None:
             row = self.add(job)
         self._timeouts_s[row] = timeout_ms / 1000 if timeout_ms else math.inf
-        start = time.monotonic(), timeout_ms or 0, name.encode(errors="replace")
+        start = time.monotonic(), timeout_ms or 0, is_timeout_final, name.encode(errors="replace")
         _START.pack_into(self._memory, _offset(row) + _CLAIM.size, *start)
 
     def set_running(self, job: Job, is_running: bool) -> None:

@@ -139,7 +139,11 @@ class SupervisedWorker(Worker):
 
     def _started(self, job: Job, timeout_ms: int | None) -> None:
         if self._child:
-            self._child.note_start(job, self._name_of(job), timeout_ms)
+            self._child.note_start(job, self._name_of(job), timeout_ms, timeout_ms is not None and self._runs_once(job))
+
+    def _runs_once(self, job: Job) -> bool:
+        """Tell whether an error or a timeout of the task makes its job a dead letter."""
+        return False
 
     def _moved_deadline(self, job: Job, deadline: float) -> None:
         if self._child:
@@ -210,8 +214,8 @@ class Child:
         if self._stopped:
             callback()
 
-    def note_start(self, job: Job, name: str, timeout_ms: int | None) -> None:
-        self.board.start(job, name, timeout_ms)
+    def note_start(self, job: Job, name: str, timeout_ms: int | None, is_timeout_final: bool) -> None:
+        self.board.start(job, name, timeout_ms, is_timeout_final)
         if not self._is_working:
             self._is_working = True
             self._report("working")

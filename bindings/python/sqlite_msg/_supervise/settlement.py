@@ -23,7 +23,7 @@ _RELEASE = (
     "INSERT OR IGNORE INTO msg_acks(id, token, action, refund) "
     "SELECT json_extract(value, '$[0]'), json_extract(value, '$[1]'), 'release', 1 FROM json_each(?)"
 )
-_RETRY = "INSERT OR IGNORE INTO msg_acks(id, token, action, error) VALUES (?, ?, 'retry', ?)"
+_FAIL = "INSERT OR IGNORE INTO msg_acks(id, token, action, error) VALUES (?, ?, ?, ?)"
 # Another worker may have settled the job first, and may even have made further attempts.
 _IS_FINAL = (
     "SELECT attempts = ?2 AND (state = 'dead' OR state = 'claimed' "
@@ -81,14 +81,16 @@ class Settlement(threading.Thread):
             self._is_final[job] = bool(found[0][0]) if found else None
             if not found and query(db, _ATTEMPT_STATE, job.id, job.attempts) == [("done",)]:
                 self._done.add(job)
+            is_rejected = job.is_timeout_final and not self._death
             with db:
-                if not self._death:  # The job waits for its backoff. It may have blocked the renewals of its lease.
-                    query(db, _RETRY, job.id, job.token, _timeout_error(job))
+                if not self._death:  # A retry waits for its backoff. The job may have blocked its lease's renewals.
+                    query(db, _FAIL, job.id, job.token, "reject" if is_rejected else "retry", _timeout_error(job))
                 elif self._is_final[job]:  # MongoDB cannot see that the process has died.
-                    query(db, _RETRY, job.id, job.token, "max_attempts: the worker's process ended")
+                    query(db, _FAIL, job.id, job.token, "retry", "max_attempts: the worker's process ended")
                 else:  # The job returns at once.
                     query(db, "SELECT msg_extend(?, 1, ?)", job.id, job.token)
-            if self._is_final[job] is False and found[0][1] is not None:  # Its lifetime may allow no further attempt.
+            # The rejection may have come too late, and a lifetime may allow no further attempt.
+            if self._is_final[job] is False and (is_rejected or found[0][1] is not None):
                 self._is_final[job] = query(db, _ATTEMPT_STATE, job.id, job.attempts) == [("dead",)]
 
     def _log_failure(self, job: Entry) -> None:

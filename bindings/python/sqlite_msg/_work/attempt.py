@@ -26,7 +26,7 @@ from .._client.messages import Value, _bind
 from .._client.options import Duration
 from .._client.results import LostResult, refuse_form_of_loss
 from .endings import DONE, Ending, NotStarted, Outcome, Snooze
-from .reasons import reason_of
+from .reasons import reason_of, timeout_error
 
 P = ParamSpec("P")
 Phase = Literal["claimed", "running", "returned", "settled"]
@@ -459,6 +459,13 @@ class Attempt:
         if is_cancelled := (self.told or self.is_lost() or self.timed_out()) and not self.is_completed():
             self.told = True
         return is_cancelled
+
+    def refuse_if_told(self) -> None:
+        """Raise if the handler was told to stop. Otherwise its work counts, however late it is."""
+        if self.told and self.timed_out():
+            raise timeout_error(self.timeout_ms)
+        if self.told:
+            raise sqlite3.IntegrityError("The job was cancelled or lost its lease while its handler ran.")
 
     def is_obsolete(self) -> bool:
         """Tell whether a waiting job must not start, because it is lost or its caller has left."""

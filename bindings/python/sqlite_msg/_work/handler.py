@@ -3,7 +3,6 @@
 import asyncio
 import inspect
 import logging
-import sqlite3
 import time
 
 from .._client.hooks import run_hooks
@@ -88,9 +87,7 @@ async def _call(state: RunState, attempt: Attempt, may_await: bool) -> None:
     finally:
         attempt.stop_clock()
     claimer.note_handler(time.perf_counter() - started_at)
-    if cause is None and attempt.completion and attempt.is_completed():
-        return
-    if timeout_ms is not None and attempt.timed_out():
+    if cause is not None:
         raise timeout_error(timeout_ms) from cause
-    if attempt.told:
-        raise sqlite3.IntegrityError("The job was cancelled or lost its lease while its handler ran.")
+    if not attempt.is_completed():
+        attempt.refuse_if_told()

@@ -28,7 +28,7 @@ from .._client.errors import BUSY, driver_error, engine_code, is_json_too_deep, 
 from .._client.json_values import bind_exactly, json_copy
 from .._client.options import Duration, duration_ms, milliseconds, require_unit
 from .attempt import Attempt, is_write_cursor, refuse_awaitable
-from .completion import Completion, RecordStep, not_committed
+from .completion import Completion, RecordStep
 from .endings import NamedSnooze, Reject, Snooze, decision_in
 from .step_failures import FAILED, failure_of, record_of
 from .transaction import LOCKED_S, ImplicitTransactions, commit, has_open_cursor, is_same_file, rollback, run_blocking
@@ -442,8 +442,6 @@ class Steps:
                 _log.warning(line, step.name, self._job.id)
             return result
         result = self._stored_form(step, returned)
-        if step.is_async and self._attempt.timed_out():  # The function may have caught its cancellation.
-            self._attempt.tell_if_cancelled()
         return await self._use_connection(step, lambda _: self._commit(step, step.name, result))
 
     def _complete(self, step: _Step, db: sqlite3.Connection, result: object) -> None:
@@ -465,7 +463,7 @@ class Steps:
             elif not found:
                 completion.roll_back()
         if not found:
-            raise error or not_committed(f"The step {step.name!r}")
+            raise completion.failure(f"The step {step.name!r}", error)
         if error:
             line = "The step %r of job %s is done, but its function has failed after that."
             _log.error(line, step.name, self._job.id, exc_info=error)

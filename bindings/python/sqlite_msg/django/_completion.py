@@ -35,6 +35,7 @@ class DjangoCompletion(Completion):
             if host is not None and host.alias != self._alias:
                 raise ValueError(f"job.complete() can join only the database of the queue, which is {self._alias!r}.")
             if not in_transaction_of_task(connection, self._test_depth):
+                self._was_outside_transaction = True
                 raise transaction.TransactionManagementError(
                     "job.complete() needs the transaction that writes the task's rows. "
                     f"Call it inside `with transaction.atomic(using={self._alias!r}):`."

@@ -26,7 +26,7 @@ from .._client.results import status
 from .._supervise.child import Child, SupervisedWorker
 from .._tasks.calls import UnknownTasks, keep_history
 from .._work.attempt import Attempt, Job
-from .._work.completion import NotCommittedError, RecordStep
+from .._work.completion import RecordStep
 from .._work.endings import Outcome
 from .._work.loops import HandlerLoop, outcome_of
 from .._work.scopes import Scope
@@ -168,11 +168,15 @@ class TaskWorker(SupervisedWorker):
         return DjangoCompletion(attempt, record_step, self._backend.database, self._test_depths, result)
 
     def _is_final(self, job: Job, error: BaseException) -> bool:
-        """Django's tasks need not be repeatable, so one that raises is retried only on request."""
         # Python replaces a StopIteration with a RuntimeError on its way through the worker's coroutines.
         raised = self._raised.get(job._attempt)
         is_replaced = isinstance(raised, StopIteration) and isinstance(error, RuntimeError)
-        if not (error is raised or is_replaced or isinstance(error, NotCommittedError)) or _field(job, "max_attempts"):
+        is_timeout = isinstance(error, TimeoutError) and job._attempt.timed_out()
+        return (error is raised or is_replaced or is_timeout) and self._runs_once(job)
+
+    def _runs_once(self, job: Job) -> bool:
+        """Django's tasks need not be repeatable, so one that raises or times out is retried only on request."""
+        if _field(job, "max_attempts"):
             return False
         with suppress(sqlite3.Error):
             return query(self.db, "SELECT msg_policy(?, 'max_attempts')", job.topic) == [(None,)]

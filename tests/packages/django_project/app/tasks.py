@@ -97,6 +97,13 @@ def note_at_commit(text, fails):
             raise ValueError
 
 
+@sqlite_msg.django.task(max_attempts=5)
+def complete_after_commit(text):
+    with transaction.atomic():
+        Note.objects.create(text=text)
+    current_job().complete()
+
+
 @task
 def use_the_orm():
     Note.objects.get_or_create(text="shared")
@@ -161,12 +168,12 @@ def crash():
     os._exit(1)
 
 
-@task
+@sqlite_msg.django.task
 def hang():
     time.sleep(3600)
 
 
-@sqlite_msg.django.task(timeout_ms="100ms", max_attempts=1)
+@sqlite_msg.django.task(timeout_ms="100ms")
 async def hang_async():
     await asyncio.sleep(3600)
 
@@ -188,10 +195,13 @@ def note_in_step(text, fails=False):
 def in_steps(duration):
     job = current_job()
     first = job.step("first", note_in_step, "sync")
-    with suppress(ZeroDivisionError):
+    try:
         job.step("fails", note_in_step, "undone", fails=True)
+    except ZeroDivisionError as error:
+        has_resumed = isinstance(error, sqlite_msg.StepFailed)
     with suppress(Exception):
         job.sleep("wait", duration)
+    assert has_resumed or duration == "50ms"  # A short sleep may be over before the job is postponed.
     return first + job.step("second", note_in_step, "sync again")
 
 
