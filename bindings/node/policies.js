@@ -12,9 +12,10 @@ const WITHOUT_HISTORY = "SELECT value FROM json_each(?) WHERE msg_policy(value, 
 const GIVEN = `SELECT ${["topic", ...RETRY_COLUMNS, "keep_ms"].map((name) => `value ->> '${name}' AS ${name}`)}
   FROM json_each(?)`;
 const INSERT = `INSERT OR IGNORE INTO msg_policies(topic, ${RETRY_COLUMNS}, keep_ms) ${GIVEN}`;
+// The plus makes a statement read the table once, instead of asking MongoDB for each row.
 const UPDATE = `UPDATE msg_policies AS old SET ${RETRY_COLUMNS.map((name) => `${name} = given.${name}`)},
-  keep_ms = coalesce(old.keep_ms, given.keep_ms) FROM (${GIVEN}) AS given WHERE old.topic = given.topic`;
-const DELETE_IF_EMPTY = `DELETE FROM msg_policies WHERE topic IN (SELECT value ->> 'topic' FROM json_each(?))
+  keep_ms = coalesce(old.keep_ms, given.keep_ms) FROM (${GIVEN}) AS given WHERE +old.topic = given.topic`;
+const DELETE_IF_EMPTY = `DELETE FROM msg_policies WHERE +topic IN (SELECT value ->> 'topic' FROM json_each(?))
   AND NOT paused AND coalesce(high_water, max_claimed, rate_per_s, keep_ms, fair_groups, ${RETRY_COLUMNS}) IS NULL`;
 
 /**
@@ -36,6 +37,11 @@ function retryColumnsOf(db, name, { max_attempts: attempts, backoff_ms: first, b
     throw new RangeError(`backoffMs and backoffMaxMs of task '${name}' must be finite, and in ascending order.`);
   }
   return { max_attempts: maxAttempts, backoff_ms: backoffMs, backoff_max_ms: backoffMaxMs };
+}
+
+/** @param {Row} row */
+function hasRetries(row) {
+  return RETRY_COLUMNS.some((name) => row[name] !== null);
 }
 
 /**
@@ -61,28 +67,50 @@ function changesOf(tasks, stored, withoutHistory) {
 }
 
 /**
- * Stores the rows of the worker's tasks with a few statements, and writes nothing if they are up to date.
+ * Returns the rows that do not have what the tasks' code says.
+ * @param {import("./access.js").Access} access
+ * @param {Map<string, Row>} tasks
+ * @param {Set<string>} withoutHistory
+ */
+async function readChanges(access, tasks, withoutHistory = new Set()) {
+  return changesOf(tasks, new Map((await access.query(READ)).map((row) => [row.topic, row])), withoutHistory);
+}
+
+/**
+ * @param {import("./access.js").Access} access
+ * @param {{inserts: Row[], updates: Row[]}} changes
+ */
+async function write(access, { inserts, updates }) {
+  const cleared = updates.filter((row) => !hasRetries(row));
+  if (updates.length > 0) await access.query(UPDATE, JSON.stringify(updates));
+  if (cleared.length > 0) await access.query(DELETE_IF_EMPTY, JSON.stringify(cleared));
+  if (inserts.length > 0) await access.query(INSERT, JSON.stringify(inserts));
+}
+
+/**
+ * Stores the rows of the worker's tasks with a few statements, and writes nothing if they are up to date. Without its
+ * retry options a task might run more often than it allows, so the worker does not start then.
  * @param {import("./access.js").Access} access
  * @param {import("./run.js").Plan} plan
  */
 async function declarePolicies(access, { taskPolicies: tasks, onError }) {
   if (!tasks?.size) return;
-  const declare = async () => {
-    const stored = new Map((await access.query(READ)).map((row) => [row.topic, row]));
+  const retried = new Map([...tasks].filter(([, columns]) => hasRetries(columns)));
+  const declareAll = async () => {
     const missing = await access.query(WITHOUT_HISTORY, JSON.stringify([...tasks.keys()]));
-    const { inserts, updates } = changesOf(tasks, stored, new Set(missing.map(({ value }) => value)));
-    const cleared = updates.filter((row) => RETRY_COLUMNS.every((name) => row[name] === null));
-    // An update comes first, because it needs no room among the queue's policies.
-    if (updates.length > 0) await access.query(UPDATE, JSON.stringify(updates));
-    if (cleared.length > 0) await access.query(DELETE_IF_EMPTY, JSON.stringify(cleared));
-    if (inserts.length > 0) await access.query(INSERT, JSON.stringify(inserts));
+    const changes = await readChanges(access, tasks, new Set(missing.map(({ value }) => value)));
+    await write(access, changes);
+    return changes.inserts.length === 0;
   };
-  try {
-    await access.persist(declare, true);
-  } catch (cause) {
-    const problem = "The tasks' results may not be kept, and their retry options may not apply.";
-    onError(new Error(`${problem} Give them a policy with keep_ms and those options. ${cause}`, { cause }));
-  }
+  const isComplete = await access.persist(declareAll, true).catch((cause) => {
+    onError(new Error(`The tasks' results may not be kept. Give them a policy with keep_ms. ${cause}`, { cause }));
+  });
+  if (isComplete || retried.size === 0) return;
+  // Another worker may have inserted a row first, or only the history may have been refused.
+  await access.persist(async () => write(access, await readChanges(access, retried)), true).catch((cause) => {
+    const advice = "Let the worker change msg_policies, or give maxAttempts to each job instead of its task.";
+    throw new Error(`The tasks' maxAttempts and backoff cannot be stored. ${advice} ${cause}`, { cause });
+  });
 }
 
 module.exports = { declarePolicies, RETRY_COLUMNS, retryColumnsOf };

@@ -140,7 +140,7 @@ function defineTask(name, options, handler) {
   const subject = `task '${name}'`;
   checkSchema(subject, options);
   const checked = readOptions(subject, others, [...RETRY_COLUMNS, ...JOB_OPTIONS]);
-  const defaults = { ...checked, backoff_ms: undefined, backoff_max_ms: undefined }; // Only a policy has these.
+  const defaults = Object.fromEntries(Object.entries(checked).filter(([option]) => JOB_OPTIONS.includes(option)));
   /** @type {import("./index.js").Task<any, any>["statement"]} */
   const statement = (data, overrides) => {
     if (typeof data?.prepare === "function") throw new TypeError(`${name}.statement() takes no connection.`);

@@ -52,7 +52,7 @@ defineTask("json", { schema: z.json() }, async (data) => data).result(db, id);
 const pair = defineTask("pair", (): [Date, readonly Date[]] => [new Date(), []]);
 isSame<Awaited<ReturnType<typeof pair.result>>, [Date, readonly Date[]]>(true);
 
-const link = defineTask("link", () => ({ id: 7n, pdf: new Uint8Array(), url: { toJSON: () => "text" } }));
+const link = defineTask("link", () => ({ id: BigInt(7), pdf: new Uint8Array(), url: { toJSON: () => String(1) } }));
 isSame<Awaited<ReturnType<typeof link.result>>["id" | "url"], bigint | string>(true);
 
 const sweep = defineTask("sweep", { priority: 1, backoffMs: "1m", backoffMaxMs: "1h" }, async () => {});

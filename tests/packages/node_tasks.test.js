@@ -50,7 +50,7 @@ test("one worker runs several tasks, each with its own options, and keeps their 
   const mailId = db.prepare(sql).get(...parameters).id;
   const strangers = [`${name}x`, `x${name}`, `${name}_mail`];
   for (const topic of strangers) msg.enqueue(db, topic, 1);
-  assert.deepEqual(new Set(jobs("priority || ' ' || max_attempts")), new Set(["4 5"]));
+  assert.deepEqual(new Set(jobs("priority")), new Set([4]));
   assert.deepEqual(jobs("value").sort(), values.map((value) => JSON.stringify(value)).sort());
   assert.equal(await run([ship, mail], { concurrency: 3 }), 7, errors[0]);
   assert.deepEqual(await Promise.all(ids.map((id) => ship.result(db, id))), values.map((value) => [value, name]));
@@ -78,9 +78,21 @@ test("a task's retry options apply to every sender's jobs, unless a job or the e
   db.prepare("INSERT INTO msg_jobs(topic, value, max_attempts) VALUES (?, '1', NULL), (?, '2', 3)").run(name, name);
   await start(options);
   db.prepare("INSERT INTO msg_policies(topic, max_attempts, backoff_ms) VALUES (?, 4, 'none')").run(name);
-  msg.enqueue(db, name, "3");
+  msg.defineTask(name, options, () => {}).enqueue(db, 3);
   await start(options);
   assert.deepEqual(jobs("state || attempts"), ["dead2", "dead3", "dead4"]);
+});
+
+test("a worker does not start if it cannot store its retry options", async (t) => {
+  const full = open(":memory:");
+  t.after(() => full.close());
+  msg.load(full, "local");
+  full.prepare("INSERT INTO msg_policies(topic) SELECT key || '' FROM json_each(?)").run(JSON.stringify(Array(1000)));
+  const workerOf = (options) =>
+    new msg.Worker(full, [msg.defineTask(name, options, () => {})], { idleMs: 0, onError: (e) => errors.push(e) });
+  assert.equal(await workerOf({}).run(), 0);
+  assertErrors(/results may not be kept/);
+  await assert.rejects(workerOf({ maxAttempts: 1 }).run(), /maxAttempts and backoff cannot be stored.* at most 1000/);
 });
 
 test("a subscriber takes the retry options too", async () => {
