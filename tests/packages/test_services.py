@@ -124,9 +124,9 @@ class Calls(Bus):
             "rolls back": "no transaction with that call has committed",
             "autocommit": "autocommit",
             "commit": "FOREIGN KEY",
-            "object": "neither a value nor JSON",
+            "object": "type object",
             "huge": "too large",
-            "nan": "not JSON compliant",
+            "nan": "not a finite number",
         }
         for options in {}, {"threads": 4}, {"batch": 10}:
             with self.subTest(options), self.assertLogs("sqlite_msg"), self.tasks.worker(**options):
@@ -139,7 +139,7 @@ class Calls(Bus):
         until(lambda: not column(self.db, "SELECT 1 FROM msg_jobs"))
 
     def test_a_returned_answer_that_cannot_be_sent_fails_the_call(self):
-        values = {"neither a value nor JSON": object(), "too large": 2**70, "not JSON compliant": [float("nan")]}
+        values = {"type object": object(), "too large": 2**70, "not a finite number": [float("nan")]}
         self.tasks.responder("t")(lambda request: values[request.value])
         with self.assertLogs("sqlite_msg"), self.tasks.worker():
             for reason, error in zip(values, self.gather(*(("t", reason) for reason in values)), strict=True):
@@ -242,7 +242,7 @@ class Calls(Bus):
             self.db.execute(f"INSERT INTO msg_policies({columns}) VALUES ('full', 1, 'wait', '1h')")
         with self.tasks.worker():
             *errors, answer = run(main())
-        for error, text in zip(errors, ("FULL", "INVALID", "contradicts", "binding", "got no answer"), strict=True):
+        for error, text in zip(errors, ("FULL", "INVALID", "contradicts", "JSON", "got no answer"), strict=True):
             self.assertIn(text, str(error))
         self.assertEqual((type(errors[-1]), answer.value), (TimeoutError, 2))
 
