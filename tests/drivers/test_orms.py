@@ -66,6 +66,11 @@ const late = defineTask("ship", async (data, job) => {
 const losing = new Worker(db, [late], { onError: (error, job) => console.log(job.attempts) });
 await losing.run();
 """
+COMPLETE_OUTSIDE = """
+await placeOrder("tea");
+const outside = defineTask("ship", async (_, job) => void (await (RUN)(job.completeStatement())));
+await new Worker(db, [outside], { idleMs: 0, onError() {} }).run();
+"""
 SHIP_ONE = """
 const running = worker.run();
 while (!db.prepare("SELECT 1 FROM shipments").get()) await new Promise((resolve) => setTimeout(resolve, 20));
@@ -117,6 +122,10 @@ class Orm:
     def test_a_job_that_is_lost_before_its_completion_writes_once(self):
         self.assertEqual(self.run_script(LOSE_THE_JOB), "1\n")
         self.assertEqual(column(self.connect(), "SELECT item FROM shipments"), ["tea"])
+
+    def test_a_completion_outside_a_transaction_makes_a_dead_letter(self):
+        self.run_script(COMPLETE_OUTSIDE.replace("RUN", self.run_statement))
+        self.assertEqual(column(self.connect(), "SELECT state || attempts FROM msg_jobs"), ["dead1"])
 
     def test_values_keep_their_type(self):
         self.run_script(VALUES.replace("RUN", self.run_statement))

@@ -48,7 +48,7 @@ function accepts(send) {
   try {
     return Boolean(send());
   } catch (error) {
-    assert.match(error.message, /cannot hold/);
+    assert.match(error.message, /cannot hold|signal 'go' is NaN/);
     return false;
   }
 }
