@@ -15,9 +15,13 @@ enum { OP_IN = 0 }; /* Not one of SQLite's operator codes. */
 /* A longer IN list is left to SQLite, because every test builds the list again. */
 enum { LIST_MAX = 1000 };
 
+static const char BINARY[] = " \"BINARY\"\n"; /* A line of a plan ends so for that collation. */
+
 struct msg_condition {
   enum msg_field field;
   sqlite3_stmt *test; /* ?1 is the field's value; the other parameters stay bound. */
+  msg_value *texts;   /* Without a statement, the field must equal one of these. */
+  size_t n;
 };
 
 /* NULL for an operator that is left to SQLite. */
@@ -129,6 +133,21 @@ static int compile_term(sqlite3 *db, const struct term *t, sqlite3_stmt **out) {
   return rc;
 }
 
+/* A worker names its topics in such a list, for which a statement would cost more than the claim. */
+static bool lists_topics(const struct term *t) {
+  bool are_texts = true;
+  for (size_t i = 0; i < t->n; i++)
+    are_texts &= t->values[i].type == MSG_TEXT;
+  return are_texts && t->op == OP_IN && t->field == MSG_FIELD_TOPIC &&
+         sqlite3_strnicmp(t->collation, BINARY, sizeof BINARY - 1) == 0;
+}
+
+static void free_values(msg_value *values, size_t n) {
+  for (size_t i = 0; i < n; i++)
+    msg_value_clear(&values[i]);
+  msg_free(values);
+}
+
 int msg_conditions_compile(msg_connection *c, const char *plan, sqlite3_value **argv,
                            msg_conditions *out, msg_err *err) {
   sqlite3 *db = msg_connection_db(c);
@@ -151,19 +170,29 @@ int msg_conditions_compile(msg_connection *c, const char *plan, sqlite3_value **
       return err->rc;
     if (has_operand(t.op))
       rc = read_values(&t, *argv++, &out->hash);
+    if (rc == SQLITE_OK && t.n <= LIST_MAX && lists_topics(&t)) {
+      out->at[out->n++] = (struct msg_condition){t.field, .texts = t.values, .n = t.n};
+      continue;
+    }
     if (rc == SQLITE_OK && t.n <= LIST_MAX &&
         (int)t.n < sqlite3_limit(db, SQLITE_LIMIT_VARIABLE_NUMBER, -1)) {
       out->at[out->n] = (struct msg_condition){.field = t.field};
       rc = compile_term(db, &t, &out->at[out->n++].test);
     }
-    for (size_t i = 0; i < t.n; i++)
-      msg_value_clear(&t.values[i]);
-    msg_free(t.values);
+    free_values(t.values, t.n);
   }
   return rc == SQLITE_OK ? MSG_OK : msg_sqlite_fail(db, rc, "msg_claim: WHERE", err);
 }
 
 /* --- testing ------------------------------------------------------------------------------- */
+
+static bool has_topic(const struct msg_condition *list, const msg_message *m) {
+  const msg_value topic = msg_value_text(m->topic);
+  for (size_t i = 0; i < list->n; i++)
+    if (msg_value_same(&topic, &list->texts[i]))
+      return true;
+  return false;
+}
 
 int msg_conditions_test(void *conditions, const msg_message *m, bool *passes, msg_err *err) {
   const msg_conditions *all = conditions;
@@ -171,6 +200,10 @@ int msg_conditions_test(void *conditions, const msg_message *m, bool *passes, ms
   *passes = true;
   for (size_t i = 0; rc == MSG_OK && *passes && i < all->n; i++) {
     sqlite3_stmt *test = all->at[i].test;
+    if (!test) {
+      *passes = has_topic(&all->at[i], m);
+      continue;
+    }
     msg_value v;
     rc = msg_field_value(all->c, m, all->at[i].field, &v, err);
     if (rc != MSG_OK)
@@ -190,8 +223,10 @@ int msg_conditions_test(void *conditions, const msg_message *m, bool *passes, ms
 }
 
 void msg_conditions_clear(msg_conditions *conditions) {
-  for (size_t i = 0; i < conditions->n; i++)
+  for (size_t i = 0; i < conditions->n; i++) {
     sqlite3_finalize(conditions->at[i].test);
+    free_values(conditions->at[i].texts, conditions->at[i].n);
+  }
   msg_free(conditions->at);
   *conditions = (msg_conditions){0};
 }

@@ -82,6 +82,7 @@ static const char *const STATEMENTS[] = {
     "INSERT INTO msg_jobs(topic, delay_ms, map, options) VALUES ('work', '5s', x'7b7d', x'7b7d')",
     "INSERT OR IGNORE INTO msg_acks SELECT id, token FROM msg_jobs",
     "SELECT * FROM msg_claim('work', 10) WHERE key IN ('k', 2) AND id > 'a'",
+    "SELECT * FROM msg_claim('*', 10) WHERE topic IN ('work', 'other')",
     "SELECT msg_send('news', 1) FROM (SELECT id FROM msg_jobs ORDER BY value LIMIT 1)",
     "SELECT 1 FROM (VALUES (1), (2)) WHERE column1 > 1 AND msg_send('news', column1) NOTNULL",
     "UPDATE msg_settings SET value = 7 WHERE name = 'lease_ms'",

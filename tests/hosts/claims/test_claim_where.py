@@ -9,7 +9,8 @@ CONDITIONS = """
     value = NULL; value IN ('mine', 7); value = 'mine' OR value = 7; value IN (SELECT 1 WHERE 0);
     value LIKE 'mi%'; value GLOB 'M*'; key = 2; key IN (1, 2); priority = '3'; key IS '4';
     priority < 4 AND value <> 'other'; recipients IS NULL; sender = 'nobody'; delete_at > 0;
-    value REGEXP 'other'; id IN (SELECT id FROM msg_jobs WHERE length(value) = 4)
+    value REGEXP 'other'; id IN (SELECT id FROM msg_jobs WHERE length(value) = 4);
+    topic IN ('u', 't'); topic IN ('T', 'tt'); topic COLLATE NOCASE IN ('T', 'u'); topic IN ('t', 1, NULL)
 """
 
 
