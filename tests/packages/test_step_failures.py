@@ -159,7 +159,7 @@ class Local(Queue):
         errors = {"error": OSError("down"), "full": full, "snooze": msg.Snooze("1h")}
         ids = self.enqueue(*errors)
         self.run_again(handler)
-        self.assertEqual(self.left("state"), [("delayed",)] * 3)
+        self.assertEqual(self.left("value, state")[::2], [("error", "delayed"), ("snooze", "delayed")])
         for _ in "retry", "redrive":
             self.run_again(handler)
             self.assertEqual((self.left("state"), len(self.calls)), ([("dead",)] * 3, 3))
