@@ -17,7 +17,7 @@ class OnBothStores:
         self.db.set_trace_callback(statements.append)
         with mock.patch.multiple(_batch, _GROUP_S=PATIENCE_S, _OVERDUE_S=PATIENCE_S):
             self.assertEqual(self.worker(lambda job: results[job.value], batch=1000).run(), len(results))
-        return statements, [msg.result(self.other, id, 0) for id in ids]
+        return statements, [msg.status(self.other, id)["result"] for id in ids]
 
     def test_a_batch_stores_a_hundred_results_in_one_statement(self):
         results = [0.1 + 0.2, {"a": [1]}, None, True, "text", 7] * 25
@@ -28,7 +28,8 @@ class OnBothStores:
 
     def test_a_result_that_cannot_be_stored_costs_the_others_nothing(self):
         for unstorable in (2**64, "\ud800"):
-            self.assertEqual(self.run_batch([1, unstorable, 3])[1], [1, None, 3])
+            first, lost, last = self.run_batch([1, unstorable, 3])[1]
+            self.assertEqual((first, list(lost), last), (1, ["$error"], 3))
 
 
 class Local(OnBothStores, Queue):
