@@ -72,6 +72,9 @@ typedef struct msg_message {
   /* From get: if this static text is set, an expired job is about to become a dead letter. It is
    * the `cause` of msg_run_expiry_reason. */
   const char *expiry_cause;
+  /* From MongoDB: a Java node may have sent this job, and then deletes it by id at its expiry. */
+  bool sender_deletes;
+  msg_oid origin;  /* From MongoDB: the id that such a job had before it died, or zero. */
   bool is_unsent;  /* From a scan: the open transaction sends it, so no server has it yet. */
   bool was_lost;   /* From a claim: the previous attempt ended without a settlement. */
   bool runs_alone; /* From a claim that isolates: it may have killed its worker. */

@@ -104,8 +104,8 @@ static void a_malformed_template_leaves_no_usable_part(void **state) {
 static void a_redrive_from_apart_numbers_its_last_stage(void **state) {
   msg_auto_bson *pipeline = msg_mongo_change_redrive(true);
   (void)state;
-  assert_true(bson_has_field(pipeline, "4.$unset"));
   assert_true(bson_has_field(pipeline, "5.$set"));
+  assert_true(bson_has_field(pipeline, "6.$set"));
 }
 
 /* --- the adapter's templates ----------------------------------------------------------------- */

@@ -125,10 +125,10 @@ bson_t *msg_mongo_browse_implied(unsigned states, const msg_mongo_locks *locks, 
 bson_t *msg_mongo_browse_projection(const msg_filter *f) {
   /* These decide a message's state, or belong to no field. */
   static const char *const ALWAYS[] = {
-      "exclusive",   "processed_by",  "recipients",      "timestamp", "ttl",
-      "timing_out",  "delete_at",     "sq.state",        "sq.until",  "sq.life",
-      "sq.to",       "sq.deliver_at", "sq.owner",        "sq.token",  "sq.part_of",
-      "sq.wait_for", "sq.on_failure", "sq.max_attempts", "sq.wait",   "sq.turn"};
+      "exclusive", "processed_by", "recipients", "timestamp",   "ttl",           "timing_out",
+      "delete_at", "sq.state",     "sq.until",   "sq.life",     "sq.to",         "sq.deliver_at",
+      "sq.owner",  "sq.token",     "sq.part_of", "sq.wait_for", "sq.on_failure", "sq.max_attempts",
+      "sq.wait",   "sq.turn",      "sq.ttl",     "sq.own",      "sq.origin"};
   static const char *const PATHS[MSG_FIELD_COUNT][2] = {
       [MSG_FIELD_TOPIC] = {"topic", "name"},
       [MSG_FIELD_VALUE] = {"value", "sq.type"},

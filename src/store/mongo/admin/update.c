@@ -161,7 +161,8 @@ static bool is_life_deferred(const msg_mongo_target *w) {
 
 static void append_life(const msg_mongo_target *w, bson_t *set) {
   int64_t ttl_ms = w->update.ttl_ms;
-  MSG_BSON_APPEND(set, {"ttl": Long(ttl_ms), "timing_out": Bool(ttl_ms > 0)});
+  MSG_BSON_APPEND(set, {"ttl": Long(ttl_ms), "sq.ttl": "$$REMOVE", "timing_out": Bool(ttl_ms > 0),
+                        If(ttl_ms > 0 && w->m.exclusive && !w->m.sender_deletes) "sq.own": true});
   if (is_life_deferred(w))
     MSG_BSON_APPEND(set, {
       "sq.life": Now(ttl_ms),
@@ -231,7 +232,8 @@ bson_t *msg_mongo_target_change(const msg_mongo_target *w) {
     If(goes_out) {"$unset": ["sq.state", "sq.until", "sq.to"]},
     If(!goes_out && u->has_ttl && !is_life_deferred(w)) {"$unset": "sq.life"},
     If(min_delete_at_ms) Take(extend_life_stage(w, min_delete_at_ms)),
-    If(u->has_ttl || u->has_deliver_at) Take(msg_mongo_expiry_stage()),
+    If(u->has_ttl || u->has_deliver_at) ...[Take(msg_mongo_expiry_stage()),
+                                             Take(msg_mongo_ttl_stage())],
     If(revives(w)) ...Doc(revival)]);
 }
 

@@ -68,6 +68,25 @@ static bson_t *ready_or_delayed(void) {
                    "sq.until": {"$cond": [Doc(late), Doc(at), "$$REMOVE"]}});
 }
 
+static bson_t *user_ttl(void) {
+  return MSG_BSON({"$ifNull": ["$sq.ttl", "$ttl"]});
+}
+
+static bson_t *real_expiry(void) {
+  return MSG_BSON({"$ifNull": ["$sq.life", "$delete_at"]});
+}
+
+bson_t *msg_mongo_ttl_stage(void) {
+  msg_auto_bson *needed = MSG_BSON({"$cond": [
+    {"$and": ["$timing_out", {"$eq": [{"$type": Take(real_expiry())}, "date"]},
+              Take(milliseconds("$timestamp"))]},
+    {"$subtract": [{"$toLong": Take(real_expiry())}, {"$toLong": Take(milliseconds("$timestamp"))}]},
+    null]});
+  msg_auto_bson *grows = MSG_BSON({"$gt": [Doc(needed), {"$ifNull": [Take(user_ttl()), null]}]});
+  return MSG_BSON({"$set": {"ttl": {"$cond": [Doc(grows), Doc(needed), Take(user_ttl())]},
+                            "sq.ttl": {"$cond": [Doc(grows), Take(user_ttl()), "$$REMOVE"]}}});
+}
+
 bson_t *msg_mongo_real_recipients(void) {
   return MSG_BSON({"$cond": [{"$eq": [{"$type": "$sq.to"}, "missing"]}, "$recipients", "$sq.to"]});
 }
@@ -125,7 +144,7 @@ static int64_t signal_hash(const char *name) {
 }
 
 bson_t *msg_mongo_expiry_stage(void) {
-  msg_auto_bson *life = MSG_BSON({"$ifNull": ["$sq.life", "$delete_at"]});
+  msg_auto_bson *life = real_expiry();
   msg_auto_bson *timeout = MSG_BSON({"$toDate": "$sq.wait.until"});
   msg_auto_bson *waits =
       MSG_BSON({"$and": [
@@ -177,7 +196,7 @@ bson_t *msg_mongo_change_signal(const char *name) {
   return MSG_BSON([
     {"$set": {"sq.signals": {"$setUnion": [{"$ifNull": ["$sq.signals", []]},
                                            [Long(signal_hash(name))]]}}},
-    Take(wake_stage(name)), Take(msg_mongo_expiry_stage())]);
+    Take(wake_stage(name)), Take(msg_mongo_expiry_stage()), Take(msg_mongo_ttl_stage())]);
 }
 
 bson_t *msg_mongo_change_remove_step(const char *signal) {
@@ -270,7 +289,8 @@ static bson_t *end_claim(const char *mark, const msg_settle *how, const char *lo
     If(moves) Take(reschedule_stage(how->delay_ms)),
     {"$unset": [...Take(claim_fields()), "sq.dies", "sq.by", "sq.to"]},
     Take(yield_stage()),
-    ...Take(waits ? wait_stages(how) : NULL)]);
+    ...Take(waits ? wait_stages(how) : NULL),
+    If(moves) Take(msg_mongo_ttl_stage())]);
 }
 
 bson_t *msg_mongo_change_free(const char *mark) {
@@ -320,7 +340,8 @@ bson_t *msg_mongo_change_end_wait(bool apart) {
   return MSG_BSON([{"$set": {"timestamp": "$sq.deliver_at", "sq.deliver_at": "$$REMOVE"}},
                    If(apart) {"$set": {"sq.until": {"$toDate": "$timestamp"}}},
                    If(!apart) {"$set": Take(ready_or_delayed())},
-                   {"$set": Take(block_if(follows))}]);
+                   {"$set": Take(block_if(follows))},
+                   Take(msg_mongo_ttl_stage())]);
 }
 
 /* --- reviving -------------------------------------------------------------------------------- */
@@ -334,6 +355,7 @@ bson_t *msg_mongo_change_revive(void) {
   return MSG_BSON([
     /* A job with wait_for gets the timestamp of a waiting job, and keeps its own beside it. */
     {"$set": {
+      "ttl": Take(user_ttl()),
       "timestamp": {"$cond": ["$sq.wait_for", Long(MSG_TIME_MAX_MS), "$timestamp"]},
       "sq.deliver_at": {"$cond": ["$sq.wait_for", {"$ifNull": ["$sq.deliver_at", "$timestamp"]},
                                   "$$REMOVE"]},
@@ -344,13 +366,15 @@ bson_t *msg_mongo_change_revive(void) {
       "delete_at": {"$cond": [{"$and": ["$timing_out", {"$gt": [Take(milliseconds("$ttl")), 0]}]},
                               {"$add": [Doc(due), "$ttl"]},
                               null]}}},
-    {"$unset": [...Take(claim_fields()), "sq.reason"]}]);
+    {"$unset": [...Take(claim_fields()), "sq.reason"]},
+    Take(msg_mongo_ttl_stage())]);
 }
 
 bson_t *msg_mongo_change_redrive(bool apart) {
   return MSG_BSON([
     ...Take(msg_mongo_change_revive()),
-    {"$unset": ["sq.attempts"]},
+    {"$set": {"sq.attempts": "$$REMOVE",
+              "sq.own": {"$cond": [{"$and": ["$exclusive", "$timing_out"]}, true, "$sq.own"]}}},
     If(apart) {"$set": {"sq.state": "delayed",
                         "sq.until": {"$cond": ["$sq.wait_for", "$sq.until", "$$NOW"]}}}]);
 }

@@ -57,6 +57,9 @@ bson_t *msg_mongo_change_end_wait(bool apart);
  *  waits for a signal beyond its expiry, that time is in sq.life, where no TTL index sees it.
  *  The sweep then finds the job by sq.until. Otherwise the time is in delete_at. */
 bson_t *msg_mongo_expiry_stage(void);
+/** Returns the stage that ends a change of `timestamp` or of the expiry. It enlarges `ttl` as far
+ *  as Java listeners need it (document.h), and then keeps the user's lifetime in sq.ttl. */
+bson_t *msg_mongo_ttl_stage(void);
 /** Returns an expression for the recipients that a message has once its delay has ended. */
 bson_t *msg_mongo_real_recipients(void);
 

@@ -118,11 +118,17 @@ struct ours {
   bool claimed, dead, delayed, hidden; /* hidden: recipients stand in sq.to */
   bool waiting;
   int64_t deliver_at_ms;
+  int64_t ttl_ms; /* This is the stored `ttl`. */
 };
+
+static bool is_expiring_job(const msg_message *m) {
+  return m->exclusive && m->timing_out;
+}
 
 static bool needs_ours(const msg_message *m, const struct ours *o) {
   return o->delayed || msg_message_uses_sets(m) || m->group || m->key || m->reason || m->attempts ||
-         m->max_attempts || msg_mongo_value_type(&m->value) || o->deliver_at_ms != m->timestamp_ms;
+         m->max_attempts || msg_mongo_value_type(&m->value) ||
+         o->deliver_at_ms != m->timestamp_ms || o->ttl_ms != m->ttl_ms || is_expiring_job(m);
 }
 
 /* The fields that msg_mongo_change_claim would have set. */
@@ -139,6 +145,13 @@ static void append_claim(bson_t *sq, const msg_message *m, int64_t shift_ms) {
 
 static int64_t stored_timestamp(const msg_mongo_standing *st, const struct ours *o) {
   return o->waiting ? MSG_TIME_MAX_MS : o->deliver_at_ms + st->shift_ms;
+}
+
+static int64_t stored_ttl(const msg_message *m, const msg_mongo_standing *st,
+                          const struct ours *o) {
+  if (!m->timing_out || m->delete_at_ms == MSG_NEVER)
+    return m->ttl_ms;
+  return BSON_MAX(m->ttl_ms, m->delete_at_ms + st->shift_ms - stored_timestamp(st, o));
 }
 
 static void append_ours(bson_t *doc, const msg_message *m, const msg_mongo_standing *st,
@@ -188,6 +201,10 @@ static void append_ours(bson_t *doc, const msg_message *m, const msg_mongo_stand
     BSON_APPEND_INT64(&sq, "sent", st->sent_ms ? st->sent_ms : m->timestamp_ms + st->shift_ms);
   if (st->sent_ms)
     BSON_APPEND_INT64(&sq, "clock", m->timestamp_ms + st->shift_ms);
+  if (o->ttl_ms != m->ttl_ms)
+    BSON_APPEND_INT64(&sq, "ttl", m->ttl_ms);
+  if (is_expiring_job(m))
+    BSON_APPEND_BOOL(&sq, "own", true);
   if (o->hidden)
     append_recipients(&sq, "to", m);
   if (msg_mongo_value_type(&m->value))
@@ -199,7 +216,7 @@ static void append_times(bson_t *doc, const msg_message *m, const msg_mongo_stan
                          const struct ours *o) {
   BSON_APPEND_INT32(doc, "priority", m->priority);
   BSON_APPEND_INT64(doc, "timestamp", stored_timestamp(st, o));
-  BSON_APPEND_INT64(doc, "ttl", m->ttl_ms);
+  BSON_APPEND_INT64(doc, "ttl", o->ttl_ms);
   BSON_APPEND_BOOL(doc, "timing_out", m->timing_out);
   if (m->delete_at_ms == MSG_NEVER)
     BSON_APPEND_NULL(doc, "delete_at");
@@ -250,6 +267,7 @@ int msg_mongo_document(const msg_message *m, const msg_mongo_standing *st, bson_
   o.waiting = m->wait_for && !o.dead && !o.claimed;
   o.delayed = !o.dead && !o.claimed && stored_timestamp(st, &o) > st->now_ms;
   o.hidden = o.delayed && !m->exclusive;
+  o.ttl_ms = stored_ttl(m, st, &o);
   msg_mongo_append_oid(doc, "_id", &m->id);
   BSON_APPEND_UTF8(doc, "class_name", MSG_MONGO_CLASS);
   BSON_APPEND_UTF8(doc, "topic", m->topic);

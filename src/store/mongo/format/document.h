@@ -18,6 +18,10 @@
  *   sq.revived   when a job with wait_for was last redriven
  *   sq.to        recipients of a delayed broadcast or direct (null: everybody)
  *   sq.life      delete_at before a claim or a wait for a signal moved it, usually to the year 9999
+ *   sq.ttl       the user's lifetime, if `ttl` had to be larger
+ *   sq.own       true: we gave this job its lifetime, so no Java sender deletes it by id
+ *   sq.moving    true: a dead letter without sq.own that must still move to its new id
+ *   sq.origin    the id that it had before that move (lifecycle/dead_letters.h)
  *   sq.type      of a value that is no text: "integer", "real", "blob", "json", "bytes"
  *   sq.lease     true: left by version 0.1.0; only catalog/lease_migration.h reads it
  *   sq.mark      the call that changed it last
@@ -28,7 +32,8 @@
  *   sq.wait      {signal or sleep, until}: why it is snoozed, while `until` equals `timestamp`
  *   sq.fanout    of a broadcast: true once subscriptions have their jobs; false if it makes none
  *   sq.subscribers   the subscriptions that got their jobs one by one, before sq.fanout was set
- * `timestamp` is the time from which it may be delivered: Java nodes count ttl from there.
+ * `timestamp` is the time from which it may be delivered. A Java listener deletes a message once
+ * `timestamp + ttl` has passed, so every write keeps that sum at or after the real expiry.
  *
  * What Java nodes must not see is pre-marked: processed_by holds one name that no node can have.
  * A delayed message that is not exclusive has such a recipient, too.

@@ -365,6 +365,12 @@ static bool read_ours(const bson_iter_t *field, msg_message *m, const char **sta
       m->group_seq = int_at(&it, 0);
     else if (strcmp(key, "life") == 0)
       m->delete_at_ms = int_at(&it, m->delete_at_ms);
+    else if (strcmp(key, "ttl") == 0)
+      m->ttl_ms = int_at(&it, m->ttl_ms);
+    else if (strcmp(key, "own") == 0)
+      m->sender_deletes = false;
+    else if (strcmp(key, "origin") == 0)
+      oid_at(&it, &m->origin);
     else if (strcmp(key, "to") == 0)
       ok = copy_recipients(&it, m);
     else if (strcmp(key, "wait") == 0)
@@ -489,6 +495,7 @@ int msg_mongo_message(const bson_t *doc, int64_t now_ms, bool bare, msg_message 
     return msg_err_set(err, MSG_CORRUPT, "a message whose _id is no ObjectId");
   out->seq = msg_oid_seq(&out->id);
   bool ok = read_fields(doc, out, &last);
+  out->sender_deletes = out->exclusive && out->timing_out && out->ttl_ms > 0;
   if (ok && last.ours.present)
     ok = read_ours(&last.ours.it, out, &state, &type);
   if (ok && last.value.present)

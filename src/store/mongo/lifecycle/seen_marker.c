@@ -5,7 +5,7 @@
 #include "store/mongo/client/read.h"
 #include "store/mongo/client/transaction_leftovers.h"
 #include "store/mongo/client/write.h"
-#include "store/mongo/format/query.h"
+#include "store/mongo/format/change.h"
 #include "store/mongo/lifecycle/quarantine.h"
 #include "store/mongo/lifecycle/seen_marks.h"
 #include "store/mongo/lifecycle/transaction.h"
@@ -35,12 +35,11 @@ static void add_part(msg_mongo_bulk *bulk, const msg_mongo_seen_by *by, bool in_
     "processed_by": {"$not": {"$all": Texts(by->nodes.at, by->nodes.n)}}});
   /* The field may also be null or missing. */
   msg_auto_bson *before = MSG_BSON({"$cond": [{"$isArray": "$processed_by"}, "$processed_by", []]});
-  msg_auto_bson *change =
-      MSG_BSON([
+  msg_auto_bson *change = MSG_BSON([
     {"$set": {"processed_by": {"$concatArrays": [
       Doc(before),
       {"$setDifference": [{"$literal": Texts(by->nodes.at, by->nodes.n)}, Doc(before)]}]}}},
-    If(by->deletes) Take(deletion_stage(in_lane))]);
+    If(by->deletes) ...[Take(deletion_stage(in_lane)), Take(msg_mongo_ttl_stage())]]);
   msg_mongo_bulk_add(bulk, filter, change, MSG_MONGO_WRITE_MANY);
 }
 
