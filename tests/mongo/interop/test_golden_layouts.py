@@ -1,7 +1,7 @@
 """Documents of real Morphium 6.3.6 nodes of layouts multi and dual, read and written, each in its
 place; golden/LAYOUT/ was taken from them. Layout standard: test_golden.py."""
-from harness import (OURS, Background, Case, golden, home, kind, lane, locks, long, main, now_ms,
-                     oid, support, until)
+from harness import (OURS, Background, Case, golden, home, java_message, kind, lane, locks, long, main,
+                     now_ms, oid, support, until)
 
 
 class Layout:
@@ -56,6 +56,21 @@ class Layout:
         claimed = n.claim("quiet", wait_ms=5000)
         self.assertEqual(claimed["id"], document["_id"]["$oid"])
         self.assertEqual(n.one("SELECT msg_ack(?)", claimed["id"]), 1)
+
+    def test_an_empty_list_of_recipients_means_everybody_only_on_multi(self):
+        n = self.node()
+        n.rows("INSERT INTO msg_subscriptions(name, topic) VALUES ('billing', 'order')")
+        n.one("SELECT msg_listen('order')")
+        until(lambda: n.column("SELECT state FROM msg_cursors") == ["running"])
+        for topic in "order", "mail":
+            self.insert(*(java_message(topic, value=value, exclusive=topic == "mail", recipients=recipients)
+                          for value, recipients in (("empty", []), ("none", None))), collection=self.home(topic))
+        for sql in ("SELECT value FROM msg_await('order', '1s', 10)",
+                    "SELECT value FROM msg_claim('mail', 10, '1h', '1s')",
+                    "SELECT value FROM msg_claim('billing', 10, '1h', '1s')"):
+            got = []
+            until(lambda sql=sql, got=got: got.extend(n.column(sql)) or "none" in got)
+            self.assertEqual(got, ["empty", "none"] if self.layout == "multi" else ["none"], sql)
 
     def test_what_was_processed_is_not_claimed(self):
         n = self.node()
@@ -196,6 +211,26 @@ class Dual(Layout, Case):
 
 class Multi(Layout, Case):
     layout, marked_while_it_runs = "multi", []
+
+    def test_a_job_for_one_recipient_cannot_have_a_group(self):
+        n = self.node()
+        error = self.assertFails("UNSUPPORTED", lambda: n.enqueue("account", 1, recipient="java", group="g"))
+        self.assertIn("use a topic instead", error)
+        n.enqueue("account", 2, recipients=["java", "other"], group="g")
+        self.assertEqual(n.column("SELECT value FROM msg_jobs"), [2])
+
+    def test_a_copied_dead_letter_enters_its_lane_only_when_it_is_revived(self):
+        n = self.node()
+        for revival in "SELECT msg_redrive('account')", "UPDATE msg_jobs SET state = 'ready' WHERE state = 'dead'":
+            n.rows("""INSERT INTO msg_messages(topic, value, recipients, exclusive, sender, timestamp, timing_out, reason)
+                      VALUES ('account', 'debit', '["java"]', 1, 'shop', ?, 0, 'declined')""", now_ms())
+            self.assertEqual(self.find({"topic": "account"}, self.lane("java")), [])
+            self.assertEqual(n.rows("SELECT state, reason FROM msg_jobs"), [("dead", "declined")])
+            n.rows(revival)
+            (job,) = until(lambda: self.find({"topic": "account"}, self.lane("java")))
+            self.assertEqual((job["value"], job["processed_by"], job["recipients"]), ("debit", [], ["java"]))
+            self.assertEqual(n.column("SELECT state FROM msg_jobs"), ["ready"])
+            n.rows("DELETE FROM msg_jobs")
 
 
 if __name__ == "__main__":

@@ -102,11 +102,13 @@ static bool was_taken(const bson_t *doc, const char *node) {
   return false;
 }
 
-static bool has_missed(const subscription *one, const bson_t *doc) {
+static bool has_missed(const msg_mongo_session *s, const subscription *one, const bson_t *doc) {
   const char *topic = topic_of(doc), *sender = msg_mongo_get_text(doc, "sender");
   bson_iter_t recipients;
+  const bool is_addressed = open_array(doc, "recipients", &recipients) &&
+                            (!s->queue->layout->topics || bson_iter_next(&recipients));
   return topic && msg_pattern_match(one->pattern, topic) && !was_taken(doc, one->lag.node) &&
-         !msg_mongo_get_int(doc, "exclusive", 0) && !open_array(doc, "recipients", &recipients) &&
+         !msg_mongo_get_int(doc, "exclusive", 0) && !is_addressed &&
          !msg_mongo_get_int(doc, "delete_after_processing", 0) &&
          !msg_mongo_was_skipped(doc, one->lag.node, one->lag.pattern) &&
          !(sender && strcmp(sender, one->lag.node) == 0) &&
@@ -118,7 +120,7 @@ static void count_missed(msg_mongo_session *s, msg_mongo_use *u, const subscript
                          msg_mongo_events *events) {
   int64_t missed = 0;
   for (size_t i = 0; i < events->expired.n; i++) {
-    if (has_missed(one, events->expired.at[i])) {
+    if (has_missed(s, one, events->expired.at[i])) {
       msg_tally_add(&events->tally, topic_of(events->expired.at[i]), MSG_FIGURE_MISSED, 1);
       missed++;
     }
@@ -202,7 +204,7 @@ static int add_untaken(msg_mongo_session *s, msg_mongo_use *u, subscription *one
   int64_t now_ms = msg_mongo_now_ms(s->store);
   const char *node = one->lag.node;
   msg_auto_bson *match = MSG_BSON({
-    "exclusive": {"$ne": true}, "recipients": null,
+    "exclusive": {"$ne": true}, ...Take(msg_mongo_unaddressed(s->queue->layout, "recipients")),
     "sender": {"$ne": Text(node)}, "processed_by": {"$ne": Text(node)},
     "$expr": {"$gt": [{"$ifNull": ["$sq.sent", "$timestamp"]}, Long(one->start_ms)]}});
   if (msg_pattern_kind_of(one->pattern) == MSG_PATTERN_EXACT)

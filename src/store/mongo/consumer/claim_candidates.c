@@ -35,7 +35,8 @@ void msg_mongo_append_ready(bson_t *filter, const msg_mongo_claiming *c, char *c
     "exclusive": true,
     If(!offers) "_id": {"$type": "objectId"},
     "processed_by": {"$in": [null, []]},
-    "recipients": {"$in": [Text(c->actor->node), null]}});
+    "recipients": {"$in": [Text(c->actor->node), null,
+                           If(c->s->place->kind == MSG_MONGO_TOPIC) []]}});
   msg_mongo_append_alive(filter, c->now_ms);
   msg_mongo_append_not_skipped(filter, c->s);
 }

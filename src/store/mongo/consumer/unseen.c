@@ -81,6 +81,10 @@ static void append_topics(const struct looking *l, bson_t *branch, const msg_tex
     MSG_BSON_APPEND(branch, {"topic": {"$in": Texts(topics->at, topics->n)}});
 }
 
+static bson_t *unaddressed(const struct looking *l) {
+  return msg_mongo_unaddressed(l->s->queue->layout, "recipients");
+}
+
 /* {recipients: me}, of the topics that are wanted. */
 static int append_directs(struct looking *l, bson_t *branches, msg_err *err) {
   const msg_unseen *q = l->q;
@@ -103,7 +107,7 @@ static void append_broadcasts(const struct looking *l, const msg_mongo_listen *l
                               const msg_texts *topics, bson_t *branches) {
   bson_t *branch = new_branch(l, listen);
   append_topics(l, branch, topics);
-  MSG_BSON_APPEND(branches, [{...Take(branch), "recipients": null}]);
+  MSG_BSON_APPEND(branches, [{...Take(branch), ...Take(unaddressed(l))}]);
 }
 
 static int append_listen(struct looking *l, const msg_mongo_listen *listen, bson_t *branches,
@@ -185,7 +189,7 @@ static int build_filter(struct looking *l, bson_t **out, msg_err *err) {
   if (l->q->answers_to) { /* An answer is for this node or for everybody, and sq_answer finds it. */
     *out = MSG_BSON({...Take(new_branch(l, NULL)),
                      "$or": [{"recipients": Text(me)},
-                             {"recipients": null, "$nor": [{"sender": Text(me)}]}]});
+                             {...Take(unaddressed(l)), "$nor": [{"sender": Text(me)}]}]});
     return MSG_OK;
   }
   msg_auto_bson *branches = bson_new();

@@ -4,6 +4,7 @@
 #include <string.h>
 
 #include "base/str.h"
+#include "store/mongo/format/template.h"
 
 static const msg_mongo_layout LAYOUTS[] = {
     {"standard", "StandardMessaging", false, false, false, NULL},
@@ -43,6 +44,11 @@ enum msg_mongo_goes msg_mongo_goes(const msg_mongo_layout *layout, const msg_mes
   if (laned && !later)
     return MSG_MONGO_LANES;
   return layout->topics ? MSG_MONGO_TOPIC : MSG_MONGO_MAIN;
+}
+
+bson_t *msg_mongo_unaddressed(const msg_mongo_layout *layout, const char *field) {
+  return MSG_BSON({If(layout->topics) Name(field): {"$in": [null, []]},
+                   If(!layout->topics) Name(field): null});
 }
 
 /* Who has lanes looks at the one collection too, but not the other way round. */

@@ -11,6 +11,7 @@
 #define MSG_MONGO_LAYOUT_H
 
 #include "model/message.h"
+#include "store/mongo/format/driver.h"
 #include "store/mongo/format/layout_names.h"
 
 /* The collections of a queue's records, runs and steps have these prefixes before its name.
@@ -45,6 +46,10 @@ enum msg_mongo_goes { MSG_MONGO_MAIN, MSG_MONGO_TOPIC, MSG_MONGO_LANES, MSG_MONG
 /** Where a message goes. `later`: it is hidden for now. */
 enum msg_mongo_goes msg_mongo_goes(const msg_mongo_layout *layout, const msg_message *m,
                                    bool later);
+
+/** Returns the condition that `field` names no recipient. Java nodes take an empty list for none on
+ *  the layout multi, and deliver such a message to nobody on the others. */
+bson_t *msg_mongo_unaddressed(const msg_mongo_layout *layout, const char *field);
 
 /** Do nodes of `of` get this request, and does what they answer reach one who asks by `asker`? */
 bool msg_mongo_layout_answers(const msg_mongo_layout *of, const msg_mongo_layout *asker,

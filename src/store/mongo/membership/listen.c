@@ -73,7 +73,8 @@ static int look_at(msg_mongo_session *at, msg_mongo_use *u, void *arg, msg_err *
   struct beginning *b = arg;
   const bool exact = msg_pattern_kind_of(b->pattern) == MSG_PATTERN_EXACT, plain = at->store->plain;
   msg_auto_bson *filter = MSG_BSON({
-    "timestamp": {"$gt": Long(b->since_ms)}, "exclusive": {"$ne": true}, "recipients": null,
+    "timestamp": {"$gt": Long(b->since_ms)}, "exclusive": {"$ne": true},
+    ...Take(msg_mongo_unaddressed(at->queue->layout, "recipients")),
     If(exact) "topic": Text(msg_pattern_text(b->pattern))});
   if (!exact && !plain) {
     msg_texts cover = {0};

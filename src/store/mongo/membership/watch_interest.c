@@ -85,13 +85,14 @@ static bson_t *inserts_locked(const msg_mongo_tend *t, const msg_mongo_queue *qu
     if (t->heard[i].queue == queue)
       add_topic(&heard, t->heard[i].compiled);
   add_claimed_locked(t, queue, &claimed);
+  msg_auto_bson *unaddressed = msg_mongo_unaddressed(queue->layout, "fullDocument.recipients");
   bson_t *inserts = MSG_BSON({"operationType": "insert", "$or": [
     Take(directs_locked(t, queue)),
     /* Every process watches all delays, status requests, and answers without a recipient. */
     {"fullDocument.sq.until": {"$exists": true}},
-    {"fullDocument.topic": Name(MSG_MONGO_STATUS_TOPIC), "fullDocument.recipients": null},
-    {"fullDocument.in_answer_to": {"$type": "objectId"}, "fullDocument.recipients": null},
-    ...Take(of_topics(&heard, MSG_BSON({"fullDocument.recipients": null}))),
+    {"fullDocument.topic": Name(MSG_MONGO_STATUS_TOPIC), ...Doc(unaddressed)},
+    {"fullDocument.in_answer_to": {"$type": "objectId"}, ...Doc(unaddressed)},
+    ...Take(of_topics(&heard, bson_copy(unaddressed))),
     ...Take(of_topics(&claimed, MSG_BSON({"fullDocument.exclusive": true})))]});
   msg_texts_clear(&heard.cover);
   msg_texts_clear(&claimed.cover);

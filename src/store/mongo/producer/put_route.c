@@ -36,7 +36,8 @@ static int route_item(const msg_mongo_session *s, msg_put *item, msg_mongo_route
                       msg_err *err) {
   const msg_message *m = item->message;
   msg_mongo_places to = {0};
-  int rc = msg_mongo_places_put(s, m, msg_mongo_is_later(s, m, r->now_ms), &to, err);
+  const bool is_hidden = m->state == MSG_STATE_DEAD || msg_mongo_is_later(s, m, r->now_ms);
+  int rc = msg_mongo_places_put(s, m, is_hidden, &to, err);
   /* Without a transaction, the first send may have reached only some of several lanes. */
   bool stored = item->repeated && (s->store->replicated || to.n == 1);
   for (size_t k = 0; rc == MSG_OK && !stored && k < to.n; k++)

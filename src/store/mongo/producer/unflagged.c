@@ -76,9 +76,11 @@ static int find_places(msg_mongo_session *s, const msg_texts *topics, msg_mongo_
 }
 
 /* A delayed broadcast has a placeholder in `recipients`, so it is copied when it falls due. */
-static bson_t *filter_of(const msg_texts *topics, const char *only, int64_t before_ms) {
-  bson_t *filter = MSG_BSON({"sq.fanout": null, "recipients": null, "in_answer_to": null,
-                             "exclusive": {"$in": [false, null]}, "_id": {"$type": "objectId"}});
+static bson_t *filter_of(const msg_mongo_session *s, const msg_texts *topics, const char *only,
+                         int64_t before_ms) {
+  bson_t *filter = MSG_BSON({
+    "sq.fanout": null, ...Take(msg_mongo_unaddressed(s->queue->layout, "recipients")),
+    "in_answer_to": null, "exclusive": {"$in": [false, null]}, "_id": {"$type": "objectId"}});
   msg_mongo_append_topics(filter, topics->at, topics->n);
   return MSG_BSON_APPEND(filter, {If(only) "sq.subscribers": {"$ne": Text(only)},
                                   If(before_ms) "timestamp": {"$lt": Long(before_ms)}});
@@ -173,7 +175,7 @@ int msg_mongo_unflagged_read(msg_mongo_session *s, msg_mongo_use *u, const msg_s
       (rc = find_places(s, &topics, &all, err)) != MSG_OK ||
       (!out->is_sample && (rc = create_indexes(s, u, &all, err)) != MSG_OK))
     goto done;
-  r.filter = filter_of(&topics, only, out->before_ms);
+  r.filter = filter_of(s, &topics, only, out->before_ms);
   if (all.n > 1 &&
       (rc = msg_mongo_places_matching(u, WHAT, &all, r.filter, &matching, err)) != MSG_OK)
     goto done;

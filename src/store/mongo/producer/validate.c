@@ -47,13 +47,13 @@ int msg_mongo_check_transactions(const msg_mongo_store *store, const msg_message
                      option, store->hosts);
 }
 
-/* The job would wait in another collection than the rest of its group. */
-static int check_waiting_group(const msg_mongo_session *s, const msg_message *m, msg_err *err) {
-  if (!m->wait_for || !m->group || msg_mongo_goes(s->queue->layout, m, true) != MSG_MONGO_APART)
+/* A Java node runs whatever is inserted into its lane, so no job can wait there for its turn. */
+static int check_lane_group(const msg_mongo_session *s, const msg_message *m, msg_err *err) {
+  if (!m->exclusive || !m->group || msg_mongo_goes(s->queue->layout, m, false) != MSG_MONGO_LANES)
     return MSG_OK;
   return msg_err_set(err, MSG_UNSUPPORTED,
-                     "send: in layout '%s', a job for one recipient cannot have both wait_for and "
-                     "a group: leave one of them out",
+                     "send: in layout '%s', a job for one recipient cannot have a group, because a "
+                     "Java node would not wait for its turn: use a topic instead of the recipient",
                      s->queue->layout->name);
 }
 
@@ -61,7 +61,7 @@ int msg_mongo_validate(msg_session *base, const msg_message *m, msg_err *err) {
   const msg_mongo_session *s = (const msg_mongo_session *)base;
   int rc = msg_mongo_check_transactions(s->store, m, err);
   if (rc == MSG_OK)
-    rc = check_waiting_group(s, m, err);
+    rc = check_lane_group(s, m, err);
   /* The other texts are checked for every store when the options are read. */
   if (rc == MSG_OK)
     rc = check_utf8("reason", m->reason, err);

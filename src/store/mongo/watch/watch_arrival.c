@@ -90,11 +90,12 @@ bool msg_mongo_arrival_concerns(const msg_mongo_session *s, const msg_mongo_arri
   msg_mongo_tend *t = s->store->tend;
   const msg_mongo_queue *queue = s->queue;
   bool mine = a->exclusive;
-  bson_iter_t to = a->recipients;
+  bson_iter_t to = a->recipients, first = to;
+  const bool is_addressed = a->addressed && (!queue->layout->topics || bson_iter_next(&first));
   if (is_for_registry(a))
     return false;
   msg_mutex_lock(t->mtx);
-  if (!mine && a->addressed)
+  if (!mine && is_addressed)
     while (!mine && bson_iter_next(&to))
       mine = t->own_count + t->heard_count == 0 ||
              (BSON_ITER_HOLDS_UTF8(&to) && is_own(t, queue, bson_iter_utf8(&to, NULL)));
