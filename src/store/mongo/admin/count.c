@@ -32,7 +32,7 @@ static bson_t *is_processed(void) {
   msg_auto_bson *marks = array_or_empty("$processed_by");
   msg_auto_bson *to = array_or_empty("$$to");
   return MSG_BSON({"$cond": [
-    {"$or": ["$exclusive", "$lane"]},
+    {"$or": ["$exclusive", "$sq_lane"]},
     {"$and": [{"$gt": [{"$size": Doc(marks)}, 0]}, {"$lte": ["$sq.state", null]}]},
     {"$let": {"vars": {"to": Take(msg_mongo_real_recipients())},
               "in": {"$and": [{"$gt": [{"$size": Doc(to)}, 0]},
@@ -79,7 +79,7 @@ static bson_t *first_group_stage(const bson_t *key) {
       "k": Doc(key),
       "st": "$st",
       "id": {"$cond": [
-        {"$and": ["$lane", {"$ne": [{"$size": Take(array_or_empty("$recipients"))}, 1]}]},
+        {"$and": ["$sq_lane", {"$ne": [{"$size": Take(array_or_empty("$recipients"))}, 1]}]},
         "$_id", null]}},
     "n": {"$sum": 1},
     "oldest": {"$min": {"$cond": [{"$in": ["$st", ["dead", "expired", "processed"]]},

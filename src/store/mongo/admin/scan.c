@@ -17,7 +17,7 @@
 #include "store/mongo/lifecycle/seen_marks.h"
 #include "store/mongo/lifecycle/steps.h"
 
-#define SORT_TIME "sort_time"
+#define SORT_TIME "sq_sort_time"
 
 /* A statement can stop at any row, so each batch is only a few times what it has read so far. */
 enum { BATCH_GROWTH = 4, BATCH_MAX = 1 << 20 };
@@ -191,8 +191,8 @@ static bson_t *limit_topics(const msg_mongo_scan *scan, const msg_filter *f) {
       "partitionBy": {"st": Take(msg_mongo_state_expr()), "topic": {"$ifNull": ["$topic", "$name"]},
                       "stored": "$sq.state", "waits": {"$gt": ["$sq.wait_for", null]}},
       "sortBy": {"_id": 1},
-      "output": {"rank": {"$denseRank": {}}}}},
-    {"$match": {"rank": {"$lte": Long(f->topic_limit + (int64_t)scan->locks.n)}}}]);
+      "output": {"sq_rank": {"$denseRank": {}}}}},
+    {"$match": {"sq_rank": {"$lte": Long(f->topic_limit + (int64_t)scan->locks.n)}}}]);
 }
 
 struct query {

@@ -23,8 +23,8 @@ static msg_mongo_source read_place(const void *pipe, size_t i) {
     ...Doc(p->each),
     If(p->one) {"$limit": 1},
     If(p->project) {"$project": Doc(p->project)},
-    If(p->places->n > 1 || lane) {"$addFields": {"at": {"$literal": Int32((int32_t)i)},
-                                                 "lane": {"$literal": Bool(lane)}}}]);
+    If(p->places->n > 1 || lane) {"$addFields": {"sq_at": {"$literal": Int32((int32_t)i)},
+                                                 "sq_lane": {"$literal": Bool(lane)}}}]);
   return (msg_mongo_source){collection(p, i), stages};
 }
 
@@ -47,7 +47,7 @@ bson_t *msg_mongo_pipe_build(const msg_mongo_pipe *p) {
   if (!repeats) /* A long filter stands once, behind the unions. The server moves it into each. */
     MSG_BSON_APPEND(stages, [
       {"$match": Doc(p->match)}, ...Take(without_limits(p->each)),
-      If(p->project) {"$project": {"at": 1, "lane": 1, ...Doc(p->project)}}]);
+      If(p->project) {"$project": {"sq_at": 1, "sq_lane": 1, ...Doc(p->project)}}]);
   return MSG_BSON_APPEND(stages, [...Doc(p->stages)]);
 }
 
@@ -61,6 +61,6 @@ int msg_mongo_pipe_each(const msg_mongo_pipe *p, msg_mongo_use *u, const char *w
 }
 
 msg_mongo_place *msg_mongo_pipe_place(const msg_mongo_places *places, const bson_t *doc) {
-  int64_t i = places->n > 1 ? msg_mongo_get_int(doc, "at", -1) : 0;
+  int64_t i = places->n > 1 ? msg_mongo_get_int(doc, "sq_at", -1) : 0;
   return i >= 0 && i < (int64_t)places->n ? places->at[i] : NULL;
 }

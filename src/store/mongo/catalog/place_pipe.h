@@ -8,7 +8,7 @@
 
 /* The members up to `project` apply at each place, in this order. All documents are borrowed, and
  * only `places` and `match` are required. If there are several places, or the only one is a lane,
- * each row then gets two fields: "at" is its place's index, and "lane" is true for a lane. */
+ * each row then gets two fields: "sq_at" is its place's index, and "sq_lane" is true for a lane. */
 typedef struct msg_mongo_pipe {
   const msg_mongo_places *places; /* This list is not empty. */
   bool locks;                     /* The pipeline reads the locks instead of the messages. */

@@ -125,10 +125,10 @@ static int load_waiting(struct lanes *l, msg_mongo_use *u, const msg_mongo_place
     {"$unwind": {"path": "$recipients"}},
     {"$match": {"$expr": {"$or": [
       {"$in": ["$sq.state", ["delayed", "claimed", "blocked"]]},
-      {"$cond": [{"$or": ["$exclusive", "$lane"]},
+      {"$cond": [{"$or": ["$exclusive", "$sq_lane"]},
                  {"$eq": [{"$size": {"$ifNull": ["$processed_by", []]}}, 0]},
                  {"$not": [{"$in": ["$recipients", {"$ifNull": ["$processed_by", []]}]}]}]}]}}},
-    {"$group": {"_id": {"to": "$recipients", "at": "$at"}, "n": {"$sum": 1},
+    {"$group": {"_id": {"to": "$recipients", "at": "$sq_at"}, "n": {"$sum": 1},
                 "oldest": {"$min": Take(msg_mongo_waiting_since_expr())}}}]);
   const msg_mongo_pipe pipe = {places, .match = match, .project = project, .stages = stages};
   return msg_mongo_pipe_each(&pipe, u, "lanes", add_waiting, &(struct waiting){l, places}, err);
