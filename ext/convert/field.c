@@ -40,6 +40,7 @@ static const struct {
     [MSG_FIELD_SEQ] = {"seq", "INTEGER", true},
     [MSG_FIELD_EVENT_ID] = {"event_id", "TEXT", true},
     [MSG_FIELD_EVENT_TOPIC] = {"event_topic", "TEXT", true},
+    [MSG_FIELD_EXTRA] = {"extra", "TEXT", false},
 };
 
 const char *msg_field_name(enum msg_field f) {

@@ -15,6 +15,7 @@ static const struct {
     [MSG_COLUMN_WAIT_FOR] = {"wait_for", "TEXT"},
     [MSG_COLUMN_ON_FAILURE] = {"on_failure", "TEXT"},
     [MSG_COLUMN_CALL_TIMEOUT_MS] = {"call_timeout_ms", "INTEGER"},
+    [MSG_COLUMN_EXTRA] = {"extra", "TEXT"},
     [MSG_COLUMN_EVENT_ID] = {"event_id", "TEXT"},
     [MSG_COLUMN_EVENT_TOPIC] = {"event_topic", "TEXT"},
     [MSG_COLUMN_GROUP_SEQ] = {"group_seq", "INTEGER"},
@@ -42,6 +43,7 @@ msg_value msg_column_extra_value(const msg_opened *o, const msg_message *m, int 
     return m->recipient_count == 1 ? msg_value_text(m->recipients[0]) : null;
   case MSG_COLUMN_DELETE_AFTER_MS:
     return m->delete_after_processing ? msg_value_int(m->delete_after_processing_ms) : null;
+  case MSG_COLUMN_EXTRA: return msg_message_field(m, MSG_FIELD_EXTRA);
   case MSG_COLUMN_EVENT_ID: return msg_message_field(m, MSG_FIELD_EVENT_ID);
   case MSG_COLUMN_EVENT_TOPIC: return msg_message_field(m, MSG_FIELD_EVENT_TOPIC);
   case MSG_COLUMN_GROUP_SEQ: return m->group_seq ? msg_value_int(m->group_seq) : null;

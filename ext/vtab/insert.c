@@ -62,6 +62,7 @@ static const struct column {
     {MSG_FIELD_MSG, "msg", KIND_TEXT},
     {MSG_FIELD_MAP, "map", KIND_JSON},
     {MSG_FIELD_ADDITIONAL, "additional", KIND_JSON},
+    {MSG_COLUMN_EXTRA, "extra", KIND_JSON},
     {MSG_FIELD_RECIPIENTS, "recipients", KIND_RECIPIENTS},
     {MSG_FIELD_IN_ANSWER_TO, "in_answer_to", KIND_TEXT},
     {MSG_FIELD_EXCLUSIVE, "exclusive", KIND_INT},
@@ -215,6 +216,7 @@ static void take_field(msg_options *to, msg_options *from, int field) {
   case MSG_FIELD_MSG: take_text(&a->msg, &b->msg); break;
   case MSG_FIELD_MAP: take_text(&a->map, &b->map); break;
   case MSG_FIELD_ADDITIONAL: take_text(&a->additional, &b->additional); break;
+  case MSG_COLUMN_EXTRA: take_text(&a->extra, &b->extra); break;
   case MSG_COLUMN_RECIPIENT:
   case MSG_FIELD_RECIPIENTS: take_recipients(a, b); break;
   case MSG_FIELD_IN_ANSWER_TO: a->in_answer_to = b->in_answer_to; break;

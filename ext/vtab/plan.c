@@ -219,6 +219,9 @@ static void add_fields(struct best *b) {
       continue;
     if (column < MSG_FIELD_COUNT)
       used |= 1U << column;
+    else if (column ==
+             MSG_COLUMN_EXTRA) /* No projection can name the fields that we do not know. */
+      used = MSG_FIELDS_ALL;
     else if (column == MSG_COLUMN_EVENT_ID || column == MSG_COLUMN_EVENT_TOPIC)
       used |= MSG_FIELD_BIT(KEY) | MSG_FIELD_BIT(EXCLUSIVE);
     else if (column == MSG_COLUMN_DELETE_AFTER_MS) /* The stores always read the other options. */

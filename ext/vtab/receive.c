@@ -53,7 +53,9 @@ static int field_count(const msg_receive_form *f) {
 }
 
 /* These hidden columns of a claim follow its arguments. */
-enum { EVENT_ID, EVENT_TOPIC, CALL_TIMEOUT, RUNS_ALONE };
+enum { EVENT_ID, EVENT_TOPIC, CALL_TIMEOUT, RUNS_ALONE, EXTRA };
+/* These follow the arguments of the other tables. */
+enum { CALL_ERROR, EXTRA_UNCLAIMED };
 
 /* Tells whether a column shows a field of the message. */
 static bool field_at(const msg_receive_form *f, int column, enum msg_field *out) {
@@ -62,6 +64,8 @@ static bool field_at(const msg_receive_form *f, int column, enum msg_field *out)
     *out = FIELDS[column];
   else if (f->claims && (past_arguments == EVENT_ID || past_arguments == EVENT_TOPIC))
     *out = past_arguments == EVENT_ID ? MSG_FIELD_EVENT_ID : MSG_FIELD_EVENT_TOPIC;
+  else if (past_arguments == (f->claims ? EXTRA : EXTRA_UNCLAIMED))
+    *out = MSG_FIELD_EXTRA;
   else
     return false;
   return true;
@@ -80,8 +84,9 @@ static char *declaration(const msg_receive_form *f) {
     msg_str_appendf(&sql, "%s%s%s HIDDEN", i ? ", " : "", f->args[i],
                     i == MSG_RECEIVE_WAS_LOST ? " INTEGER" : "");
   msg_str_append(&sql, f->claims ? ", event_id TEXT HIDDEN, event_topic TEXT HIDDEN,"
-                                   " call_timeout_ms INTEGER HIDDEN, runs_alone INTEGER HIDDEN)"
-                                 : ", call_error TEXT HIDDEN)");
+                                   " call_timeout_ms INTEGER HIDDEN, runs_alone INTEGER HIDDEN"
+                                 : ", call_error TEXT HIDDEN");
+  msg_str_append(&sql, ", extra TEXT HIDDEN)");
   return msg_str_take(&sql);
 }
 
@@ -513,7 +518,7 @@ static int receive_column(sqlite3_vtab_cursor *cursor, sqlite3_context *ctx, int
     msg_result_field(ctx, t->table.c, &c->run->rows.at[c->at], field);
   else if (arg == MSG_RECEIVE_WAS_LOST)
     sqlite3_result_int(ctx, c->run->rows.at[c->at].was_lost);
-  else if (arg == t->form->arg_count)
+  else if (arg == t->form->arg_count + CALL_ERROR)
     sqlite3_result_text(ctx, msg_rpc_error(&c->run->rows.at[c->at]), -1, SQLITE_TRANSIENT);
   else if (arg == t->form->arg_count + CALL_TIMEOUT)
     result_call_timeout(ctx, &c->run->rows.at[c->at]);

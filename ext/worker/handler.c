@@ -18,6 +18,7 @@ enum parameter {
   ATTEMPTS,
   MSG,
   MAP,
+  EXTRA,
   EVENT_ID,
   EVENT_TOPIC,
   TOKEN,
@@ -25,9 +26,9 @@ enum parameter {
   FAILURE,
   PARAMETERS
 };
-static const char *const NAMES[PARAMETERS] = {":id",          ":topic", ":value",  ":sender",
-                                              ":attempts",    ":msg",   ":map",    ":event_id",
-                                              ":event_topic", ":token", ":result", ":error"};
+static const char *const NAMES[PARAMETERS] = {
+    ":id",    ":topic",    ":value",       ":sender", ":attempts", ":msg",  ":map",
+    ":extra", ":event_id", ":event_topic", ":token",  ":result",   ":error"};
 
 enum { SUBJECT_MAX = 80 }; /* An error begins with a subject, which names the statement. */
 
@@ -82,7 +83,7 @@ static int compile_next(msg_connection *c, const char *subject, const char **sql
   if (unknown)
     return msg_err_set(err, MSG_INVALID,
                        "%s has the unknown parameter '%s': use :id, :topic, :value, :sender, "
-                       ":attempts, :token, :msg, :map, :event_id or :event_topic%s%s",
+                       ":attempts, :token, :msg, :map, :extra, :event_id or :event_topic%s%s",
                        subject, msg_show(unknown).s, handler->has_run ? ", or :result" : "",
                        handler->is_on_error ? ", or :error" : "");
   if (s->index[FAILURE] && !handler->is_on_error)
@@ -182,6 +183,7 @@ static int bind(sqlite3_stmt *stmt, int i, enum parameter p, const msg_message *
   case SENDER: return sqlite3_bind_text(stmt, i, m->sender, -1, SQLITE_STATIC);
   case MSG: return sqlite3_bind_text(stmt, i, m->msg, -1, SQLITE_STATIC);
   case MAP: return sqlite3_bind_text(stmt, i, m->map, -1, SQLITE_STATIC);
+  case EXTRA: return sqlite3_bind_text(stmt, i, m->extra, -1, SQLITE_STATIC);
   case ATTEMPTS: return sqlite3_bind_int(stmt, i, m->token[0] ? m->attempts : 1);
   case EVENT_ID:
   case EVENT_TOPIC: {

@@ -49,6 +49,31 @@ void msg_str_appendf(msg_str *s, const char *fmt, ...) {
   s->n += (size_t)n;
 }
 
+static int digit64(char c) {
+  if (c >= 'A' && c <= 'Z')
+    return c - 'A';
+  if (c >= 'a' && c <= 'z')
+    return c - 'a' + 26;
+  if (c >= '0' && c <= '9')
+    return c - '0' + 52;
+  return c == '+' ? 62 : c == '/' ? 63 : -1;
+}
+
+size_t msg_base64_decode(const char *s, size_t n, char *out) {
+  size_t len = 0;
+  uint32_t bits = 0;
+  int have = 0;
+  for (size_t i = 0; i < n && digit64(s[i]) >= 0; i++) {
+    bits = bits << 6 | (uint32_t)digit64(s[i]);
+    have += 6;
+    if (have >= 8) {
+      have -= 8;
+      out[len++] = (char)(bits >> have & 0xFF);
+    }
+  }
+  return len;
+}
+
 void msg_str_append_base64(msg_str *s, const void *bytes, size_t n) {
   static const char DIGITS[] = "ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789+/";
   const uint8_t *in = bytes;

@@ -24,6 +24,8 @@ void msg_str_appendn(msg_str *s, const void *bytes, size_t n);
 void msg_str_appendf(msg_str *s, const char *fmt, ...) MSG_PRINTF(2, 3);
 /** Standard base64 with padding (RFC 4648 section 4). */
 void msg_str_append_base64(msg_str *s, const void *bytes, size_t n);
+/** Decodes base64 up to the first other character, and returns the number of bytes in `out`. */
+size_t msg_base64_decode(const char *s, size_t n, char *out);
 /** Append a text as a quoted JSON string. */
 void msg_str_append_json(msg_str *out, const char *text);
 /** Give the text to the caller (msg_free) and reset; NULL when memory ran out. Empty gives "". */

@@ -16,7 +16,7 @@ void msg_message_init(msg_message *m) {
 static void free_texts(msg_message *m) {
   char *texts[] = {m->msg,      m->map,    m->additional, m->processed_by, m->key,
                    m->group,    m->reason, m->owner,      m->part_of,      m->wait_for,
-                   m->progress, m->signal, m->sleep};
+                   m->progress, m->signal, m->sleep,      m->extra};
   for (size_t i = 0; i < sizeof texts / sizeof texts[0]; i++)
     if (texts[i])
       msg_free(texts[i]);
@@ -47,10 +47,10 @@ static bool own_text(char **field) {
 /* Takes over every text; those after a failed one become NULL, so that clear frees no borrowed
  * text. */
 static bool own_texts(msg_message *m) {
-  char **fields[] = {&m->topic,    &m->msg,         &m->map,          &m->additional,
-                     &m->sender,   &m->sender_host, &m->key,          &m->group,
-                     &m->reason,   &m->owner,       &m->processed_by, &m->part_of,
-                     &m->wait_for, &m->progress,    &m->signal,       &m->sleep};
+  char **fields[] = {&m->topic,        &m->msg,     &m->map,      &m->additional, &m->sender,
+                     &m->sender_host,  &m->key,     &m->group,    &m->reason,     &m->owner,
+                     &m->processed_by, &m->part_of, &m->wait_for, &m->progress,   &m->signal,
+                     &m->sleep,        &m->extra};
   bool ok = true;
   for (size_t i = 0; i < sizeof fields / sizeof fields[0]; i++) {
     if (ok)
@@ -156,7 +156,7 @@ size_t msg_message_bytes(const msg_message *m) {
   size_t n = sizeof *m + m->value.n + text_bytes(m->topic) + text_bytes(m->msg) +
              text_bytes(m->map) + text_bytes(m->additional) + text_bytes(m->sender) +
              text_bytes(m->sender_host) + text_bytes(m->key) + text_bytes(m->group) +
-             text_bytes(m->reason) + text_bytes(m->processed_by);
+             text_bytes(m->reason) + text_bytes(m->processed_by) + text_bytes(m->extra);
   for (size_t i = 0; i < m->recipient_count; i++)
     n += text_bytes(m->recipients[i]) + sizeof(char *);
   return n;

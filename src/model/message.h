@@ -36,6 +36,7 @@ typedef struct msg_message {
   msg_value value;
   char *map;        /* JSON object text or NULL (map_value) */
   char *additional; /* JSON array text or NULL */
+  char *extra;      /* JSON object text or NULL; see extra.h */
   char *sender, *sender_host;
   char **recipients; /* NULL: everybody */
   size_t recipient_count;

@@ -26,6 +26,7 @@ msg_value msg_message_field(const msg_message *m, enum msg_field f) {
   case MSG_FIELD_MSG: return msg_value_text(m->msg);
   case MSG_FIELD_MAP: return json(m->map);
   case MSG_FIELD_ADDITIONAL: return json(m->additional);
+  case MSG_FIELD_EXTRA: return json(m->extra);
   case MSG_FIELD_SENDER: return msg_value_text(m->sender);
   case MSG_FIELD_SENDER_HOST: return msg_value_text(m->sender_host);
   case MSG_FIELD_PROCESSED_BY: return json(m->processed_by);

@@ -39,7 +39,8 @@ enum msg_field {
   MSG_FIELD_COUNT,
   /* These two are parts of the key of a subscription's job. No filter or plan names them. */
   MSG_FIELD_EVENT_ID,
-  MSG_FIELD_EVENT_TOPIC
+  MSG_FIELD_EVENT_TOPIC,
+  MSG_FIELD_EXTRA /* A message has all of this only if its filter leaves no field unused. */
 };
 
 /* A set of fields has one bit for each. */

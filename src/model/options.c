@@ -31,6 +31,7 @@ enum key_id {
   KEY_MSG,
   KEY_MAP,
   KEY_ADDITIONAL,
+  KEY_EXTRA,
   KEY_IN_ANSWER_TO,
   KEY_DELETE_AFTER,
   KEY_DELETE_AFTER_MS,
@@ -94,6 +95,8 @@ static const struct key KEYS[KEY_COUNT] = {
                  "Sends a JSON object beside the value."},
     [KEY_ADDITIONAL] = {"additional", KIND_ARRAY, ALL, 0, 0, "[1, 2]",
                         "Sends a JSON array beside the value."},
+    [KEY_EXTRA] = {"extra", KIND_OBJECT, ALL, 0, 0, "{}",
+                   "Sends the class_name and the fields of a Java subclass, on MongoDB."},
     [KEY_IN_ANSWER_TO] = {"in_answer_to", KIND_ID, SEND | ENQUEUE, 0, 0,
                           "\"0123456789abcdef01234567\"",
                           "Makes the message an answer to the one with this id."},
@@ -408,6 +411,7 @@ static char **text_field(msg_options *o, enum key_id id) {
   case KEY_MSG: return &o->m.msg;
   case KEY_MAP: return &o->m.map;
   case KEY_ADDITIONAL: return &o->m.additional;
+  case KEY_EXTRA: return &o->m.extra;
   default: return &o->node;
   }
 }

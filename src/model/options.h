@@ -39,6 +39,7 @@ void msg_options_clear(msg_options *o);
  *  Values are converted as model/coerce.h describes.
  *  Every verb:    priority (int32), ttl_ms (1 to 100 years), timing_out, msg (text), map (JSON
  *                 object text, value.json true), additional (JSON array text, value.json true),
+ *                 extra (like map),
  *                 delete_after_processing, delete_after_processing_ms (0..2147483647),
  *                 id (24 hex digits, to choose the message's id), node (text).
  *  Not reply:     exclusive (not false in enqueue), recipient (text), recipients (array of text, by

@@ -71,6 +71,7 @@ msg_message msg_subscription_job(const msg_message *event, char *key, char *name
                        .msg = event->msg,
                        .map = event->map,
                        .additional = event->additional,
+                       .extra = event->extra,
                        .priority = event->priority,
                        .sender = event->sender,
                        .sender_host = event->sender_host,

@@ -8,6 +8,7 @@
 #include "model/topic.h"
 #include "store/mongo/format/document.h"
 #include "store/mongo/format/document_json.h"
+#include "store/mongo/format/document_types.h"
 
 int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size);
 
@@ -31,7 +32,7 @@ static void check_json(const uint8_t *data, size_t size) {
   bson_iter_t it;
   msg_err err = MSG_ERR_INIT;
   msg_str_appendn(&text, data, size);
-  int rc = msg_mongo_json_append(&first, "v", text.s, &err);
+  int rc = msg_mongo_json_append(&first, "v", text.s, NULL, &err);
   if (rc == MSG_OK) {
     must(bson_validate(
         &first, BSON_VALIDATE_UTF8 | BSON_VALIDATE_UTF8_ALLOW_NULL | BSON_VALIDATE_EMPTY_KEYS,
@@ -39,7 +40,7 @@ static void check_json(const uint8_t *data, size_t size) {
     must(bson_iter_init_find(&it, &first, "v"));
     msg_mongo_json_value(&back, &it);
     must_be_json(&back);
-    must(msg_mongo_json_append(&second, "v", back.s, NULL) == MSG_OK);
+    must(msg_mongo_json_append(&second, "v", back.s, NULL, NULL) == MSG_OK);
     must(bson_equal(&first, &second));
   } else {
     must(rc == MSG_INVALID && err.text[0]);

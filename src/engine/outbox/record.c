@@ -82,6 +82,7 @@ static const struct field {
     FIELD(60, FLAG, message.replaces),
     FIELD(61, FLAG, message.keeps),
     FIELD(62, FLAG, message.delete_at_given),
+    FIELD(63, TEXT, message.extra),
     FIELD(KIND_TAG, TEXT, change.kind),
     FIELD(81, TEXT, change.name),
     FIELD(82, TEXT, change.body),

@@ -6,6 +6,7 @@
 #include "base/str.h"
 #include "engine/write/keep.h"
 #include "engine/write/route.h"
+#include "model/extra.h"
 #include "model/options.h"
 #include "model/subscription.h"
 
@@ -105,6 +106,8 @@ static int fill_sender(msg_use *u, msg_message *m, msg_err *err) {
 
 static int fill(msg_use *u, msg_message *m, const msg_options *o, msg_err *err) {
   int rc = check(m, o, err);
+  if (rc == MSG_OK && m->extra && !msg_store_has(u->node->store, MSG_CAP_SERVER))
+    rc = msg_extra_check_local(m->extra, err);
   if (rc != MSG_OK)
     return rc;
   rc = fill_sender(u, m, err);

@@ -6,7 +6,7 @@
 #include <string.h>
 
 #include "store/mongo/format/change.h"
-#include "store/mongo/format/document_json.h"
+#include "store/mongo/format/document_types.h"
 #include "support/cmocka_compat.h"
 #include "support/fail_alloc.h"
 
@@ -64,7 +64,7 @@ static void a_map_has_no_placeholders(void **state) {
   (void)state;
   for (size_t i = 0; i < sizeof texts / sizeof *texts; i++) {
     msg_auto_bson *doc = bson_new();
-    assert_int_equal(msg_mongo_json_append(doc, "map_value", texts[i], NULL), MSG_INVALID);
+    assert_int_equal(msg_mongo_json_append(doc, "map_value", texts[i], NULL, NULL), MSG_INVALID);
   }
 }
 

@@ -1,4 +1,5 @@
 #include "store/mongo/format/document_json.h"
+#include "store/mongo/format/document_types.h"
 
 #include <stdlib.h>
 #include <string.h>
@@ -12,7 +13,7 @@ static char *there_and_back(const char *text) {
   bson_iter_t it;
   msg_str out = MSG_STR_INIT;
   msg_err err = MSG_ERR_INIT;
-  if (msg_mongo_json_append(&doc, "v", text, &err) != MSG_OK) {
+  if (msg_mongo_json_append(&doc, "v", text, NULL, &err) != MSG_OK) {
     bson_destroy(&doc);
     return NULL;
   }

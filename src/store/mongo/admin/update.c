@@ -35,6 +35,7 @@ int msg_mongo_target_read(void *arg, const bson_t *doc, msg_err *err) {
   w->there = rc == MSG_OK;
   const unsigned expected = msg_content_hashed(w->given->expect.content);
   w->unchanged = w->there ? msg_mongo_content_guard(doc, expected) : NULL;
+  w->types = w->there ? msg_mongo_content_types(doc, w->given->content_fields) : NULL;
   char mark[MSG_OID_HEX + 1];
   const char *marks = msg_mongo_get_text(doc, "sq.edit");
   msg_oid_hex(&w->given->mark, mark);
@@ -46,7 +47,8 @@ int msg_mongo_target_read(void *arg, const bson_t *doc, msg_err *err) {
 void msg_mongo_target_clear(msg_mongo_target *w) {
   msg_message_clear(&w->m);
   bson_destroy(w->unchanged);
-  w->unchanged = NULL;
+  bson_destroy(w->types);
+  w->unchanged = w->types = NULL;
 }
 
 bool msg_mongo_target_meets(const msg_mongo_target *w, enum msg_state state, msg_expect expect) {
@@ -217,7 +219,7 @@ bson_t *msg_mongo_target_change(const msg_mongo_target *w) {
   memcpy(marks + MSG_OID_HEX, w->marks, sizeof marks - 1 - MSG_OID_HEX);
   msg_auto_bson *set =
       MSG_BSON({"sq.edit": Literal(marks), If(u->has_priority) "priority": Int32(u->priority)});
-  msg_auto_bson *content = u->content_fields ? msg_mongo_content_stage(u) : NULL;
+  msg_auto_bson *content = u->content_fields ? msg_mongo_content_stage(u, w->types) : NULL;
   msg_auto_bson *revival =
       revives(w) ? msg_mongo_change_redrive(w->s->place->kind == MSG_MONGO_APART) : NULL;
   const int64_t min_delete_at_ms = msg_update_min_delete_at(u, &w->m, msg_clock_now_ms());

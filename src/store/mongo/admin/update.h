@@ -19,6 +19,7 @@ typedef struct msg_mongo_target {
   msg_update update;          /* This is what `given` means for the message as it was read. */
   msg_message m;              /* If `there` is set, the reader calls msg_mongo_target_clear. */
   bson_t *unchanged;          /* This is the filter of msg_mongo_content_guard. */
+  bson_t *types;              /* This is the result of msg_mongo_content_types. */
   const msg_receipt *receipt; /* Unless this is NULL, the edit comes from the outbox. */
   char marks[MSG_MONGO_EDIT_MARKS * MSG_OID_HEX + 1]; /* This is sq.edit. */
   bool is_written; /* The document has the update's mark already. */

@@ -1,7 +1,7 @@
 #include "store/mongo/admin/update_content.h"
 
 #include "store/mongo/format/document.h"
-#include "store/mongo/format/document_json.h"
+#include "store/mongo/format/document_types.h"
 #include "store/mongo/format/query.h"
 
 /* The old and the new content of a larger job might not fit into one command. The guard then
@@ -31,6 +31,15 @@ bson_t *msg_mongo_content_guard(const bson_t *doc, unsigned fields) {
   return filter;
 }
 
+bson_t *msg_mongo_content_types(const bson_t *doc, unsigned fields) {
+  bson_iter_t it;
+  if (!(fields & MSG_FIELD_BIT(MAP)) || !bson_iter_init_find(&it, doc, "map_value"))
+    return NULL;
+  bson_t *types = bson_new();
+  bson_append_iter(types, NULL, 0, &it);
+  return types;
+}
+
 static int refuse_topic(const char *reason, msg_err *err) {
   return msg_err_set(err, MSG_UNSUPPORTED,
                      "update: the topic of a job cannot change, because %s: insert a copy with the "
@@ -55,31 +64,39 @@ int msg_mongo_content_check(const msg_mongo_session *s, const msg_message *m, co
   msg_str_append(&kept, has_map ? NULL : m->map);
   msg_message changed = *m;
   changed.msg = kept.s;
-  changed.additional = NULL;
+  changed.additional = changed.extra = NULL;
   changed.map = has_map ? u->content->map : NULL;
   if (u->content_fields & MSG_FIELD_BIT(VALUE))
     changed.value = u->content->value;
-  msg_auto_bson *doc = bson_new();
-  const int rc = kept.nomem ? msg_err_nomem(err)
-                            : msg_mongo_document(&changed, &(msg_mongo_standing){0}, doc, err);
+  /* The old types admit a long Decimal128. The rest of `extra` stays, even if we cannot write it. */
+  msg_auto_bson *doc = bson_new(), *types = bson_new();
+  if (has_map && m->extra && msg_mongo_json_append_exact(types, m->extra, NULL) == MSG_NOMEM)
+    kept.nomem = true;
+  const int rc =
+      kept.nomem ? msg_err_nomem(err)
+                 : msg_mongo_document(&changed, &(msg_mongo_standing){.types = types}, doc, err);
   msg_str_clear(&kept);
   return rc;
 }
 
-bson_t *msg_mongo_content_stage(const msg_update *u) {
+bson_t *msg_mongo_content_stage(const msg_update *u, const bson_t *types) {
   const msg_message *content = u->content;
   const char *type = msg_mongo_value_type(&content->value);
-  msg_auto_bson *value = bson_new(), *map = bson_new();
+  msg_auto_bson *value = bson_new(), *map = bson_new(), *literal = bson_new();
   if (msg_mongo_append_value(value, "$literal", &content->value, NULL) != MSG_OK ||
-      (content->map && msg_mongo_json_append(map, "$literal", content->map, NULL) != MSG_OK))
+      (content->map &&
+       msg_mongo_json_append(map, "map_value", content->map, types, NULL) != MSG_OK))
     return NULL;
+  bson_iter_t it;
+  if (bson_iter_init_find(&it, map, "map_value"))
+    bson_append_iter(literal, "$literal", -1, &it);
   return MSG_BSON({"$set": {
     If(u->content_fields & MSG_FIELD_BIT(TOPIC))
       ...{"topic": Literal(content->topic), "name": Literal(content->topic)},
     If(u->content_fields & MSG_FIELD_BIT(VALUE))
       ...{"value": Doc(value), "sq.type": Name(type ? type : "$$REMOVE")},
     If(u->content_fields & MSG_FIELD_BIT(MAP))
-      ...{If(content->map) "map_value": Doc(map), If(!content->map) "map_value": null}}});
+      ...{If(content->map) "map_value": Doc(literal), If(!content->map) "map_value": null}}});
 }
 
 int msg_mongo_content_explain(const msg_mongo_store *store, const msg_update *u, int rc,

@@ -12,7 +12,8 @@
 #include "model/subscription.h"
 #include "model/topic.h"
 #include "store/mongo/format/change.h"
-#include "store/mongo/format/document_json.h"
+#include "store/mongo/format/document_extra.h"
+#include "store/mongo/format/document_types.h"
 
 /* ---- value ---- */
 
@@ -105,11 +106,35 @@ static void append_one_name(bson_t *doc, const char *key, const char *name) {
   append_names(doc, key, names, name ? 1 : 0);
 }
 
-static int append_json(bson_t *doc, const char *key, const char *json, msg_err *err) {
+static int append_json(bson_t *doc, const char *key, const char *json, const bson_t *types,
+                       msg_err *err) {
   if (json)
-    return msg_mongo_json_append(doc, key, json, err);
+    return msg_mongo_json_append(doc, key, json, types, err);
   BSON_APPEND_NULL(doc, key);
   return MSG_OK;
+}
+
+/* `extra` is NULL, or holds the fields of m->extra. */
+static int append_content(bson_t *doc, const msg_message *m, const bson_t *extra,
+                          const bson_t *types, msg_err *err) {
+  const char *subclass = extra ? msg_mongo_get_text(extra, "class_name") : NULL;
+  BSON_APPEND_UTF8(doc, "class_name", subclass ? subclass : MSG_MONGO_CLASS);
+  BSON_APPEND_UTF8(doc, "topic", m->topic);
+  BSON_APPEND_UTF8(doc, "name", m->topic);
+  append_text(doc, "msg", m->msg);
+  int rc = msg_mongo_append_value(doc, "value", &m->value, err);
+  if (rc != MSG_OK || (rc = append_json(doc, "map_value", m->map, types, err)) != MSG_OK)
+    return rc;
+  return append_json(doc, "additional", m->additional, types, err);
+}
+
+static int append_content_with_extra(bson_t *doc, const msg_message *m, msg_err *err) {
+  bson_t extra = BSON_INITIALIZER;
+  int rc = msg_mongo_extra_parse(m->extra, &extra, err);
+  if (rc == MSG_OK && (rc = append_content(doc, m, &extra, &extra, err)) == MSG_OK)
+    msg_mongo_extra_append(doc, &extra);
+  bson_destroy(&extra);
+  return rc;
 }
 
 /* ---- ours ---- */
@@ -239,7 +264,7 @@ static int append_processed(bson_t *doc, const msg_message *m, const msg_mongo_s
                      : o->delayed  ? MSG_MONGO_DELAYED
                                    : NULL;
   if (!mark && m->processed_by && !m->exclusive)
-    return msg_mongo_json_append(doc, "processed_by", m->processed_by, err);
+    return msg_mongo_json_append(doc, "processed_by", m->processed_by, NULL, err);
   append_one_name(doc, "processed_by", mark);
   return MSG_OK;
 }
@@ -269,15 +294,8 @@ int msg_mongo_document(const msg_message *m, const msg_mongo_standing *st, bson_
   o.hidden = o.delayed && !m->exclusive;
   o.ttl_ms = stored_ttl(m, st, &o);
   msg_mongo_append_oid(doc, "_id", &m->id);
-  BSON_APPEND_UTF8(doc, "class_name", MSG_MONGO_CLASS);
-  BSON_APPEND_UTF8(doc, "topic", m->topic);
-  BSON_APPEND_UTF8(doc, "name", m->topic);
-  append_text(doc, "msg", m->msg);
-  int rc = msg_mongo_append_value(doc, "value", &m->value, err);
-  if (rc == MSG_OK)
-    rc = append_json(doc, "map_value", m->map, err);
-  if (rc == MSG_OK)
-    rc = append_json(doc, "additional", m->additional, err);
+  int rc = m->extra ? append_content_with_extra(doc, m, err)
+                    : append_content(doc, m, NULL, st->types, err);
   if (rc != MSG_OK)
     return rc;
   append_text(doc, "sender", m->sender);

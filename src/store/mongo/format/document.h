@@ -55,16 +55,17 @@
 
 /* Where a message stands when it is put. */
 typedef struct msg_mongo_standing {
-  bool head, blocked; /* of a group; at most one */
-  bool has_jobs;      /* The transaction also stores the jobs of this broadcast. */
-  int64_t turn;       /* sq.turn; 0: none */
-  int64_t sent_ms;    /* sq.sent, if that is later than the message's own time; otherwise 0 */
-  int64_t now_ms;     /* later delivery: delayed */
-  int64_t shift_ms;   /* server's clock minus the sender's: added to every time */
+  bool head, blocked;  /* of a group; at most one */
+  bool has_jobs;       /* The transaction also stores the jobs of this broadcast. */
+  int64_t turn;        /* sq.turn; 0: none */
+  int64_t sent_ms;     /* sq.sent, if that is later than the message's own time; otherwise 0 */
+  int64_t now_ms;      /* later delivery: delayed */
+  int64_t shift_ms;    /* server's clock minus the sender's: added to every time */
+  const bson_t *types; /* Without `extra`, the map takes its types from this document, if any. */
 } msg_mongo_standing;
 
-/** Append the fields of m to doc. Errors: MSG_TOOBIG; MSG_INVALID map or additional is no JSON
- *  that can be kept; MSG_NOMEM. */
+/** Append the fields of m to doc. Errors: MSG_TOOBIG; MSG_INVALID map, additional or extra
+ *  cannot be kept; MSG_NOMEM. */
 int msg_mongo_document(const msg_message *m, const msg_mongo_standing *standing, bson_t *doc,
                        msg_err *err);
 

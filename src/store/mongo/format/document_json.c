@@ -8,17 +8,12 @@
 
 #include "base/mem.h"
 #include "base/real.h"
+#include "store/mongo/format/document_types.h"
 #include "store/mongo/format/json_reader.h"
 
 #define DEPTH_MAX 80 /* the server takes 100 levels */
 
 /* ---- text to BSON ---- */
-
-static void refuse(msg_json_reader *r, const char *problem) {
-  if (!r->failed)
-    r->problem = problem;
-  r->failed = true;
-}
 
 /* BSON strings are UTF-8 and may hold NUL. */
 static bool is_bson_string(const char *s, size_t n) {
@@ -120,7 +115,7 @@ static void read_string(msg_json_reader *r, msg_json_string *out) {
   out->n = (int)n;
   r->at += !r->failed;
   if (!r->failed && !is_bson_string(out->s, n))
-    refuse(r, "a string with an unpaired surrogate or invalid UTF-8");
+    msg_mongo_json_refuse(r, "a string with an unpaired surrogate or invalid UTF-8");
 }
 
 /* Is `d` the number that the `n` bytes of `text` spell? A real of up to 17 digits is taken to mean
@@ -172,7 +167,7 @@ static void read_number(msg_json_reader *r, bson_t *doc, const char *key, int le
     if (end != r->at + n)
       r->failed = true;
     else if (!double_keeps(r->at, n, whole, d))
-      refuse(r, "a number that fits neither a 64-bit integer nor a double");
+      msg_mongo_json_refuse(r, "a number that fits neither a 64-bit integer nor a double");
   }
   r->at += n;
 }
@@ -191,9 +186,9 @@ void msg_mongo_json_read_key(msg_json_reader *r, msg_json_container *to, msg_jso
   }
   read_string(r, key);
   if (key->n == 0)
-    refuse(r, "an empty key"); /* libmongoc would refuse the whole batch for it. */
+    msg_mongo_json_refuse(r, "an empty key"); /* libmongoc would refuse the whole batch for it. */
   else if (key->unescaped.s && memchr(key->s, 0, (size_t)key->n))
-    refuse(r, "a key with a NUL character");
+    msg_mongo_json_refuse(r, "a key with a NUL character");
   r->failed = r->failed || !msg_mongo_json_take(r, ':');
 }
 
@@ -202,6 +197,10 @@ void msg_mongo_json_read_items(msg_json_reader *r, msg_json_container *to) {
   r->failed = r->failed || !msg_mongo_json_take(r, to->is_array ? '[' : '{');
   if (r->failed || msg_mongo_json_take(r, close))
     return;
+  if (to->depth > DEPTH_MAX) {
+    msg_mongo_json_refuse(r, "more than 80 levels of nesting");
+    return;
+  }
   do
     r->read_item(r, to);
   while (!r->failed && msg_mongo_json_take(r, ','));
@@ -231,9 +230,7 @@ void msg_mongo_json_read_value(msg_json_reader *r, msg_json_container *to,
                                const msg_json_string *key) {
   bson_t child;
   const char next = msg_mongo_json_peek(r);
-  if (to->depth > DEPTH_MAX) {
-    refuse(r, "more than 80 levels of nesting");
-  } else if (next == '{') {
+  if (next == '{') {
     bson_append_document_begin(to->doc, key->s, key->n, &child);
     msg_mongo_json_read_items(r, &(msg_json_container){&child, false, 0, to->depth + 1});
     bson_append_document_end(to->doc, &child);
@@ -248,37 +245,21 @@ void msg_mongo_json_read_value(msg_json_reader *r, msg_json_container *to,
   }
 }
 
-static void read_item(msg_json_reader *r, msg_json_container *to) {
-  msg_json_string key = {0};
-  msg_mongo_json_read_key(r, to, &key);
-  if (!r->failed)
-    msg_mongo_json_read_value(r, to, &key);
-  msg_str_clear(&key.unescaped);
-}
-
-int msg_mongo_json_append(bson_t *doc, const char *key, const char *text, msg_err *err) {
-  msg_json_reader r = {.at = text, .read_item = read_item};
-  r.failed = msg_mongo_json_peek(&r) != '{' && *r.at != '[';
-  if (!r.failed)
-    msg_mongo_json_read_value(&r, &(msg_json_container){.doc = doc},
-                              &(msg_json_string){.s = key, .n = -1});
-  if (r.nomem)
-    return msg_err_nomem(err);
-  if (r.problem)
-    return msg_err_set(err, MSG_INVALID,
-                       "%s has %s, which MongoDB cannot keep: change it, or send this JSON as the "
-                       "value: %s",
-                       strcmp(key, "map_value") == 0 ? "map" : key, r.problem, msg_show(text).s);
-  if (r.failed || msg_mongo_json_peek(&r))
-    return msg_err_set(err, MSG_INVALID, "%s is no JSON object or array that MongoDB can keep: %s",
-                       key, msg_show(text).s);
-  return MSG_OK;
-}
-
 /* ---- BSON to text ---- */
 
-/* A byte that is not UTF-8 becomes U+FFFD. */
-static void write_string(msg_str *out, const char *s, size_t n) {
+typedef struct writer {
+  msg_str *out;
+  bool is_exact; /* It writes for msg_mongo_json_append_exact. */
+  bool notes_loss;
+  bool has_loss; /* With `notes_loss`: msg_mongo_json_append would give the text other types. */
+} writer;
+
+static void write_value(writer *w, const bson_iter_t *it);
+
+/* A byte that is not UTF-8 becomes U+FFFD. The exact text keeps it in an unpaired surrogate, so
+ * that a copy is refused. */
+static void write_string(writer *w, const char *s, size_t n) {
+  msg_str *out = w->out;
   size_t from = 0;
   msg_str_append(out, "\"");
   for (size_t i = 0; i < n; i++) {
@@ -290,41 +271,72 @@ static void write_string(msg_str *out, const char *s, size_t n) {
     }
     msg_str_appendn(out, s + from, i - from);
     from = i + 1;
+    w->has_loss |= len == 0;
     static const char letters[] = "btn?fr"; /* 8 to 13 */
     if (c == '"' || c == '\\')
       msg_str_appendf(out, "\\%c", c);
     else if (c >= 8 && c <= 13 && c != 11)
       msg_str_appendf(out, "\\%c", letters[c - 8]);
     else
-      msg_str_appendf(out, "\\u%04x", len ? c : 0xFFFDU);
+      msg_str_appendf(out, "\\u%04x", len ? c : w->is_exact ? 0xDC00U + c : 0xFFFDU);
   }
   msg_str_appendn(out, s + from, n - from);
   msg_str_append(out, "\"");
 }
 
 /* Append `prefix` as it is, then `s` as a JSON string. */
-static void write_member(msg_str *out, const char *prefix, const char *s, size_t n) {
-  msg_str_append(out, prefix);
-  write_string(out, s ? s : "", n);
+static void write_member(writer *w, const char *prefix, const char *s, size_t n) {
+  msg_str_append(w->out, prefix);
+  write_string(w, s ? s : "", n);
 }
 
-static void write_double(msg_str *out, double d) {
+static void write_double(writer *w, double d) {
   msg_real_text text = msg_real_format(d);
-  msg_str_append(out, __builtin_isnan(d) ? "{\"$numberDouble\":\"NaN\"}" : text.s);
+  w->has_loss |= __builtin_isnan(d) != 0;
+  msg_str_append(w->out, __builtin_isnan(d) ? "{\"$numberDouble\":\"NaN\"}" : text.s);
+}
+
+static void write_long(writer *w, int64_t i) {
+  w->has_loss |= i >= INT32_MIN && i <= INT32_MAX;
+  msg_str_appendf(w->out, w->is_exact ? "{\"$numberLong\":\"%lld\"}" : "%lld", (long long)i);
+}
+
+static void write_key(writer *w, const bson_iter_t *it) {
+  write_string(w, bson_iter_key(it), bson_iter_key_len(it));
+  msg_str_append(w->out, ":");
 }
 
 /* `it` is NULL for a document that cannot be read. */
-static void write_children(msg_str *out, bson_iter_t *it, bool keys) {
-  msg_str_append(out, keys ? "{" : "[");
+static void write_children(writer *w, bson_iter_t *it, bool keys) {
+  msg_str_append(w->out, keys ? "{" : "[");
   for (bool first = true; it && bson_iter_next(it); first = false) {
-    msg_str_append(out, first ? "" : ",");
-    if (keys) {
-      write_string(out, bson_iter_key(it), strlen(bson_iter_key(it)));
-      msg_str_append(out, ":");
-    }
-    msg_mongo_json_value(out, it);
+    msg_str_append(w->out, first ? "" : ",");
+    if (keys)
+      write_key(w, it);
+    write_value(w, it);
   }
-  msg_str_append(out, keys ? "}" : "]");
+  msg_str_append(w->out, keys ? "}" : "]");
+}
+
+static void write_container(writer *w, const bson_iter_t *it) {
+  bson_iter_t child;
+  write_children(w, bson_iter_recurse(it, &child) ? &child : NULL, BSON_ITER_HOLDS_DOCUMENT(it));
+}
+
+bool msg_mongo_json_has_dollar_key(const bson_iter_t *document) {
+  uint32_t n = 0;
+  const uint8_t *bytes = NULL;
+  bson_iter_document(document, &n, &bytes);
+  return n > 5 && bytes[5] == '$'; /* The key follows the document's size and a type. */
+}
+
+/* Writes a document that could be taken for a form. */
+static void write_dollar_document(writer *w, const bson_iter_t *it) {
+  if (w->notes_loss && !w->has_loss)
+    w->has_loss = msg_mongo_json_is_form(it, &w->out->nomem);
+  msg_str_append(w->out, w->is_exact ? "{\"$document\":" : "");
+  write_container(w, it);
+  msg_str_append(w->out, w->is_exact ? "}" : "");
 }
 
 static void write_binary(msg_str *out, const void *bytes, size_t n, bson_subtype_t subtype) {
@@ -335,25 +347,26 @@ static void write_binary(msg_str *out, const void *bytes, size_t n, bson_subtype
   msg_str_append(out, "\"}");
 }
 
-static void write_decimal(msg_str *out, const bson_iter_t *it) {
+static void write_decimal(writer *w, const bson_iter_t *it) {
   char text[BSON_DECIMAL128_STRING];
   bson_decimal128_t decimal;
   bson_iter_decimal128(it, &decimal);
   bson_decimal128_to_string(&decimal, text);
-  if (strpbrk(text, "NI")) /* NaN or Infinity */
-    msg_str_appendf(out, "{\"$numberDecimal\":\"%s\"}", text);
-  else
-    msg_str_append(out, text);
+  const bool is_finite = !strpbrk(text, "NI"); /* NaN or Infinity */
+  w->has_loss |= is_finite;
+  msg_str_appendf(w->out, is_finite && !w->is_exact ? "%s" : "{\"$numberDecimal\":\"%s\"}", text);
 }
 
 /* Write a type that JSON lacks as an object of Extended JSON. */
-static void write_tagged(msg_str *out, const bson_iter_t *it) {
+static void write_tagged(writer *w, const bson_iter_t *it) {
+  msg_str *out = w->out;
   char hex[25];
   const char *s, *options;
   const uint8_t *scope;
   const bson_oid_t *oid;
   uint32_t n, scope_bytes, seconds, increment;
   bson_iter_t child;
+  w->has_loss |= !BSON_ITER_HOLDS_OID(it) && !BSON_ITER_HOLDS_DATE_TIME(it);
   msg_str_append(out, "{");
   switch (bson_iter_type(it)) {
   case BSON_TYPE_OID:
@@ -369,28 +382,28 @@ static void write_tagged(msg_str *out, const bson_iter_t *it) {
     break;
   case BSON_TYPE_REGEX:
     s = bson_iter_regex(it, &options);
-    write_member(out, "\"$regularExpression\":{\"pattern\":", s, strlen(s));
-    write_member(out, ",\"options\":", options, strlen(options));
+    write_member(w, "\"$regularExpression\":{\"pattern\":", s, strlen(s));
+    write_member(w, ",\"options\":", options, strlen(options));
     msg_str_append(out, "}");
     break;
   case BSON_TYPE_SYMBOL:
     s = bson_iter_symbol(it, &n);
-    write_member(out, "\"$symbol\":", s, n);
+    write_member(w, "\"$symbol\":", s, n);
     break;
   case BSON_TYPE_CODE:
     s = bson_iter_code(it, &n);
-    write_member(out, "\"$code\":", s, n);
+    write_member(w, "\"$code\":", s, n);
     break;
   case BSON_TYPE_CODEWSCOPE:
     s = bson_iter_codewscope(it, &n, &scope_bytes, &scope);
-    write_member(out, "\"$code\":", s, n);
+    write_member(w, "\"$code\":", s, n);
     msg_str_append(out, ",\"$scope\":");
-    write_children(out, bson_iter_init_from_data(&child, scope, scope_bytes) ? &child : NULL, true);
+    write_children(w, bson_iter_init_from_data(&child, scope, scope_bytes) ? &child : NULL, true);
     break;
   case BSON_TYPE_DBPOINTER:
     bson_iter_dbpointer(it, &n, &s, &oid);
     bson_oid_to_string(oid, hex);
-    write_member(out, "\"$dbPointer\":{\"$ref\":", s, n);
+    write_member(w, "\"$dbPointer\":{\"$ref\":", s, n);
     msg_str_appendf(out, ",\"$id\":{\"$oid\":\"%s\"}}", hex);
     break;
   case BSON_TYPE_MINKEY: msg_str_append(out, "\"$minKey\":1"); break;
@@ -400,35 +413,52 @@ static void write_tagged(msg_str *out, const bson_iter_t *it) {
   msg_str_append(out, "}");
 }
 
-void msg_mongo_json_value(msg_str *out, const bson_iter_t *it) {
+static void write_value(writer *w, const bson_iter_t *it) {
+  msg_str *out = w->out;
   uint32_t n;
   const char *s;
   const uint8_t *bytes;
   bson_subtype_t subtype;
-  bson_iter_t child;
   switch (bson_iter_type(it)) {
   case BSON_TYPE_UTF8:
     s = bson_iter_utf8(it, &n);
-    if (is_bson_string(s, n))
-      write_string(out, s, n);
-    else
+    if (w->is_exact || is_bson_string(s, n)) {
+      write_string(w, s, n);
+    } else {
+      w->has_loss = true;
       write_binary(out, s, n, BSON_SUBTYPE_BINARY);
+    }
     break;
   case BSON_TYPE_BINARY:
     bson_iter_binary(it, &subtype, &n, &bytes);
     write_binary(out, bytes, n, subtype);
     break;
   case BSON_TYPE_DOCUMENT:
-  case BSON_TYPE_ARRAY:
-    write_children(out, bson_iter_recurse(it, &child) ? &child : NULL,
-                   BSON_ITER_HOLDS_DOCUMENT(it));
+    (msg_mongo_json_has_dollar_key(it) ? write_dollar_document : write_container)(w, it);
     break;
-  case BSON_TYPE_DECIMAL128: write_decimal(out, it); break;
+  case BSON_TYPE_ARRAY: write_container(w, it); break;
+  case BSON_TYPE_DECIMAL128: write_decimal(w, it); break;
   case BSON_TYPE_BOOL: msg_str_append(out, bson_iter_bool(it) ? "true" : "false"); break;
   case BSON_TYPE_INT32: msg_str_appendf(out, "%d", (int)bson_iter_int32(it)); break;
-  case BSON_TYPE_INT64: msg_str_appendf(out, "%lld", (long long)bson_iter_int64(it)); break;
-  case BSON_TYPE_DOUBLE: write_double(out, bson_iter_double(it)); break;
+  case BSON_TYPE_INT64: write_long(w, bson_iter_int64(it)); break;
+  case BSON_TYPE_DOUBLE: write_double(w, bson_iter_double(it)); break;
   case BSON_TYPE_NULL: msg_str_append(out, "null"); break;
-  default: write_tagged(out, it); break;
+  default: write_tagged(w, it); break;
   }
+}
+
+void msg_mongo_json_value(msg_str *out, const bson_iter_t *it) {
+  write_value(&(writer){.out = out}, it);
+}
+
+bool msg_mongo_json_content(msg_str *out, const bson_iter_t *it) {
+  writer w = {.out = out, .notes_loss = true};
+  (BSON_ITER_HOLDS_DOCUMENT(it) ? write_container : write_value)(&w, it);
+  return w.has_loss;
+}
+
+void msg_mongo_json_exact_member(msg_str *out, const bson_iter_t *it) {
+  writer w = {.out = out, .is_exact = true};
+  write_key(&w, it);
+  write_value(&w, it);
 }

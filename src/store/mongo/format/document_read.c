@@ -10,6 +10,7 @@
 #include "model/options.h"
 #include "model/run.h"
 #include "store/mongo/format/document.h"
+#include "store/mongo/format/document_extra.h"
 #include "store/mongo/format/document_json.h"
 
 /* ---- fields ---- */
@@ -80,6 +81,24 @@ static bool copy_json(const bson_iter_t *it, char **out) {
   return *out != NULL;
 }
 
+/* Reads map_value or additional, which also goes into `extra` if its JSON loses a type. */
+static bool copy_content(const bson_iter_t *it, char **out, msg_str *extra) {
+  msg_str s = MSG_STR_INIT;
+  if (BSON_ITER_HOLDS_NULL(it) || BSON_ITER_HOLDS_UNDEFINED(it))
+    return true;
+  if (msg_mongo_json_content(&s, it))
+    msg_mongo_extra_add(extra, it);
+  msg_free(*out);
+  *out = msg_str_take(&s);
+  return *out != NULL;
+}
+
+/* Morphium also takes "msg" for its own class. */
+static bool names_subclass(const bson_iter_t *it) {
+  const char *name = BSON_ITER_HOLDS_UTF8(it) ? bson_iter_utf8(it, NULL) : "";
+  return *name && strcmp(name, MSG_MONGO_CLASS) != 0 && strcmp(name, "msg") != 0;
+}
+
 static bool copy_recipients(const bson_iter_t *field, msg_message *m) {
   bson_iter_t it;
   for (size_t i = 0; i < m->recipient_count; i++)
@@ -98,32 +117,6 @@ static bool copy_recipients(const bson_iter_t *field, msg_message *m) {
 
 /* ---- value ---- */
 
-static int digit64(char c) {
-  if (c >= 'A' && c <= 'Z')
-    return c - 'A';
-  if (c >= 'a' && c <= 'z')
-    return c - 'a' + 26;
-  if (c >= '0' && c <= '9')
-    return c - '0' + 52;
-  return c == '+' ? 62 : c == '/' ? 63 : -1;
-}
-
-/* Of our own making: what does not fit ends it. */
-static size_t decode64(const char *s, size_t n, char *out) {
-  size_t len = 0;
-  uint32_t bits = 0;
-  int have = 0;
-  for (size_t i = 0; i < n && digit64(s[i]) >= 0; i++) {
-    bits = bits << 6 | (uint32_t)digit64(s[i]);
-    have += 6;
-    if (have >= 8) {
-      have -= 8;
-      out[len++] = (char)(bits >> have & 0xFF);
-    }
-  }
-  return len;
-}
-
 static bool own_bytes(msg_value *v, enum msg_type type, const char *s, size_t n, bool base64) {
   v->type = type;
   v->owned = true;
@@ -133,7 +126,7 @@ static bool own_bytes(msg_value *v, enum msg_type type, const char *s, size_t n,
   if (!v->p)
     return false;
   if (base64) {
-    v->n = decode64(s, n, v->p);
+    v->n = msg_base64_decode(s, n, v->p);
   } else {
     memcpy(v->p, s, n);
     v->n = n;
@@ -396,10 +389,12 @@ static bool read_ours(const bson_iter_t *field, msg_message *m, const char **sta
 }
 
 /* A field that depends on no other. */
-static bool read_field(const char *key, const bson_iter_t *it, msg_message *m) {
+static bool read_field(const char *key, const bson_iter_t *it, msg_message *m, msg_str *extra) {
   bool ok = true;
-  if (strcmp(key, "topic") == 0 || (strcmp(key, "name") == 0 && !m->topic))
+  if (strcmp(key, "topic") == 0)
     ok = copy_text(it, &m->topic);
+  else if (strcmp(key, "name") == 0)
+    ok = m->topic || copy_text(it, &m->topic);
   else if (strcmp(key, "msg") == 0)
     ok = BSON_ITER_HOLDS_UTF8(it) ? copy_text(it, &m->msg) : copy_json(it, &m->msg);
   else if (strcmp(key, "sender") == 0)
@@ -407,9 +402,9 @@ static bool read_field(const char *key, const bson_iter_t *it, msg_message *m) {
   else if (strcmp(key, "sender_host") == 0)
     ok = copy_text(it, &m->sender_host);
   else if (strcmp(key, "map_value") == 0)
-    ok = copy_json(it, &m->map);
+    ok = copy_content(it, &m->map, extra);
   else if (strcmp(key, "additional") == 0)
-    ok = copy_json(it, &m->additional);
+    ok = copy_content(it, &m->additional, extra);
   else if (strcmp(key, "recipients") == 0)
     ok = copy_recipients(it, m);
   else if (strcmp(key, "in_answer_to") == 0)
@@ -430,6 +425,8 @@ static bool read_field(const char *key, const bson_iter_t *it, msg_message *m) {
     m->delete_after_processing = int_at(it, 0) != 0;
   else if (strcmp(key, "delete_after_processing_time") == 0)
     m->delete_after_processing_ms = clamp32(int_at(it, 0));
+  else if (strcmp(key, "class_name") != 0 || names_subclass(it))
+    msg_mongo_extra_add(extra, it);
   return ok;
 }
 
@@ -445,6 +442,7 @@ struct deferred {
 /* In one pass: BSON has no index, so each search for a field would walk the document again. */
 static bool read_fields(const bson_t *doc, msg_message *m, struct deferred *last) {
   bson_iter_t it;
+  msg_str extra = MSG_STR_INIT;
   bool ok = bson_iter_init(&it, doc);
   while (ok && bson_iter_next(&it)) {
     const char *key = bson_iter_key(&it);
@@ -454,8 +452,12 @@ static bool read_fields(const bson_t *doc, msg_message *m, struct deferred *last
       last->value = (struct field){it, true};
     else if (strcmp(key, "processed_by") == 0)
       last->marks = (struct field){it, true};
-    else
-      ok = read_field(key, &it, m);
+    else if (strcmp(key, "_id") != 0)
+      ok = read_field(key, &it, m, &extra);
+  }
+  if (extra.n > 0 || extra.nomem) {
+    msg_str_append(&extra, "}");
+    ok = (m->extra = msg_str_take(&extra)) != NULL && ok;
   }
   if (ok && !m->topic)
     ok = (m->topic = msg_strdup("")) != NULL;

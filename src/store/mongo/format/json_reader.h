@@ -1,4 +1,4 @@
-/* json_reader.h - the parts of the converter in document_json.c on which template.c builds. */
+/* json_reader.h - the JSON parser of document_json.c, for template.c and document_types.c. */
 #ifndef MSG_MONGO_JSON_READER_H
 #define MSG_MONGO_JSON_READER_H
 
@@ -23,7 +23,7 @@ typedef struct msg_json_string {
 
 typedef struct msg_json_reader {
   const char *at;
-  /* This reads one item. For plain JSON it only reads a key and a value. */
+  /* This reads one item. */
   void (*read_item)(struct msg_json_reader *r, msg_json_container *to);
   bool failed, nomem;
   const char *problem; /* This says why well-formed JSON was refused, or is NULL. */
@@ -41,6 +41,13 @@ static inline bool msg_mongo_json_take(msg_json_reader *r, char c) {
   const bool is_next = msg_mongo_json_peek(r) == c;
   r->at += is_next;
   return is_next;
+}
+
+/** Ends the reading of well-formed JSON. `problem` is a static text that follows "has". */
+static inline void msg_mongo_json_refuse(msg_json_reader *r, const char *problem) {
+  if (!r->failed)
+    r->problem = problem;
+  r->failed = true;
 }
 
 bool msg_mongo_json_take_word(msg_json_reader *r, const char *word);

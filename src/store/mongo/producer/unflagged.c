@@ -11,7 +11,8 @@
 #include "store/mongo/catalog/place_topics.h"
 #include "store/mongo/client/clock.h"
 #include "store/mongo/client/read.h"
-#include "store/mongo/format/document_json.h"
+#include "store/mongo/format/document_extra.h"
+#include "store/mongo/format/document_types.h"
 #include "store/mongo/format/template.h"
 #include "store/mongo/producer/subscriptions.h"
 
@@ -90,14 +91,8 @@ static bson_t *filter_of(const msg_mongo_session *s, const msg_texts *topics, co
 
 /* Another client can store JSON that we cannot write, such as an empty key. The jobs of its event
  * then are dead letters, which keep that JSON as a string between `open` and `close`. */
-static int quote_if_refused(msg_message *m, const char *field, char **json, const char *open,
-                            const char *close) {
-  bson_t scratch = BSON_INITIALIZER;
-  msg_err why = MSG_ERR_INIT;
-  int rc = *json ? msg_mongo_json_append(&scratch, field, *json, &why) : MSG_OK;
-  bson_destroy(&scratch);
-  if (rc != MSG_INVALID)
-    return rc;
+static int quote(msg_message *m, const msg_err *why, char **json, const char *open,
+                 const char *close) {
   msg_str quoted = MSG_STR_INIT;
   msg_str_append(&quoted, open);
   msg_str_append_json(&quoted, *json);
@@ -105,9 +100,27 @@ static int quote_if_refused(msg_message *m, const char *field, char **json, cons
   msg_free(*json);
   *json = msg_str_take(&quoted);
   msg_free(m->reason);
-  m->reason = msg_strdup(why.text);
+  m->reason = msg_strdup(why->text);
   m->state = MSG_STATE_DEAD;
   return *json && m->reason ? MSG_OK : MSG_NOMEM;
+}
+
+static int quote_if_refused(msg_message *m) {
+  msg_auto_bson *types = bson_new(), *scratch = bson_new();
+  msg_err why = MSG_ERR_INIT;
+  int rc = m->extra ? msg_mongo_extra_parse(m->extra, types, &why) : MSG_OK;
+  if (rc == MSG_INVALID) {
+    bson_reinit(types);
+    rc = quote(m, &why, &m->extra, "{\"json\":", "}");
+  }
+  if (rc == MSG_OK && m->map &&
+      (rc = msg_mongo_json_append(scratch, "map_value", m->map, types, &why)) == MSG_INVALID)
+    rc = quote(m, &why, &m->map, "{\"json\":", "}");
+  if (rc == MSG_OK && m->additional &&
+      (rc = msg_mongo_json_append(scratch, "additional", m->additional, types, &why)) ==
+          MSG_INVALID)
+    rc = quote(m, &why, &m->additional, "[", "]");
+  return rc;
 }
 
 static int64_t local_time(const reading *r, int64_t server_ms) {
@@ -118,8 +131,7 @@ static int read_event(void *arg, const bson_t *doc, msg_err *err) {
   reading *r = arg;
   msg_message *m = msg_list_add(&r->out->events);
   if (!m || msg_mongo_message(doc, msg_mongo_now_ms(r->store), true, m, err) != MSG_OK ||
-      quote_if_refused(m, "map", &m->map, "{\"json\":", "}") != MSG_OK ||
-      quote_if_refused(m, "additional", &m->additional, "[", "]") != MSG_OK)
+      quote_if_refused(m) != MSG_OK)
     return msg_err_nomem(err);
   m->timestamp_ms = local_time(r, m->timestamp_ms);
   m->deliver_at_ms = local_time(r, m->deliver_at_ms);
