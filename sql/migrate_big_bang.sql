@@ -11,8 +11,8 @@
 -- left: messages that a worker still holds (read the script again when it is done, or its lease has ended), and what came after the
 -- first 20,000. Read it until nothing is left. After a crash at any point, read it again: nothing is lost, nothing is there twice.
 --
--- A message stays the same: id, value and its type, msg, map, additional, sender, recipients, in_answer_to, priority, times,
--- life, key, group and its order, attempts; a dead letter with its reason; of a broadcast, who has seen it. An exclusive message
+-- A message stays the same: id, value and its type, msg, map, additional, extra, sender, recipients, in_answer_to, priority,
+-- times, life, key, group and its order, attempts; a dead letter with its reason; of a broadcast, who has seen it. An exclusive message
 -- is on the new side first with a delivery 6,338 years late, then gone on the old side, then due.
 -- Not kept: listeners, and the memory of keys whose message is done.
 --
@@ -32,9 +32,13 @@ CREATE TABLE IF NOT EXISTS main.migrate_copied(id TEXT PRIMARY KEY, until INTEGE
 
 -- Do both sides show the same message? Then there is nothing to move: start the programs with the new layout.
 CREATE TEMP TABLE IF NOT EXISTS migrate_probe AS
-  SELECT msg_enqueue('migrate.probe', NULL, '{"node": "new", "delay_ms": 60000, "ttl_ms": 1}') AS id;
+  SELECT msg_enqueue('migrate.probe', NULL,
+                     '{"node": "new", "delay_ms": 60000, "ttl_ms": 1, "additional": [{"$numberLong": "1"}]}') AS id;
 CREATE TEMP TABLE IF NOT EXISTS migrate_same AS
   SELECT count(*) AS same FROM msg_messages WHERE node = 'old' AND id IN (SELECT id FROM migrate_probe);
+-- The local store cannot keep the fields of a Java subclass. Only MongoDB shows the type of the probe's number in `extra`.
+CREATE TEMP TABLE IF NOT EXISTS migrate_local AS
+  SELECT 'new' AS side FROM msg_messages WHERE node = 'new' AND id IN (SELECT id FROM migrate_probe) AND extra IS NULL;
 BEGIN IMMEDIATE;
 DELETE FROM msg_messages WHERE node = 'new' AND topic = 'migrate.probe';
 COMMIT;
@@ -123,22 +127,29 @@ CREATE TEMP TABLE migrate_listed AS SELECT id FROM migrate_event;
 DELETE FROM migrate_event WHERE NOT is_early AND NOT EXISTS (SELECT 1 FROM migrate_copying WHERE unfinished)
   AND NOT EXISTS (SELECT 1 FROM msg_doctor WHERE item IN ('events without jobs', 'blocked copy of events'));
 
+DROP TABLE IF EXISTS temp.migrate_subclass;
+CREATE TEMP TABLE migrate_subclass AS
+  SELECT id, topic, exclusive FROM migrate_local CROSS JOIN msg_messages
+  WHERE side = 'new' AND node = 'old' AND json_remove(extra, '$.map_value', '$.additional') <> '{}';
+
 DROP TABLE IF EXISTS temp.migrate_with_steps;
 CREATE TEMP TABLE migrate_with_steps AS SELECT id FROM msg_steps UNION SELECT id FROM msg_signals;
 DROP TABLE IF EXISTS temp.migrate_kept;
 CREATE TEMP TABLE migrate_kept AS
   SELECT id, topic, "group", part_of, wait_for, id IN migrate_with_steps AS has_steps,
-         CASE WHEN state IN ('delayed', 'blocked') AND deliver_at > 1000 * unixepoch()
+         CASE WHEN id IN (SELECT id FROM migrate_subclass) THEN 'subclass'
+              WHEN state IN ('delayed', 'blocked') AND deliver_at > 1000 * unixepoch()
                    AND msg_status(id) ->> '$.wait.signal' NOT NULL THEN 'signal'
               WHEN coalesce(part_of, wait_for) NOT NULL THEN 'set'
               WHEN id IN migrate_with_steps THEN 'steps'
               WHEN msg_policy(topic, 'paused') AND NOT msg_policy(topic, 'paused', 'new') THEN 'paused' END AS cause
   FROM msg_jobs WHERE node = 'old' AND cause NOT NULL AND (SELECT same FROM migrate_same) = 0;
+INSERT INTO migrate_kept(id, topic, has_steps, cause) SELECT id, topic, 0, 'subclass' FROM migrate_subclass WHERE NOT exclusive;
 
 -- What is to go, and what is there already.
 DROP TABLE IF EXISTS temp.migrate_row;
 CREATE TEMP TABLE migrate_row AS
-  SELECT *, max_attempts, CASE typeof(value) WHEN 'text' THEN json_quote(value) = value ELSE 0 END AS json,
+  SELECT *, max_attempts, extra, CASE typeof(value) WHEN 'text' THEN json_quote(value) = value ELSE 0 END AS json,
          state = 'dead' AND reason = 'migrate: in transit' AS in_transit
   FROM msg_messages
   WHERE node = 'old' AND id IN
@@ -162,7 +173,7 @@ CREATE TEMP TABLE migrate_there AS
 BEGIN IMMEDIATE;
 INSERT INTO msg_messages(id, topic, value, msg, map, additional, sender, sender_host, recipients, in_answer_to, exclusive,
                          priority, timestamp, ttl, timing_out, delete_after_processing, delete_after_processing_time, key,
-                         "group", processed_by, deliver_at, delete_at, attempts, reason, max_attempts, node)
+                         "group", processed_by, deliver_at, delete_at, attempts, reason, max_attempts, extra, node)
   SELECT id, topic, CASE WHEN json THEN json(value) ELSE value END, msg, map, additional, sender, sender_host, recipients,
          in_answer_to, exclusive, priority, timestamp, ttl, timing_out, delete_after_processing, delete_after_processing_time,
          key, "group", CASE WHEN NOT exclusive THEN processed_by END,
@@ -170,7 +181,7 @@ INSERT INTO msg_messages(id, topic, value, msg, map, additional, sender, sender_
                       THEN 200000000000000 ELSE 0 END,
          CASE WHEN NOT in_transit THEN delete_at WHEN timing_out AND ttl THEN max(deliver_at, timestamp) + ttl END,
          attempts - in_transit, CASE WHEN state = 'dead' AND NOT in_transit THEN coalesce(nullif(reason, ''), 'unknown error') END,
-         max_attempts, 'new'
+         max_attempts, extra, 'new'
   FROM migrate_row INDEXED BY migrate_row_order WHERE id NOT IN (SELECT id FROM migrate_there) ORDER BY timestamp, seq;
 -- What is removed once taken leaves no trace: remembered here.
 INSERT OR IGNORE INTO main.migrate_copied SELECT id, delete_at FROM migrate_row WHERE NOT exclusive AND delete_after_processing;
@@ -213,6 +224,8 @@ WITH remedy(cause, reason, remedy) AS (VALUES
   ('signal', 'it waits for a signal', 'send the signal on the old side, and keep a worker there until the job is done'),
   ('set', 'a set cannot span two queues', 'keep a worker on the old side until the set is done'),
   ('steps', 'a copy would lose its steps or signals', 'keep a worker on the old side until the job is done'),
+  ('subclass', 'the local store cannot keep the fields of a Java subclass',
+   'keep a worker or listener on the old side, or export the job and import it with --ignore extra'),
   ('paused', 'a policy of the new side lacks its pause', 'pause the topic there or resume it here, and read this script again'),
   ('claimed', 'a worker holds it', 'read this script again when the worker is done or its lease has ended'),
   ('event', 'its subscriptions may lack their jobs', 'read this script again when it is due and msg_doctor reports no event without jobs'),

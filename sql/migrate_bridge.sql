@@ -16,6 +16,7 @@
 -- there is no order between them. What is delayed, dead or claimed stays until it is ready, or the last step comes.
 -- Jobs with part_of or wait_for stay on the old side, because a set cannot span two queues. A pass prints their number when it has
 -- changed. Jobs with steps or signals stay too, because a copy has none. Keep workers on the old side until they are done.
+-- A message of a Java subclass does not go to the local store, and a pass prints the number of those too.
 -- Broadcasts go both ways, directs and answers to where their recipient is, each once, as the same message (id, sender and
 -- times): so nobody gets one twice, and what was asked on one side is answered from the other. Who has seen what is told to
 -- the other side with every pass: a node that moves under its own name stays away for one pass.
@@ -37,9 +38,14 @@ CREATE TABLE IF NOT EXISTS main.migrate_copied(id TEXT PRIMARY KEY, until INTEGE
 
 -- Do both sides show the same message?
 CREATE TEMP TABLE IF NOT EXISTS migrate_probe AS
-  SELECT msg_enqueue('migrate.probe', NULL, '{"node": "new", "delay_ms": 60000, "ttl_ms": 1}') AS id;
+  SELECT msg_enqueue('migrate.probe', NULL,
+                     '{"node": "new", "delay_ms": 60000, "ttl_ms": 1, "additional": [{"$numberLong": "1"}]}') AS id;
 CREATE TEMP TABLE IF NOT EXISTS migrate_same AS
   SELECT count(*) AS same FROM msg_messages WHERE node = 'old' AND id IN (SELECT id FROM migrate_probe);
+-- The local store cannot keep the fields of a Java subclass. Only MongoDB shows the type of the probe's number in `extra`.
+CREATE TEMP TABLE IF NOT EXISTS migrate_local AS
+  SELECT 'new' AS side FROM msg_messages WHERE node = 'new' AND id IN (SELECT id FROM migrate_probe) AND extra IS NULL
+  UNION ALL SELECT 'old' FROM msg_doctor WHERE item = 'store' AND value <> 'mongodb';
 BEGIN IMMEDIATE;
 DELETE FROM msg_messages WHERE node = 'new' AND topic = 'migrate.probe';
 COMMIT;
@@ -87,6 +93,12 @@ CREATE TEMP TABLE migrate_movable AS
   SELECT id, topic, priority, deliver_at, seq FROM msg_jobs
   WHERE node = 'old' AND state = 'ready' AND part_of IS NULL AND wait_for IS NULL AND id NOT IN migrate_with_steps
     AND (recipients IS NULL OR 'old' IN (SELECT value FROM json_each(recipients)));
+-- Each job is read only once to find out whether it belongs to a Java subclass.
+CREATE TEMP TABLE IF NOT EXISTS migrate_examined(id TEXT PRIMARY KEY, is_subclass INTEGER) WITHOUT ROWID;
+INSERT OR IGNORE INTO migrate_examined
+  SELECT id, json_remove(extra, '$.map_value', '$.additional') <> '{}' FROM migrate_local CROSS JOIN msg_messages
+  WHERE side = 'new' AND node = 'old' AND id IN (SELECT id FROM migrate_movable EXCEPT SELECT id FROM migrate_examined);
+DELETE FROM migrate_movable WHERE id IN (SELECT id FROM migrate_examined WHERE is_subclass);
 -- Jobs that the claim cannot take must not fill the list. Paused topics are left out, and those with a limit come last, in turns.
 DROP TABLE IF EXISTS temp.migrate_topic;
 CREATE TEMP TABLE migrate_topic AS SELECT DISTINCT topic, 0 AS limited FROM migrate_movable;
@@ -141,25 +153,31 @@ CREATE TEMP TABLE migrate_go AS
     AND m.id NOT IN (SELECT id FROM main.migrate_copied)
     AND (m.recipients IS NULL OR (t.target = 'old') = EXISTS
       (SELECT 1 FROM json_each(m.recipients) AS r JOIN temp.migrate_home AS h ON h.node = r.value));
+DELETE FROM migrate_go WHERE id IN (SELECT id FROM migrate_examined WHERE is_subclass);
 DROP TABLE IF EXISTS temp.migrate_row;
 CREATE TEMP TABLE migrate_row AS
-  SELECT *, max_attempts, CASE typeof(value) WHEN 'text' THEN json_quote(value) = value ELSE 0 END AS json, 'new' AS target
+  SELECT *, max_attempts, extra, CASE typeof(value) WHEN 'text' THEN json_quote(value) = value ELSE 0 END AS json, 'new' AS target
   FROM msg_messages WHERE node = 'old' AND id IN (SELECT id FROM migrate_go WHERE target = 'new')
   UNION ALL
-  SELECT *, max_attempts, CASE typeof(value) WHEN 'text' THEN json_quote(value) = value ELSE 0 END, 'old'
+  SELECT *, max_attempts, extra, CASE typeof(value) WHEN 'text' THEN json_quote(value) = value ELSE 0 END, 'old'
   FROM msg_messages WHERE node = 'new' AND id IN (SELECT id FROM migrate_go WHERE target = 'old');
+INSERT OR IGNORE INTO migrate_examined
+  SELECT id, 1 FROM migrate_row WHERE target IN migrate_local AND json_remove(extra, '$.map_value', '$.additional') <> '{}';
+DELETE FROM migrate_row WHERE id IN (SELECT id FROM migrate_examined WHERE is_subclass);
+DELETE FROM migrate_go WHERE id IN (SELECT id FROM migrate_examined WHERE is_subclass);
+DELETE FROM migrate_examined WHERE id NOT IN (SELECT id FROM migrate_side);
 CREATE INDEX temp.migrate_row_order ON migrate_row(timestamp, seq); -- for a sorter would forget which values are JSON
 
 BEGIN IMMEDIATE;
 INSERT INTO msg_messages(id, topic, value, msg, map, additional, sender, sender_host, recipients, in_answer_to, exclusive,
                          priority, timestamp, ttl, timing_out, delete_after_processing, delete_after_processing_time, key,
-                         "group", processed_by, deliver_at, delete_at, attempts, max_attempts, node)
+                         "group", processed_by, deliver_at, delete_at, attempts, max_attempts, extra, node)
   SELECT id, topic, CASE WHEN json THEN json(value) ELSE value END, msg, map, additional, sender, sender_host, recipients,
          in_answer_to, exclusive, priority, timestamp, ttl, timing_out, delete_after_processing, delete_after_processing_time,
          key, "group", CASE WHEN NOT exclusive THEN processed_by END,
          deliver_at + CASE WHEN exclusive AND deliver_at < 20000000000000 THEN 200000000000000 ELSE 0 END,
          CASE WHEN NOT exclusive THEN delete_at WHEN timing_out AND ttl THEN max(deliver_at, timestamp) + ttl END,
-         max(attempts - exclusive, 0), max_attempts, target
+         max(attempts - exclusive, 0), max_attempts, extra, target
   FROM migrate_row INDEXED BY migrate_row_order
   WHERE NOT exclusive OR id NOT IN (SELECT id FROM migrate_side WHERE side = 'new') ORDER BY timestamp, seq;
 -- What is removed once taken leaves no trace: remembered here.
@@ -209,6 +227,10 @@ CREATE TEMP VIEW IF NOT EXISTS migrate_staying AS
 SELECT 'jobs with part_of or wait_for stay on the old side' AS note, *
   FROM (SELECT * FROM migrate_staying EXCEPT SELECT * FROM migrate_reported);
 UPDATE migrate_reported SET (members, waiting) = (SELECT * FROM migrate_staying);
+CREATE TEMP TABLE IF NOT EXISTS migrate_reported_subclass AS SELECT 0 AS messages;
+SELECT 'messages of a Java subclass stay on MongoDB, because the local store cannot keep their fields' AS note, *
+  FROM (SELECT count(*) AS messages FROM migrate_examined WHERE is_subclass EXCEPT SELECT * FROM migrate_reported_subclass);
+UPDATE migrate_reported_subclass SET messages = (SELECT count(*) FROM migrate_examined WHERE is_subclass);
 SELECT (SELECT count(*) FROM migrate_go WHERE moves) AS moved,
        (SELECT count(*) FROM migrate_row WHERE target = 'new' AND NOT exclusive) AS to_new,
        (SELECT count(*) FROM migrate_row WHERE target = 'old') AS to_old, (SELECT count(*) FROM migrate_tell) AS told,

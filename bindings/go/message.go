@@ -14,6 +14,8 @@ type Message struct {
 	Value any
 	// Msg and Map are the send's options of those names. Map is a JSON object.
 	Msg, Map string
+	// Extra is a JSON object with the class_name and the fields of a Java subclass, and BSON types.
+	Extra string
 	// Attempts is 1 in a job's first delivery.
 	Attempts int
 	// EventID and EventTopic name the event from which a durable subscription has made the job.
@@ -22,8 +24,8 @@ type Message struct {
 
 // messageParameters and messageColumns have the order that newMessage reads.
 const (
-	messageParameters = ":id, :topic, :sender, :value, :msg, :map, :attempts, :event_id, :event_topic"
-	messageColumns    = "id, topic, sender, value, msg, map, 1, NULL, NULL"
+	messageParameters = ":id, :topic, :sender, :value, :msg, :map, :attempts, :event_id, :event_topic, :extra"
+	messageColumns    = "id, topic, sender, value, msg, map, 1, NULL, NULL, extra"
 )
 
 func newMessage(row []driver.Value) Message {
@@ -38,7 +40,7 @@ func newMessage(row []driver.Value) Message {
 	attempts, _ := row[6].(int64)
 	return Message{
 		ID: text(0), Topic: text(1), Sender: text(2), Value: value, Msg: text(4), Map: text(5),
-		Attempts: int(attempts), EventID: text(7), EventTopic: text(8),
+		Attempts: int(attempts), EventID: text(7), EventTopic: text(8), Extra: text(9),
 	}
 }
 

@@ -52,6 +52,8 @@ export interface Message {
   map: Record<string, unknown>;
   /** The send's `additional`. It is empty without one. */
   additional: unknown[];
+  /** The `class_name` and the fields of a Java subclass, and BSON types. It is empty for a plain message. */
+  extra: Record<string, unknown>;
   /** When the message was sent, in milliseconds since 1970. */
   timestamp: number;
   /** Parses a value that was sent as an object, an array or JSON text. An integer beyond 2^53 becomes a bigint. */
@@ -404,7 +406,7 @@ interface Issue {
 /** The options of a task's job. Unlike SendOptions, this type refuses a misspelt name. */
 export type JobOptions = {
   [K in keyof SendOptions as string extends K ? never : Exclude<K, "exclusive">]?: SendOptions[K] | undefined;
-} & Partial<{ id: string; map: Record<string, unknown>; msg: string; additional: unknown[]; node: string }>;
+} & Partial<{ id: string; msg: string; node: string } & Pick<Message, "map" | "additional" | "extra">>;
 
 /** A starting worker stores these as a policy, so that they apply to the jobs of every sender. */
 export interface RetryOptions {

@@ -3,13 +3,13 @@
 const { parseJson } = require("./json.js");
 /** @typedef {import("./index.js").Message} Message */
 
-const COLUMNS = "id, topic, value, sender, msg, map, additional, timestamp";
+const COLUMNS = "id, topic, value, sender, msg, map, additional, extra, timestamp";
 
 /** @type {WeakMap<object, {id: string, topic: string}>} The event from which a durable subscription has made a job. */
 const events = new WeakMap();
 
 /**
- * Reads a message's `map` or `additional`. Any program may have written it, so JSON of another kind counts as empty.
+ * Reads a message's `map`, `additional` or `extra`. JSON of another kind, which any program may write, counts as empty.
  * @template {object} T
  * @param {string | null} text
  * @param {T} empty
@@ -30,9 +30,9 @@ function parseLike(text, empty) {
  */
 function messageOf(row) {
   const { id, topic, value, sender, msg, timestamp } = row;
-  const [map, additional] = [parseLike(row.map, {}), parseLike(row.additional, [])];
+  const [map, additional, extra] = [parseLike(row.map, {}), parseLike(row.additional, []), parseLike(row.extra, {})];
   const json = () => (typeof value === "number" ? value : parseJson(String(value)));
-  return { id, topic, value, sender, msg, map, additional, timestamp, json };
+  return { id, topic, value, sender, msg, map, additional, extra, timestamp, json };
 }
 
 module.exports = { COLUMNS, events, messageOf };

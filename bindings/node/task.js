@@ -182,9 +182,9 @@ function defineService(name, options, handler, role) {
     : readOptions(subject, others, RETRY_COLUMNS, ["name", "formerPatterns"]);
   /** @type {(job: Job, more?: object) => unknown} */
   const run = (job, more) => {
-    const { id, topic, value, sender, msg, map, additional, timestamp, json } = job;
+    const { id, topic, value, sender, msg, map, additional, extra, timestamp, json } = job;
     const event = role.patterns && events.get(job);
-    return handler({ id, topic, value, sender, msg, map, additional, timestamp, json, ...event, ...more }, job);
+    return handler({ id, topic, value, sender, msg, map, additional, extra, timestamp, json, ...event, ...more }, job);
   };
   const isAsync = isAsyncFunction(handler);
   /** @type {import("./index.js").Handler} */

@@ -127,6 +127,14 @@ static void insert_sets_every_column_that_a_send_can(void **state) {
       "\"delayed\",[]]");
 }
 
+static void the_types_in_extra_are_ignored(void **state) {
+  (void)state;
+  host_run(db, "INSERT INTO msg_jobs(topic, map, extra) VALUES ('t', '{\"n\":7}',"
+               " '{\"map_value\": {\"n\": {\"$numberLong\": \"7\"}}, \"additional\": []}')");
+  assert_string_equal(host_text(db, "SELECT json_array(map ->> 'n', extra) FROM msg_jobs"), "[7,null]");
+  assert_string_equal(host_text(db, "SELECT json_array(map ->> 'n', extra) FROM msg_claim('t')"), "[7,null]");
+}
+
 static void a_copy_keeps_what_its_sending_said(void **state) {
   (void)state;
   host_run(db,
@@ -296,6 +304,8 @@ static void insert_refuses(void **state) {
       {"topic, map", "'t', '{a'", "column map '{a' is not well-formed JSON"},
       {"topic, map", "'t', '[1]'", "option 'map' takes a JSON object"},
       {"topic, additional", "'t', '{}'", "option 'additional' takes a JSON array"},
+      {"topic, extra", "'t', '{\"class_name\": \"a.B\"}'", "the local store cannot keep"},
+      {"topic, extra", "'t', '{\"map_value\": {}, \"n\": 1}'", "the local store cannot keep"},
       {"topic, recipients", "'t', 'x'", "column recipients 'x' is not well-formed JSON"},
       {"topic, recipients", "'t', '[]'", "option 'recipients' is empty"},
       {"topic, recipients", "'t', '[1]'",
@@ -595,6 +605,7 @@ int main(void) {
       TEST(insert_sends_with_the_defaults_of_a_send),
       TEST(insert_sets_every_column_that_a_send_can),
       TEST(a_copy_keeps_what_its_sending_said),
+      TEST(the_types_in_extra_are_ignored),
       TEST(update_adds_to_who_has_seen_it),
       TEST(marks_of_who_never_came_are_shown),
       TEST(marks_of_who_never_came_stay_with_a_new_priority),

@@ -289,6 +289,7 @@ class Local(Case):
                 return await anext(events)
 
         content, started = {"msg": "placed", "map": {"item": "tea"}, "additional": [1, "x"]}, time.time()
+        content["extra"] = {} if self.target == "local" else {"class_name": "com.example.Order", "order_no": "A-7"}
         seen = [run(listened())]
         msg.Worker(self.db, "jobs", seen.append, idle_ms=0).run()
         self.assertEqual(len(seen), 2)
@@ -297,6 +298,7 @@ class Local(Case):
             self.assertEqual((plain, hash(plain), vars(plain)), (original, hash(original), vars(original)))
             plain = pickle.loads(pickle.dumps(plain))
             self.assertEqual((plain.msg, plain.map, plain.additional, plain.timestamp), (None, {}, [], None))
+            self.assertEqual(plain.extra, {})
             for each in original, pickle.loads(pickle.dumps(original)), copy.deepcopy(original):
                 self.assertEqual({name: getattr(each, name) for name in content}, content)
                 self.assertAlmostEqual(each.timestamp / 1000, started, delta=PATIENCE_S)

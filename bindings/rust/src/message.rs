@@ -2,8 +2,8 @@ use rusqlite::types::{FromSql, FromSqlResult, Value, ValueRef};
 
 /// These two lists have the order that [`Message::read`] expects.
 pub(crate) const PARAMETERS: &str =
-    ":id, :topic, :sender, :value, :msg, :map, :attempts, :event_id, :event_topic";
-pub(crate) const COLUMNS: &str = "id, topic, sender, value, msg, map, 1, NULL, NULL";
+    ":id, :topic, :sender, :value, :msg, :map, :attempts, :event_id, :event_topic, :extra";
+pub(crate) const COLUMNS: &str = "id, topic, sender, value, msg, map, 1, NULL, NULL, extra";
 
 /// A job, a request or an event.
 #[derive(Clone, Debug, PartialEq)]
@@ -18,6 +18,8 @@ pub struct Message {
     pub msg: Option<String>,
     /// The send's option `map`, as a JSON object.
     pub map: Option<String>,
+    /// A JSON object with the `class_name` and the fields of a Java subclass, and BSON types.
+    pub extra: Option<String>,
     /// This is 1 in a job's first delivery.
     pub attempts: u32,
     /// The id of the event from which a durable subscription has made the job.
@@ -49,6 +51,7 @@ impl Message {
             },
             msg: text(4),
             map: text(5),
+            extra: text(9),
             attempts: u32::column_result(field(6)).unwrap_or(1),
             event_id: text(7),
             event_topic: text(8),

@@ -376,6 +376,64 @@ static void seq_follows_the_ids(void **state) {
   }
 }
 
+/* These members have every type that a copy can keep. */
+#define TYPES \
+  "\"long\":{\"$numberLong\":\"7\"},\"int\":7,\"id\":{\"$oid\":\"6b0cb8c20b33fd37b35d4d64\"}," \
+  "\"list\":[{\"$numberDecimal\":\"1.234567890123456789012345678901234\"},{\"$minKey\":1}," \
+  "{\"$maxKey\":1},{\"$undefined\":true},{\"$numberDouble\":\"NaN\"},{\"$symbol\":\"s\"}," \
+  "{\"$code\":\"f\"},{\"$timestamp\":{\"t\":4294967295,\"i\":1}},{\"$gt\":1}," \
+  "{\"$regularExpression\":{\"pattern\":\"^a\",\"options\":\"i\"}}," \
+  "{\"$date\":{\"$numberLong\":\"-5\"}},{\"$binary\":{\"base64\":\"AAE=\",\"subType\":\"80\"}}]"
+#define SUBCLASS \
+  "\"class_name\":\"a.B\",\"map_value\":{" TYPES "},\"additional\":[{" TYPES "}]," TYPES
+
+static int copy_subclass(void *arg) {
+  msg_auto_bson *copy = bson_new(), *expected = parse("{" SUBCLASS "}"), *found = bson_new();
+  bson_iter_t it, field;
+  msg_message m;
+  int rc = msg_mongo_message(arg, NOW, false, &m, NULL);
+  if (rc != MSG_OK)
+    return rc;
+  rc = msg_mongo_document(&m, &(msg_mongo_standing){.now_ms = NOW}, copy, NULL);
+  msg_message_clear(&m);
+  if (rc != MSG_OK)
+    return rc;
+  for (bson_iter_init(&it, expected); bson_iter_next(&it);) {
+    assert_true(bson_iter_init_find(&field, copy, bson_iter_key(&it)));
+    bson_append_iter(found, NULL, 0, &field);
+  }
+  assert_true(bson_equal(found, expected));
+  return MSG_OK;
+}
+
+static void a_copy_keeps_a_subclass_and_its_types(void **state) {
+  msg_auto_bson *doc = parse("{" ID ",\"topic\":\"t\"," SUBCLASS "}");
+  (void)state;
+  assert_int_equal(copy_subclass(doc), MSG_OK);
+  fail_alloc_install();
+  assert_true(fail_alloc_each(copy_subclass, doc) > 10);
+  fail_alloc_remove();
+}
+
+/* No field may be missing from the list of those that `extra` cannot give. */
+static void extra_overwrites_nothing(void **state) {
+  msg_message m = plain();
+  m.key = (char *)"k";
+  msg_auto_bson *doc = document(&m, &(msg_mongo_standing){.now_ms = NOW});
+  bson_iter_t it;
+  char extra[64];
+  (void)state;
+  m.extra = extra;
+  for (bson_iter_init(&it, doc); bson_iter_next(&it);) {
+    const char *name = bson_iter_key(&it);
+    msg_auto_bson *refused = bson_new();
+    bson_snprintf(extra, sizeof extra, "{\"%s\":1}", name);
+    const bool gives_types = strcmp(name, "map_value") == 0 || strcmp(name, "additional") == 0;
+    assert_int_equal(msg_mongo_document(&m, &(msg_mongo_standing){.now_ms = NOW}, refused, NULL),
+                     gives_types ? MSG_OK : MSG_INVALID);
+  }
+}
+
 static int read_all(void *arg) {
   msg_message m;
   int rc = msg_mongo_message(arg, NOW, false, &m, NULL);
@@ -413,6 +471,8 @@ int main(void) {
       cmocka_unit_test(states),
       cmocka_unit_test(marks_are_sorted_and_quoted),
       cmocka_unit_test(seq_follows_the_ids),
+      cmocka_unit_test(a_copy_keeps_a_subclass_and_its_types),
+      cmocka_unit_test(extra_overwrites_nothing),
       cmocka_unit_test(without_memory),
   };
   return cmocka_run_group_tests(tests, NULL, NULL);

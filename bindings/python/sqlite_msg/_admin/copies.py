@@ -15,7 +15,7 @@ IS_JSON = "iif(typeof(value) = 'text', json_quote(value) = value, 0)"
 # Only json() can restore the subtype. A text that it would change or refuse keeps its bytes instead.
 _VALUE_TYPE = f"iif({IS_JSON} AND iif(json_valid(value), json(value) = value, 0), 'json', typeof(value))"
 _OPTIONS = """priority, deliver_at, ttl_ms, max_attempts, key, "group", part_of, wait_for, on_failure, recipients,
-    msg, map, additional, in_answer_to, nullif(delete_after_processing, 0) AS delete_after_processing,
+    msg, map, additional, extra, in_answer_to, nullif(delete_after_processing, 0) AS delete_after_processing,
     delete_after_processing_ms"""
 
 

@@ -26,7 +26,7 @@ _KEYWORDS = ("on_duplicate", "on_failure")
 _COLUMNS = (
     *("topic", "value", "deliver_at", "key", "group", "part_of", "wait_for", "id", "options", *_NUMBERS, *_KEYWORDS),
     *("timing_out", "recipient", "recipients", "msg", "map", "additional", "in_answer_to", "delete_after_processing"),
-    "value_type",
+    *("extra", "value_type"),
 )
 _EXPORTED = ("state", *admin.COPY_COLUMNS)  # Other files may have such columns with another meaning.
 
@@ -173,7 +173,9 @@ def _insert(db: admin.Database, line: int, job: dict[str, object]) -> None:
         db.change(f'INSERT INTO msg_jobs("{names}") VALUES ({marks})', *job.values())
     except admin.AdminError as error:
         reason = str(error).removeprefix(f"{db.name}: ")
-        raise BadRow(line, _blamed(reason, job), reason.removeprefix("INVALID: ")) from None
+        column = _blamed(reason, job)
+        advice = ". To import the jobs without it, add --ignore extra" if column == "extra" else ""
+        raise BadRow(line, column, reason.removeprefix("INVALID: ") + advice) from None
 
 
 def _mark(cell: object, value_type: object) -> str:

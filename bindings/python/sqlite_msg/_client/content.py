@@ -5,9 +5,9 @@ from contextlib import suppress
 from typing import Any
 
 # The order is that of Content._set_content().
-CONTENT_COLUMNS = "map, msg, additional, timestamp"
+CONTENT_COLUMNS = "map, msg, additional, timestamp, extra"
 
-_NO_EXTRAS = (None, None, None)
+_NO_EXTRAS = (None, None, None, None)
 
 
 class Content:
@@ -15,7 +15,7 @@ class Content:
 
     __slots__ = ("_extras", "_map")
     _map: str | None
-    _extras: tuple[str | None, str | None, int | None]
+    _extras: tuple[str | None, str | None, int | None, str | None]
 
     @property
     def msg(self) -> str | None:
@@ -38,13 +38,18 @@ class Content:
         return []
 
     @property
+    def extra(self) -> dict[str, Any]:
+        """The class_name and the fields of a Java subclass, and BSON types. It is empty for a plain message."""
+        return dict(json.loads(getattr(self, "_extras", _NO_EXTRAS)[3] or "{}"))
+
+    @property
     def timestamp(self) -> int | None:
         """When the message was sent, in milliseconds since 1970. It is None for an object that you have constructed."""
         return getattr(self, "_extras", _NO_EXTRAS)[2]
 
     def _set_content(self, columns: tuple[Any, ...]) -> None:
         object.__setattr__(self, "_map", columns[0])
-        object.__setattr__(self, "_extras", columns[1:4])
+        object.__setattr__(self, "_extras", columns[1:5])
 
     def __getstate__(self) -> dict[str, Any]:
         return vars(self) | {name: getattr(self, name) for name in Content.__slots__ if hasattr(self, name)}
