@@ -572,15 +572,16 @@ testIf(isLocal)("a worker declares its subscription once the file is free", asyn
 
 // --- The content of a message ---
 
-test("messages and jobs have msg, map, additional and timestamp", async () => {
+test("messages and jobs have msg, map, additional, extra and timestamp", async () => {
   const listener = await listen(topic);
   const received = [];
-  for (const options of [{ msg: "text", map: { a: 1 }, additional: [2] }, {}]) {
+  const extra = isLocal ? {} : { class_name: "com.example.Order", order_no: "A-7" };
+  for (const options of [{ msg: "text", map: { a: 1 }, additional: [2], extra }, {}]) {
     for (const send of [msg.send, msg.enqueue]) send(other, topic, 1, options);
     received.push({ ...(await listener.next()).value });
     await new msg.Worker(db, topic, (job) => void received.push({ ...job }), { idleMs: 0 }).run();
   }
-  const expected = [...Array(2).fill(["text", { a: 1 }, [2]]), ...Array(2).fill([null, {}, []])];
-  assert.deepEqual(received.map((each) => [each.msg, each.map, each.additional]), expected);
+  const expected = [...Array(2).fill(["text", { a: 1 }, [2], extra]), ...Array(2).fill([null, {}, [], {}])];
+  assert.deepEqual(received.map((each) => [each.msg, each.map, each.additional, each.extra]), expected);
   for (const { timestamp } of received) assert.ok(Math.abs(timestamp - Date.now()) < PATIENCE_MS);
 });

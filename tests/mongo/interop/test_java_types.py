@@ -95,11 +95,9 @@ class Copies(TypesCase):
         db.rows("COMMIT")
         self.assertEqual(db.one("SELECT msg_flush()"), 0)
         self.assertEqual(self.contents("outbox"), wanted)
-        for job in db.claims("t"):
-            claimed = db.one("SELECT extra FROM msg_jobs WHERE id = ?", job["id"])
-            options = {"map": json.loads(job["map"] or "null"), "extra": json.loads(claimed or "null")}
-            db.rows("INSERT INTO msg_jobs(topic, value, map, additional, options) VALUES ('direct', ?, ?, ?, ?)",
-                    job["value"], job["map"], job["additional"], json.dumps(options))
+        for job in db.rows(f"SELECT {COPIED} FROM msg_claim('t', 1000)"):
+            db.rows(f"INSERT INTO msg_jobs(topic, {COPIED}) VALUES ('direct', ?, ?, ?, ?, ?)", *job)
+        self.assertEqual(db.one("SELECT msg_flush()"), 0)
         self.assertEqual(self.contents("direct"), wanted)
 
     def test_sorted_reads_of_several_collections(self):
@@ -155,9 +153,6 @@ class Copies(TypesCase):
 
 
 class Rules(TypesCase):
-    def map_of(self, id):
-        return self.document(id)["map_value"]
-
     def test_a_send_converts_exactly_its_five_forms(self):
         db = self.db("a")
         forms = [oid("a" * 24), {"$date": 5}, {"$binary": "AAE=", "$type": "80"}, long(7), {"$numberDecimal": "1.50"}]
@@ -167,7 +162,8 @@ class Rules(TypesCase):
         self.assertEqual(self.document(id)["additional"], [forms[0], date(5), binary, *forms[3:]])
         self.assertEqual(db.claim("t")["additional"], [*forms[:3], 7, 1.5])
         id = db.enqueue("t", additional=others)
-        self.assertEqual(len(self.find({"_id": oid(id), "additional": {"$not": {"$elemMatch": {"$not": {"$type": "object"}}}}})), 1)
+        objects = {f"additional.{i}": {"$type": "object"} for i in range(len(others))}
+        self.assertEqual(self.find(objects, projection={"_id": 1}, exact=True), [{"_id": oid(id)}])
         job = db.claim("t")
         self.assertEqual((job["additional"], job.get("extra")), (others, None))
 
@@ -183,13 +179,14 @@ class Rules(TypesCase):
     def test_a_number_keeps_the_type_at_its_path_if_it_fits(self):
         db = self.db("a")
         decimal = {"$numberDecimal": "2.5"}
-        id = db.enqueue("t", map={"a": long(1), "big": 2**40, "real": long(1), "list": [decimal, long(1)], "text": long(1)})
+        one = long(1)
+        id = db.enqueue("t", map={"a": one, "big": 2**40, "real": one, "list": [decimal, one], "text": one})
         db.rows("UPDATE msg_jobs SET map = ? WHERE id = ?",
                 '{"text": "2", "list": [0.10, 2, 3], "real": 2.5, "big": 2, "new": 2, "a": 2}', id)
         self.assertEqual(db.one("SELECT msg_flush()"), 0)
-        self.assertEqual(self.map_of(id), {
-            "text": "2", "list": [{"$numberDecimal": "0.10"}, long(2), {"$numberInt": "3"}], "real": {"$numberDouble": "2.5"},
-            "big": long(2), "new": {"$numberInt": "2"}, "a": long(2)})
+        self.assertEqual(self.document(id)["map_value"], {
+            "text": "2", "list": [{"$numberDecimal": "0.10"}, long(2), {"$numberInt": "3"}],
+            "real": {"$numberDouble": "2.5"}, "big": long(2), "new": {"$numberInt": "2"}, "a": long(2)})
 
     def test_extra_is_null_for_a_plain_message_and_readable_everywhere(self):
         db = self.db("a")
@@ -197,7 +194,8 @@ class Rules(TypesCase):
                     java_message("plain", class_name=CLASS))
         self.assertEqual(db.column("SELECT extra FROM msg_messages"), [None, None])
         extra = {"class_name": "com.example.Order", "cents": long(7)}
-        self.insert(*(java_message("t", exclusive=i > 0, **extra) for i in range(4)), java_message("t", exclusive=True))
+        self.insert(*(java_message("t", exclusive=i > 0, **extra) for i in range(4)))
+        self.insert(java_message("t", exclusive=True, priority=2000))
         db.rows("CREATE TABLE handled(extra)")
         db.rows("""SELECT msg_work('t', 'INSERT INTO handled VALUES (:extra)', '{"max": 1}')""")
         read = ["SELECT extra FROM handled", "SELECT extra FROM msg_await('t', 0)", "SELECT msg_claim('t') -> 'extra'",
@@ -236,7 +234,8 @@ class LocalStore(TypesCase):
     def test_both_scripts_leave_a_subclass_behind_and_say_why(self):
         old = move.Side(mongod.with_database(mongod.shared_uri(), self.database))
         mover = move.Mover(self.directory, old, move.Side("local", path=os.path.join(self.directory, "file.db")))
-        self.insert(*(java_message("t", ttl_ms=HOUR_MS, exclusive=job, value=str(job), order_no="A-7") for job in (True, False)))
+        for is_job in True, False:
+            self.insert(java_message("t", ttl_ms=HOUR_MS, exclusive=is_job, value=str(is_job), order_no="A-7"))
         staying = self.contents("t")
         self.insert(java_message("typed", ttl_ms=HOUR_MS, exclusive=True, map_value={"n": long(7)}))
         note, summary = mover.run(f".read '{move.BRIDGE}'\n" * 2)
