@@ -3,6 +3,7 @@
 #include <string.h>
 
 #include "base/mem.h"
+#include "store/mongo/format/template.h"
 #include "support/cmocka_compat.h"
 #include "support/fail_alloc.h"
 

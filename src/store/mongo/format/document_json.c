@@ -8,7 +8,6 @@
 
 #include "base/mem.h"
 #include "base/real.h"
-#include "store/mongo/format/document_types.h"
 #include "store/mongo/format/json_reader.h"
 
 #define DEPTH_MAX 80 /* the server takes 100 levels */
@@ -250,8 +249,8 @@ void msg_mongo_json_read_value(msg_json_reader *r, msg_json_container *to,
 typedef struct writer {
   msg_str *out;
   bool is_exact; /* It writes for msg_mongo_json_append_exact. */
-  bool notes_loss;
-  bool has_loss; /* With `notes_loss`: msg_mongo_json_append would give the text other types. */
+  msg_mongo_form_test is_form; /* This may be NULL. */
+  bool has_loss; /* With `is_form`: msg_mongo_json_append would give the text other types. */
 } writer;
 
 static void write_value(writer *w, const bson_iter_t *it);
@@ -332,8 +331,8 @@ bool msg_mongo_json_has_dollar_key(const bson_iter_t *document) {
 
 /* Writes a document that could be taken for a form. */
 static void write_dollar_document(writer *w, const bson_iter_t *it) {
-  if (w->notes_loss && !w->has_loss)
-    w->has_loss = msg_mongo_json_is_form(it, &w->out->nomem);
+  if (w->is_form && !w->has_loss)
+    w->has_loss = w->is_form(it, &w->out->nomem);
   msg_str_append(w->out, w->is_exact ? "{\"$document\":" : "");
   write_container(w, it);
   msg_str_append(w->out, w->is_exact ? "}" : "");
@@ -451,8 +450,8 @@ void msg_mongo_json_value(msg_str *out, const bson_iter_t *it) {
   write_value(&(writer){.out = out}, it);
 }
 
-bool msg_mongo_json_content(msg_str *out, const bson_iter_t *it) {
-  writer w = {.out = out, .notes_loss = true};
+bool msg_mongo_json_content(msg_str *out, const bson_iter_t *it, msg_mongo_form_test is_form) {
+  writer w = {.out = out, .is_form = is_form};
   (BSON_ITER_HOLDS_DOCUMENT(it) ? write_container : write_value)(&w, it);
   return w.has_loss;
 }

@@ -12,6 +12,7 @@
 #include "store/mongo/format/document.h"
 #include "store/mongo/format/document_extra.h"
 #include "store/mongo/format/document_json.h"
+#include "store/mongo/format/document_types.h"
 
 /* ---- fields ---- */
 
@@ -86,7 +87,7 @@ static bool copy_content(const bson_iter_t *it, char **out, msg_str *extra) {
   msg_str s = MSG_STR_INIT;
   if (BSON_ITER_HOLDS_NULL(it) || BSON_ITER_HOLDS_UNDEFINED(it))
     return true;
-  if (msg_mongo_json_content(&s, it))
+  if (msg_mongo_json_content(&s, it, msg_mongo_json_is_form))
     msg_mongo_extra_add(extra, it);
   msg_free(*out);
   *out = msg_str_take(&s);
