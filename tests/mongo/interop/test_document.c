@@ -378,14 +378,15 @@ static void seq_follows_the_ids(void **state) {
 }
 
 /* These members have every type that a copy can keep. */
-#define TYPES \
-  "\"long\":{\"$numberLong\":\"7\"},\"int\":7,\"id\":{\"$oid\":\"6b0cb8c20b33fd37b35d4d64\"}," \
-  "\"list\":[{\"$numberDecimal\":\"1.234567890123456789012345678901234\"},{\"$minKey\":1}," \
-  "{\"$maxKey\":1},{\"$undefined\":true},{\"$numberDouble\":\"NaN\"},{\"$symbol\":\"s\"}," \
-  "{\"$code\":\"f\"},{\"$timestamp\":{\"t\":4294967295,\"i\":1}},{\"$gt\":1}," \
-  "{\"$regularExpression\":{\"pattern\":\"^a\",\"options\":\"i\"}}," \
+#define TYPES                                                                                      \
+  "\"long\":{\"$numberLong\":\"7\"},\"int\":7,\"code\":{\"$code\":\"f\"},\"id\":{\"$oid\":"        \
+  "\"6b0cb8c20b33fd37b35d4d64\"},"                                                                 \
+  "\"list\":[{\"$numberDecimal\":\"1.234567890123456789012345678901234\"},{\"$minKey\":1},"        \
+  "{\"$maxKey\":1},{\"$undefined\":true},{\"$numberDouble\":\"NaN\"},{\"$symbol\":\"s\"},"         \
+  "{\"$timestamp\":{\"t\":4294967295,\"i\":1}},{\"$gt\":1},"                                       \
+  "{\"$regularExpression\":{\"pattern\":\"^a\",\"options\":\"i\"}},"                               \
   "{\"$date\":{\"$numberLong\":\"-5\"}},{\"$binary\":{\"base64\":\"AAE=\",\"subType\":\"80\"}}]"
-#define SUBCLASS \
+#define SUBCLASS                                                                                   \
   "\"class_name\":\"a.B\",\"map_value\":{" TYPES "},\"additional\":[{" TYPES "}]," TYPES
 
 static int copy_subclass(void *arg) {
@@ -403,7 +404,8 @@ static int copy_subclass(void *arg) {
     assert_true(bson_iter_init_find(&field, copy, bson_iter_key(&it)));
     bson_append_iter(found, NULL, 0, &field);
   }
-  assert_true(bson_equal(found, expected));
+  if (!bson_equal(found, expected))
+    fail_msg("%s", bson_as_canonical_extended_json(found, NULL));
   return MSG_OK;
 }
 

@@ -234,7 +234,7 @@ static void many_recipients(void **state) {
   bad_add("nonsens", INT(1),
           "unknown option 'nonsens': known are exclusive, priority, ttl_ms, "
           "timing_out, delay_ms, deliver_at, recipient, recipients, key, group, "
-          "msg, map, additional, in_answer_to, delete_after_processing, "
+          "msg, map, additional, extra, in_answer_to, delete_after_processing, "
           "delete_after_processing_ms, id, max_attempts, node, on_duplicate, part_of, wait_for, "
           "on_failure, call_timeout_ms");
   msg_err err = MSG_ERR_INIT;
@@ -371,12 +371,12 @@ static void unknown_keys(void **state) {
   bad(SEND, "TTL_MS", INT(1), "unknown option 'TTL_MS': did you mean 'ttl_ms'?");
   bad(SEND, "answer\n", INT(1),
       "unknown option 'answer\\x0a': known are exclusive, priority, ttl_ms, timing_out, delay_ms, "
-      "deliver_at, recipient, recipients, key, group, msg, map, additional, in_answer_to, "
+      "deliver_at, recipient, recipients, key, group, msg, map, additional, extra, in_answer_to, "
       "delete_after_processing, delete_after_processing_ms, id, max_attempts, node, on_duplicate, "
       "part_of, wait_for, on_failure, call_timeout_ms");
   bad(REPLY, "", INT(1),
       "unknown option '': known are priority, ttl_ms, timing_out, msg, map, "
-      "additional, delete_after_processing, delete_after_processing_ms, id, node");
+      "additional, extra, delete_after_processing, delete_after_processing_ms, id, node");
 }
 
 static int set_all(void *arg) {

@@ -24,8 +24,8 @@ static bool append_number(bson_t *doc, const msg_json_string *key, bson_type_t t
     return false;
   memcpy(digits, text, n);
   digits[n] = '\0';
-  if (type == BSON_TYPE_DECIMAL128)
-    return bson_decimal128_from_string(digits, &decimal) &&
+  if (type == BSON_TYPE_DECIMAL128) /* libbson would let a long exponent overflow. */
+    return n - strcspn(digits, "eE") < 10 && bson_decimal128_from_string(digits, &decimal) &&
            bson_append_decimal128(doc, key->s, key->n, &decimal);
   errno = 0;
   const int64_t i = strtoll(digits, &end, 10);
