@@ -148,6 +148,13 @@ class LocalToMongoDB(LocalToLocal):
 class MongoDBToLocal(LocalToLocal):
     target = MONGODB
 
+    def test_a_java_subclass_needs_ignore_extra(self):
+        sqlite_msg.enqueue(self.db, "t", 1, extra={"class_name": "com.example.Order"})
+        lines, _ = self.export()
+        self.assertIn("add --ignore extra", self.copy(lines, status=1)[1])
+        db, _ = self.copy(lines, "--ignore", "extra")
+        self.assertEqual(column(db, "SELECT extra FROM msg_jobs"), [None])
+
 
 class MongoDBToMongoDB(LocalToLocal):
     target = destination = MONGODB

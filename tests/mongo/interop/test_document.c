@@ -418,6 +418,18 @@ static void a_copy_keeps_a_subclass_and_its_types(void **state) {
   fail_alloc_remove();
 }
 
+static void a_string_that_is_not_utf8_is_not_copied(void **state) {
+  msg_auto_bson *doc = parse("{" ID ",\"topic\":\"t\"}"), *copy = bson_new();
+  msg_message m;
+  (void)state;
+  BCON_APPEND(doc, "additional", "[", BCON_UTF8("a\xff"), "]");
+  read_doc(doc, &m);
+  assert_string_equal(m.additional, "[{\"$binary\":\"Yf8=\"}]");
+  assert_int_equal(msg_mongo_document(&m, &(msg_mongo_standing){.now_ms = NOW}, copy, NULL),
+                   MSG_INVALID);
+  msg_message_clear(&m);
+}
+
 /* No field may be missing from the list of those that `extra` cannot give. */
 static void extra_overwrites_nothing(void **state) {
   msg_message m = plain();
@@ -475,6 +487,7 @@ int main(void) {
       cmocka_unit_test(marks_are_sorted_and_quoted),
       cmocka_unit_test(seq_follows_the_ids),
       cmocka_unit_test(a_copy_keeps_a_subclass_and_its_types),
+      cmocka_unit_test(a_string_that_is_not_utf8_is_not_copied),
       cmocka_unit_test(extra_overwrites_nothing),
       cmocka_unit_test(without_memory),
   };
