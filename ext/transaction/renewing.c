@@ -51,11 +51,12 @@ int msg_renewing_claimed(msg_connection *c, msg_opened *o, const msg_list *jobs,
   msg_claim_key *keys = msg_zalloc(jobs->n * sizeof *keys);
   if (!keys)
     return msg_err_nomem(err);
-  const msg_renewal_options options = {.uncommitted = follows && o->schema,
-                                       .release_on_hang = release_on_hang};
+  msg_renewal_options options = {.uncommitted = follows && o->schema,
+                                 .release_on_hang = release_on_hang};
   for (size_t i = 0; rc == MSG_OK && i < jobs->n; i++) {
     const msg_message *job = &jobs->at[i];
     keys[i] = msg_claim_key_of(&job->id, job->token);
+    options.sender_deletes = job->sender_deletes;
     rc = msg_renewal_add(o->renewal, &keys[i], job->until_ms - job->since_ms, options, err);
   }
   if (rc != MSG_OK)

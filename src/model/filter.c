@@ -93,7 +93,8 @@ static bool same_text(const char *a, const char *b) {
 
 static bool same_lists(const msg_filter *a, const msg_filter *b) {
   bool same = a->topic_count == b->topic_count && a->id_count == b->id_count &&
-              a->term_count == b->term_count && a->search.n == b->search.n;
+              a->follows_moves == b->follows_moves && a->term_count == b->term_count &&
+              a->search.n == b->search.n;
   for (size_t i = 0; same && i < a->topic_count; i++)
     same = same_text(a->topics[i], b->topics[i]);
   for (size_t i = 0; same && i < a->id_count; i++)
@@ -167,7 +168,8 @@ bool msg_filter_match(const msg_filter *f, const msg_message *m) {
   if (f->jobs &&
       (!m->exclusive || m->state == MSG_STATE_PROCESSED || m->state == MSG_STATE_EXPIRED))
     return false;
-  return !f->none && id_ok(f, &m->id) && (f->states == 0 || (f->states >> m->state & 1) != 0) &&
+  const bool has_id = id_ok(f, &m->id) || (f->follows_moves && id_ok(f, &m->origin));
+  return !f->none && has_id && (f->states == 0 || (f->states >> m->state & 1) != 0) &&
          in_range(&f->seq, m->seq) && (!f->part_of || in_texts(&f->part_of, 1, m->part_of)) &&
          (!f->wait_for || in_texts(&f->wait_for, 1, m->wait_for)) &&
          in_texts(f->topics, f->topic_count, m->topic);

@@ -38,6 +38,7 @@ typedef struct msg_filter {
   char *part_of, *wait_for; /* The job is a member of that set, or waits for it. NULL: any. */
   msg_oid *ids;
   size_t id_count;
+  bool follows_moves;        /* `ids` also admits a job whose `origin` is among them. */
   bool has_id_lo, has_id_hi; /* closed range on id */
   msg_oid id_lo, id_hi;
   unsigned states; /* bit 1<<enum msg_state; 0: all */

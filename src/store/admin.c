@@ -46,6 +46,7 @@ msg_message msg_update_result(const msg_update *u, const msg_message *m, int64_t
     r.state = m->wait_for ? MSG_STATE_BLOCKED : MSG_STATE_READY;
     r.attempts = 0;
     r.reason = NULL;
+    r.sender_deletes = false;
   }
   const bool is_free = r.state == MSG_STATE_READY || r.state == MSG_STATE_DELAYED;
   if (u->has_deliver_at || (u->makes_ready && is_free && m->deliver_at_ms > now_ms)) {

@@ -6,7 +6,7 @@
 #include "model/rpc.h"
 
 struct msg_recent_item {
-  msg_oid id;
+  msg_oid id, origin;
   bool timing_out, delete_after_processing, has_msg, is_call;
   int32_t delete_after_processing_ms, priority;
   int64_t ttl_ms;
@@ -26,6 +26,7 @@ static msg_recent_item *new_item(const msg_message *m) {
     return NULL;
   *i = (msg_recent_item){
       .id = m->id,
+      .origin = m->origin,
       .timing_out = m->timing_out,
       .delete_after_processing = m->delete_after_processing,
       .has_msg = m->msg != NULL,
@@ -84,6 +85,7 @@ void msg_recent_add(msg_recent *r, const msg_list *list, size_t from) {
 static int copy_out(const msg_recent_item *i, msg_message *out) {
   msg_message m = MSG_MESSAGE_INIT;
   m.id = i->id;
+  m.origin = i->origin;
   m.timing_out = i->timing_out;
   m.delete_after_processing = i->delete_after_processing;
   m.delete_after_processing_ms = i->delete_after_processing_ms;

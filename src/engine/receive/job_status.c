@@ -201,7 +201,7 @@ static int look_at_runs(msg_use *u, msg_session *session, const msg_message *job
   msg_run_filter filter = MSG_RUN_FILTER_INIT;
   msg_runs *runs = NULL;
   msg_run run;
-  filter.id = s->id;
+  filter.id = job ? &job->id : s->id;
   filter.durable = s->durable;
   filter.omits_value = true;
   int rc = MSG_STORE(u, session, history.find, &filter, &runs, s->err);
@@ -217,7 +217,9 @@ static int read_job(msg_use *u, msg_session *session, const search *s, msg_messa
   if (!s->call->channel)
     return MSG_STORE(u, session, get, s->id, job, s->err);
   msg_node_count(u->node, MSG_STAT_STORE_CALLS, 1);
-  return msg_overlay_get(s->call, msg_overlay_state_filter(s->durable), s->id, job, s->err);
+  msg_filter filter = msg_overlay_state_filter(s->durable);
+  filter.follows_moves = true;
+  return msg_overlay_get(s->call, filter, s->id, job, s->err);
 }
 
 /* A job whose lifetime has ended looks as it will after the sweep. */

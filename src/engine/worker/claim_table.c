@@ -78,7 +78,8 @@ int msg_renewal_add(msg_renewal *renewal, const msg_claim_key *key, int64_t leas
                .deadline_ms = MSG_NEVER,
                .stopped_ms = now_ms,
                .uncommitted = options.uncommitted,
-               .release_on_hang = options.release_on_hang};
+               .release_on_hang = options.release_on_hang,
+               .sender_deletes = options.sender_deletes};
   c->renew_at_ms = now_ms + third_of(c);
   msg_global_lock();
   claim *known = msg_claim_find_locked(&key->id, key->token, NULL);

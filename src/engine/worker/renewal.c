@@ -221,13 +221,14 @@ static void apply_locked(const round_state *r, const task *t) {
   bool in_lease = r->now_ms < c->renewed_ms + c->lease_ms;
   if (t->renews && t->rc == MSG_OK)
     c->renewed_ms = r->now_ms;
-  if (t->absent || t->rc == MSG_LOCKED || ((t->gives_up || t->releases) && t->rc == MSG_OK)) {
+  if ((t->absent && !c->sender_deletes) || t->rc == MSG_LOCKED ||
+      ((t->gives_up || t->releases) && t->rc == MSG_OK)) {
     msg_claim_finish_locked(c, t->absent && in_lease ? MSG_CLAIM_CANCELLED : MSG_CLAIM_LOST,
                             r->now_ms);
   } else if (t->rc != MSG_OK) {
     int64_t pause_ms = t->rc == MSG_BUSY ? LOCKED_RETRY_MS : CHECK_MS;
     c->renew_at_ms = earlier(c->renew_at_ms, msg_clock_mono_ms() + pause_ms);
-  } else if (t->doubted) {
+  } else if (t->doubted || t->absent) {
     c->renew_at_ms = r->now_ms; /* The lease may only have lapsed, which a renewal finds out. */
   }
   msg_claim_schedule_locked(c, r->now_ms);

@@ -34,6 +34,7 @@ typedef struct msg_renewal_options {
   /* The thread releases the claim for free if its clock has stood for a third of its lease, while a
    * claim of this process on the same queue is past its timeout and unsettled. */
   bool release_on_hang;
+  bool sender_deletes; /* If the job is gone, a renewal may bring it back. */
 } msg_renewal_options;
 
 /* This keeps a host connection out of transactions while another thread writes to its file. */

@@ -252,7 +252,7 @@ static void build_answer(msg_message *request, const msg_value *value, msg_optio
   a->value = *value;
   a->recipients = &request->sender;
   a->recipient_count = 1;
-  a->in_answer_to = request->id;
+  a->in_answer_to = msg_oid_is_zero(&request->origin) ? request->id : request->origin;
   a->exclusive = false;
   if (!o->has_priority)
     a->priority = request->priority < INT32_MIN + ANSWER_PRIORITY_STEP

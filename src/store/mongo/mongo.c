@@ -20,6 +20,7 @@
 #include "store/mongo/consumer/consumer.h"
 #include "store/mongo/lifecycle/compensation.h"
 #include "store/mongo/lifecycle/deadline.h"
+#include "store/mongo/lifecycle/java_claims.h"
 #include "store/mongo/lifecycle/outbox_receipt.h"
 #include "store/mongo/lifecycle/seen_marks.h"
 #include "store/mongo/lifecycle/steps.h"
@@ -61,8 +62,10 @@ static void store_close(msg_store *base) {
     msg_mongo_sweep_timers_free(p);
     msg_mongo_seers_free(p);
   }
-  for (msg_mongo_queue *q = store->queues; q; q = q->next)
+  for (msg_mongo_queue *q = store->queues; q; q = q->next) {
+    msg_mongo_java_claims_free(q);
     msg_mongo_compensations_free(q);
+  }
   msg_mongo_places_free(store);
   msg_mongo_queues_free(store);
   msg_free(store->met);

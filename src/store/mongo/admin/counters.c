@@ -8,6 +8,7 @@
 #include "store/mongo/catalog/place_pipe.h"
 #include "store/mongo/client/clock.h"
 #include "store/mongo/format/document.h"
+#include "store/mongo/format/moved_query.h"
 #include "store/mongo/format/query.h"
 #include "store/mongo/lifecycle/seen_marks.h"
 #include "store/mongo/lifecycle/sweep.h"
@@ -68,7 +69,7 @@ static int count_some(msg_mongo_use *u, const msg_mongo_places *places, msg_mong
   lookup l = {.outcome = outcome};
   const bool returned = outcome == MSG_MONGO_RETURNED;
   msg_auto_bson *match = MSG_BSON({
-    "_id": {"$in": ObjectIds(&ids->at[ids->n - n], n)},
+    "_id": Take(msg_mongo_ids_or_moved(&ids->at[ids->n - n], n)),
     If(returned) ...{"sq.state": "dead",
                      "$or": [{"sq.reason": "max_attempts"},
                              {"sq.reason": Name(MSG_RUN_LAST_LOST MSG_RUN_LEASE_ENDED)},

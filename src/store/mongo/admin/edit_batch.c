@@ -95,8 +95,8 @@ static int read_message(void *arg, const bson_t *doc, msg_err *err) {
   int rc = msg_mongo_target_read(&t, doc, err);
   if (!t.there)
     return rc;
-  rc = add_write(p, one, &t, err);
-  one->outcome = DONE;
+  one->outcome = t.is_moving && !one->edit->removes && !p->is_whole ? SINGLE : DONE;
+  rc = one->outcome == DONE ? add_write(p, one, &t, err) : MSG_OK;
   msg_mongo_target_clear(&t);
   return rc == MSG_MISUSE ? MSG_OK : rc;
 }

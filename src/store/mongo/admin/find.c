@@ -7,6 +7,7 @@
 #include "store/mongo/catalog/place_where.h"
 #include "store/mongo/client/clock.h"
 #include "store/mongo/client/read.h"
+#include "store/mongo/lifecycle/java_claims.h"
 #include "store/mongo/lifecycle/seen_marks.h"
 
 #define FIRST_MAX 1000 /* Up to this limit, all rows are read before the first is given. */
@@ -93,7 +94,10 @@ int msg_mongo_find_next(msg_find *base, msg_message *out, msg_err *err) {
   if (f->filter.limit >= 0 && f->given >= f->filter.limit)
     return MSG_NOTFOUND;
   f->given++;
-  return take_row(f, out, err);
+  const int rc = take_row(f, out, err);
+  if (rc == MSG_OK)
+    msg_mongo_java_claims_note(f->s, out, NULL);
+  return rc;
 }
 
 /* A child made by fork() leaves it alone: the cursor, its socket and the locks are the parent's. */

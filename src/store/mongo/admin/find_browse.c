@@ -4,6 +4,7 @@
 
 #include "model/options.h"
 #include "store/mongo/catalog/place_topics.h"
+#include "store/mongo/format/moved_query.h"
 #include "store/mongo/format/query.h"
 #include "store/mongo/format/term_query.h"
 
@@ -80,10 +81,13 @@ static bool is_utf8(const char *text) {
 bson_t *msg_mongo_browse_query(const msg_filter *f, const msg_mongo_locks *locks, int64_t now_ms,
                                bool may_wait) {
   bson_t *filter = bson_new();
+  msg_auto_bson *moved = f->follows_moves ? msg_mongo_ids_or_moved(f->ids, f->id_count) : NULL;
   if (f->topic_count && f->topic_count <= LIST_MAX)
     msg_mongo_append_topics(filter, f->topics, f->topic_count);
   MSG_BSON_APPEND(filter, {
-    If(f->id_count && f->id_count <= LIST_MAX) "_id": {"$in": ObjectIds(f->ids, f->id_count)},
+    If(moved) "_id": Doc(moved),
+    If(!moved && f->id_count && f->id_count <= LIST_MAX)
+      "_id": {"$in": ObjectIds(f->ids, f->id_count)},
     If(is_utf8(f->part_of)) "sq.part_of": Text(f->part_of),
     If(is_utf8(f->wait_for)) "sq.wait_for": Text(f->wait_for),
     If(f->jobs) "exclusive": {"$ne": false}});

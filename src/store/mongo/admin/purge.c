@@ -14,9 +14,11 @@
 #include "store/mongo/client/read.h"
 #include "store/mongo/format/change.h"
 #include "store/mongo/format/query.h"
+#include "store/mongo/lifecycle/dead_letters.h"
 #include "store/mongo/lifecycle/ending.h"
 #include "store/mongo/lifecycle/follow_up.h"
 #include "store/mongo/lifecycle/locks.h"
+#include "store/moved_id.h"
 
 typedef struct acting acting;
 typedef int (*on_topics)(msg_mongo_session *s, msg_mongo_use *u, const acting *w,
@@ -40,6 +42,7 @@ enum { STEP_MESSAGES = 1000, IDS_PER_REPLY = 20000 };
 struct found {
   msg_mongo_ids ids;
   msg_mongo_ids linked; /* These have a key or are members, so more than a delete removes them. */
+  msg_mongo_ids moving; /* These dead letters must move first, so `ids` has both of their ids. */
   bson_t *foreign;      /* This array has the ids that are no ObjectIds. */
 };
 
@@ -48,6 +51,12 @@ static int note_found(void *arg, const bson_t *doc, msg_err *err) {
   msg_oid id;
   bson_iter_t it;
   const bool is_linked = bson_has_field(doc, "sq.key") || bson_has_field(doc, "sq.part_of");
+  if (bson_has_field(doc, "sq.moving") && msg_mongo_get_oid(doc, "_id", &id)) {
+    const msg_oid moved = msg_moved_id(&id);
+    if (msg_mongo_ids_add(&found->moving, &id) != MSG_OK ||
+        msg_mongo_ids_add(&found->ids, &moved) != MSG_OK)
+      return msg_err_nomem(err);
+  }
   if (msg_mongo_get_oid(doc, "_id", &id))
     return msg_mongo_ids_add(is_linked ? &found->linked : &found->ids, &id) == MSG_OK
                ? MSG_OK
@@ -84,20 +93,23 @@ static int write_steps(msg_mongo_session *s, msg_mongo_use *u, msg_mongo_ending 
 /* Finds the matching messages first, so that those which arrive later cannot prolong the call. */
 static int write_in_steps(msg_mongo_session *s, msg_mongo_use *u, msg_mongo_ending ending,
                           int64_t *count, msg_err *err) {
-  msg_auto_bson *opts =
-      MSG_BSON({
-    "projection": {"_id": 1, If(!ending.change) ...{"sq.key": 1, "sq.part_of": 1}},
+  msg_auto_bson *opts = MSG_BSON({
+    "projection": {"_id": 1, If(!ending.change) ...{"sq.key": 1, "sq.part_of": 1},
+                   If(ending.change) "sq.moving": 1},
     "batchSize": Int32(IDS_PER_REPLY)});
   msg_auto_bson *foreign = bson_new();
   struct found found = {.foreign = foreign};
   int rc = msg_mongo_each(u, s->names.messages, ending.what, ending.filter, opts, note_found,
                           &found, err);
   if (rc == MSG_OK)
+    rc = msg_mongo_dead_letters_move(s, u, found.moving.at, found.moving.n, err);
+  if (rc == MSG_OK)
     rc = write_steps(s, u, ending, &found.ids, false, count, err);
   if (rc == MSG_OK)
     rc = write_steps(s, u, ending, &found.linked, true, count, err);
   msg_mongo_ids_clear(&found.ids);
   msg_mongo_ids_clear(&found.linked);
+  msg_mongo_ids_clear(&found.moving);
   ending.policies = NULL; /* A foreign document can have no run. */
   return rc == MSG_OK && !bson_empty(foreign) ? write_step(s, u, ending, foreign, false, count, err)
                                               : rc;

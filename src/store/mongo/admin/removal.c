@@ -4,6 +4,7 @@
 
 #include "store/in_transit.h"
 #include "store/mongo/format/template.h"
+#include "store/mongo/lifecycle/java_claims.h"
 #include "store/mongo/lifecycle/transaction.h"
 
 enum { MAX_BYTES = 8 << 20 }; /* The runs of a transaction have to fit into the server's cache. */
@@ -12,6 +13,11 @@ int msg_mongo_removal_add(msg_mongo_removal *r, const msg_message *m, bool is_lo
                           msg_err *err) {
   if (m->exclusive && m->state == MSG_STATE_PROCESSED && !is_locked)
     return MSG_OK;
+  if (m->sender_deletes && m->state != MSG_STATE_DEAD) {
+    if (msg_mongo_ids_add(&r->revoked, &m->id) != MSG_OK)
+      return msg_err_nomem(err);
+    r->leases_end_ms = BSON_MAX(r->leases_end_ms, m->until_ms);
+  }
   if (m->wait_for && msg_mongo_ids_add(&r->burial.spared, &m->id) != MSG_OK)
     return msg_err_nomem(err);
   if (m->topic && m->key && !(m->reason && strcmp(m->reason, MSG_REASON_IN_TRANSIT) == 0)) {
@@ -33,7 +39,9 @@ static int free_keys(msg_mongo_session *s, msg_mongo_use *u, const char *what,
 
 int msg_mongo_removal_write(msg_mongo_session *s, msg_mongo_use *u, const char *what,
                             msg_mongo_removal *r, msg_err *err) {
-  const int rc = r->keys ? free_keys(s, u, what, r, err) : MSG_OK;
+  int rc = msg_mongo_java_claims_revoke(s, u, what, &r->revoked, r->leases_end_ms, err);
+  if (rc == MSG_OK && r->keys)
+    rc = free_keys(s, u, what, r, err);
   return rc == MSG_OK ? msg_mongo_burial_write(s, u, &r->burial, err) : rc;
 }
 
@@ -42,6 +50,7 @@ void msg_mongo_removal_finish(msg_mongo_session *s, msg_mongo_use *u, msg_mongo_
   bson_destroy(r->keys);
   r->keys = NULL;
   msg_mongo_ids_clear(&r->keyed);
+  msg_mongo_ids_clear(&r->revoked);
   msg_mongo_burial_finish(s, u, &r->burial, has_committed);
 }
 

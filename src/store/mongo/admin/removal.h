@@ -14,6 +14,8 @@ typedef struct msg_mongo_removal {
   bson_t *keys;
   msg_mongo_ids keyed; /* These jobs have the keys. */
   msg_mongo_burial burial;
+  msg_mongo_ids revoked; /* No worker may restore these jobs (lifecycle/java_claims.h). */
+  int64_t leases_end_ms;
 } msg_mongo_removal;
 
 /** Notes a message that the work removes. A job that is done keeps its key and fails no set, unless

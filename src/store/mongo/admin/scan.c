@@ -73,7 +73,7 @@ static bool reads_lock_last(const msg_filter *f) {
 static int apply_lock(msg_mongo_scan *scan, const msg_filter *f, msg_message *m, msg_err *err) {
   int rc = MSG_OK;
   if (reads_lock_last(f) && m->exclusive && m->state != MSG_STATE_CLAIMED)
-    rc = msg_mongo_locks_read(&scan->u, &scan->places, f->ids, scan->now_ms, &scan->locks, err);
+    rc = msg_mongo_locks_read(&scan->u, &scan->places, &m->id, scan->now_ms, &scan->locks, err);
   if (rc == MSG_OK)
     return msg_mongo_locks_apply(&scan->locks, m, err);
   msg_message_clear(m);

@@ -13,6 +13,7 @@
 #include "store/mongo/client/read.h"
 #include "store/mongo/format/change.h"
 #include "store/mongo/format/query.h"
+#include "store/mongo/lifecycle/dead_letters.h"
 #include "store/mongo/lifecycle/ending.h"
 #include "store/mongo/lifecycle/follow_up.h"
 #include "store/mongo/lifecycle/locks.h"
@@ -20,6 +21,7 @@
 #include "store/mongo/lifecycle/sweep.h"
 #include "store/mongo/lifecycle/timers.h"
 #include "store/mongo/lifecycle/transaction.h"
+#include "store/moved_id.h"
 
 #define TRIES 10
 
@@ -28,6 +30,7 @@ int msg_mongo_target_read(void *arg, const bson_t *doc, msg_err *err) {
   const char *state = msg_mongo_get_text(doc, "sq.state");
   snprintf(w->state, sizeof w->state, "%s", state ? state : "");
   w->waits = bson_has_field(doc, "sq.deliver_at");
+  w->is_moving = bson_has_field(doc, "sq.moving");
   w->read_ms = msg_mongo_now_ms(w->s->store);
   const int rc = msg_mongo_message(doc, w->read_ms, true, &w->m, err);
   if (rc == MSG_OK && msg_message_uses_sets(&w->m))
@@ -126,11 +129,26 @@ static int read_it(msg_mongo_target *w, msg_expect expect, msg_err *err) {
   return rc;
 }
 
+static int check_expiry(const msg_mongo_target *w, msg_err *err) {
+  const msg_message *m = &w->m;
+  if (!m->sender_deletes || m->state == MSG_STATE_DEAD ||
+      msg_update_result(&w->update, m, msg_mongo_now_ms(w->s->store)).delete_at_ms <=
+          m->delete_at_ms)
+    return MSG_OK;
+  char id[MSG_OID_HEX + 1];
+  msg_oid_hex(&m->id, id);
+  return msg_err_set(
+      err, MSG_MISUSE,
+      "update: job '%s' cannot outlive its expiry, because a Java node may have sent "
+      "it and would delete it then: enqueue it anew, and delete this job",
+      id);
+}
+
 int msg_mongo_target_prepare(msg_mongo_target *w, msg_err *err) {
   msg_update *u = &w->update;
   *u = w->is_written ? (msg_update){0} : *w->given;
-  const int rc = u->content_fields ? msg_mongo_content_check(w->s, &w->m, u, err) : MSG_OK;
-  if (rc != MSG_OK)
+  int rc = u->content_fields ? msg_mongo_content_check(w->s, &w->m, u, err) : MSG_OK;
+  if (rc != MSG_OK || (rc = check_expiry(w, err)) != MSG_OK)
     return rc;
   const bool is_delayed = w->m.state == MSG_STATE_DELAYED ||
                           (revives(w) && !w->m.wait_for && w->m.deliver_at_ms > msg_clock_now_ms());
@@ -284,6 +302,12 @@ static int run(msg_mongo_target *w, msg_err *err) {
     int rc = read_it(w, w->given->expect, err);
     if (rc != MSG_OK)
       return rc;
+    if (w->is_moving) {
+      msg_mongo_target_clear(w);
+      if ((rc = msg_mongo_dead_letters_move(w->s, w->u, w->id, 1, err)) != MSG_OK)
+        return rc;
+      continue;
+    }
     int64_t matched = 0;
     rc = msg_mongo_target_prepare(w, err);
     if (rc == MSG_OK && (rc = check_unlocked(w, err)) == MSG_OK)
@@ -451,8 +475,15 @@ int msg_mongo_edit_one(msg_mongo_session *s, msg_mongo_use *u, const msg_policie
                        .expect = edit->update.expect,
                        .policies = policies,
                        .error = edit->is_replaced ? MSG_RUN_REPLACED : NULL};
-  return edit->removes ? msg_mongo_where_each(s, u, &edit->id, remove_at, &w, err)
-                       : msg_mongo_where_each(s, u, &edit->id, change_at, &w.read, err);
+  if (edit->removes)
+    return msg_mongo_where_each(s, u, &edit->id, remove_at, &w, err);
+  const int rc = msg_mongo_where_each(s, u, &edit->id, change_at, &w.read, err);
+  if (rc != MSG_NOTFOUND || !w.read.is_moving)
+    return rc;
+  /* The update has moved the dead letter, and follows it. */
+  const msg_oid moved = msg_moved_id(&edit->id);
+  w.read.id = &moved;
+  return msg_mongo_where_each(s, u, &moved, change_at, &w.read, err);
 }
 
 static int take_and_edit(msg_session *base, const msg_actor *actor, msg_edit edit, msg_err *err) {

@@ -25,6 +25,7 @@ typedef struct msg_mongo_target {
   bool is_written; /* The document has the update's mark already. */
   int64_t read_ms; /* The message had its state at this time of the server. */
   bool there;
+  bool is_moving; /* This dead letter still has to move (lifecycle/dead_letters.h). */
   bool waits;     /* Its real timestamp is in sq.deliver_at. It may have died waiting. */
   char state[16]; /* This is sq.state, or "" if there is none. */
 } msg_mongo_target;

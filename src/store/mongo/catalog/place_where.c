@@ -6,6 +6,7 @@
 #include "store/mongo/catalog/place_catalog.h"
 #include "store/mongo/catalog/place_pipe.h"
 #include "store/mongo/client/pool.h"
+#include "store/mongo/format/moved_query.h"
 #include "store/mongo/format/query.h"
 
 #define MET_MAX 8192 /* a power of 2 */
@@ -43,6 +44,8 @@ static int add_all(msg_mongo_spots *l, msg_mongo_place *p, const msg_oid *ids, s
 
 struct looking {
   const msg_mongo_places *places;
+  const msg_oid *ids;
+  size_t n;
   msg_mongo_spots *out;
 };
 
@@ -50,15 +53,20 @@ static int note(void *arg, const bson_t *doc, msg_err *err) {
   const struct looking *l = arg;
   msg_mongo_place *p = msg_mongo_pipe_place(l->places, doc);
   msg_oid id;
-  return p && msg_mongo_get_oid(doc, "_id", &id) ? add(l->out, p, &id, err) : MSG_OK;
+  if (!p || !msg_mongo_get_oid(doc, "_id", &id))
+    return MSG_OK;
+  if (!bson_has_field(doc, "sq.origin"))
+    return add(l->out, p, &id, err);
+  const size_t i = msg_mongo_moved_index(l->ids, l->n, doc);
+  return i < l->n ? add(l->out, p, &l->ids[i], err) : MSG_OK;
 }
 
 static int look(msg_mongo_use *u, const msg_mongo_places *places, const msg_oid *ids, size_t n,
                 msg_mongo_spots *out, msg_err *err) {
-  msg_auto_bson *match = MSG_BSON({"_id": {"$in": ObjectIds(ids, n)}});
-  msg_auto_bson *only_id = MSG_BSON({"_id": 1});
+  msg_auto_bson *match = MSG_BSON({"_id": Take(msg_mongo_ids_or_moved(ids, n))});
+  msg_auto_bson *only_id = MSG_BSON({"_id": 1, "sq.origin": 1});
   const msg_mongo_pipe pipe = {places, .match = match, .project = only_id};
-  struct looking l = {places, out};
+  struct looking l = {places, ids, n, out};
   return msg_mongo_pipe_each(&pipe, u, "look for messages", note, &l, err);
 }
 

@@ -25,7 +25,8 @@ typedef struct msg_mongo_spots {
  *  failure. */
 int msg_mongo_recall(const msg_mongo_session *s, msg_mongo_use *u, const char *node,
                      const msg_oid *ids, size_t n, msg_mongo_spots *out, msg_err *err);
-/** Does the same without relying on where this process has met the messages. */
+/** Does the same without relying on where this process has met the messages. A dead letter that has
+ *  moved is also found by its first id. */
 int msg_mongo_locate(const msg_mongo_session *s, msg_mongo_use *u, const msg_oid *ids, size_t n,
                      msg_mongo_spots *out, msg_err *err);
 void msg_mongo_spots_clear(msg_mongo_spots *l);

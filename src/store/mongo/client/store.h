@@ -66,6 +66,10 @@ typedef struct msg_mongo_queue {
     uint64_t digest;    /* The server has computed this from the records of `set`, ... */
     bool has_no_digest; /* ... unless it has refused to. */
   } subscriptions;
+  struct msg_mongo_java_claims { /* lifecycle/java_claims.c keeps these sorted by id. */
+    struct msg_mongo_java_claim *at;
+    size_t n, cap;
+  } java_claims;
   struct msg_mongo_compensation *compensations; /* compensation.h */
   struct {                                      /* lifecycle/timers.c */
     bool set;

@@ -44,6 +44,7 @@ void msg_mongo_claiming_go(msg_mongo_claiming *c, size_t spot) {
   c->topics = c->spots[spot].topics;
   c->mortal = c->spots[spot].mortal;
   c->n = 0;
+  c->moves_dying = false;
   msg_mongo_ids_clear(&c->dying);
   msg_mongo_ids_clear(&c->ids);
   msg_mongo_ids_clear(&c->locked);
@@ -123,6 +124,8 @@ static int bury(msg_mongo_claiming *c, msg_err *err) {
   msg_mongo_affected buried = {.ids = c->dying.at, .n = c->dying.n};
   if (rc != MSG_OK)
     return rc;
+  for (size_t i = 0; c->moves_dying && i < c->dying.n; i++)
+    (void)msg_mongo_ids_add(&buried.dying, &c->dying.at[i]);
   return msg_mongo_groups_drop_refusal(c->s, c->u, msg_mongo_follow_up(c->s, c->u, &buried, err),
                                        err);
 }

@@ -11,6 +11,7 @@
 #include "store/mongo/consumer/claiming.h"
 #include "store/mongo/format/query.h"
 #include "store/mongo/format/search_query.h"
+#include "store/mongo/lifecycle/dead_letters.h"
 #include "store/mongo/lifecycle/group.h"
 #include "store/mongo/lifecycle/quarantine.h"
 
@@ -62,9 +63,12 @@ static int note_candidate(void *arg, const bson_t *doc, msg_err *err) {
     if (rc != MSG_OK)
       return rc;
   }
-  if (!c->peeks && msg_mongo_get_int(doc, "sq.attempts", 0) >=
-                       msg_mongo_get_int(doc, "sq.max_attempts", c->actor->settings->max_attempts))
+  if (!c->peeks &&
+      msg_mongo_get_int(doc, "sq.attempts", 0) >=
+          msg_mongo_get_int(doc, "sq.max_attempts", c->actor->settings->max_attempts)) {
+    c->moves_dying |= msg_mongo_sender_deletes(doc);
     return msg_mongo_ids_add(&c->dying, &x.id) == MSG_OK ? MSG_OK : msg_err_nomem(err);
+  }
   if (msg_grow(&c->at, &c->cap, c->n + 1, sizeof *c->at) != MSG_OK)
     return msg_err_nomem(err);
   c->at[c->n++] = x;
@@ -111,7 +115,8 @@ static int query_candidates(msg_mongo_claiming *c, char *const *topics, size_t n
     return msg_mongo_each(c->u, messages, "claim", filter, opts, note_selected, &page, err);
   }
   MSG_BSON_APPEND(opts, {"projection": {"priority": 1, "timestamp": 1, "sq.attempts": 1,
-                                        "sq.max_attempts": 1, "sq.group": 1, "delete_at": 1}});
+                                        "sq.max_attempts": 1, "sq.group": 1, "delete_at": 1,
+                                        "timing_out": 1, "sq.own": 1}});
   msg_mongo_append_limit(opts, limit);
   if (skip)
     BSON_APPEND_INT64(opts, "skip", skip);

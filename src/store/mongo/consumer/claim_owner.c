@@ -8,6 +8,7 @@
 #include "store/mongo/client/write.h"
 #include "store/mongo/consumer/claiming.h"
 #include "store/mongo/format/query.h"
+#include "store/mongo/lifecycle/java_claims.h"
 
 #define LOCK_WAIT_MS 200
 #define LOCK_STEP_MS 10
@@ -65,6 +66,7 @@ static int note_mine(void *arg, const bson_t *doc, msg_err *err) {
   }
   *to = m;
   msg_mongo_met(c->s, &m.id);
+  msg_mongo_java_claims_note(c->s, &m, doc);
   return MSG_OK;
 }
 

@@ -42,6 +42,7 @@ typedef struct msg_mongo_claiming {
   size_t n, cap;
   size_t seen;         /* rows of the last page */
   bool mortal;         /* one of them has a delete_at */
+  bool moves_dying;    /* One of the dying may have to move (lifecycle/dead_letters.h). */
   msg_mongo_ids dying; /* candidates with too many attempts */
   msg_mongo_ids ids;   /* to be marked, then marked */
   msg_mongo_ids locked;

@@ -17,13 +17,16 @@
 #include "base/mem.h"
 #include "store/mongo/catalog/group_presence.h"
 #include "store/mongo/catalog/set_catalog.h"
+#include "store/mongo/client/clock.h"
 #include "store/mongo/client/events.h"
 #include "store/mongo/consumer/consumer.h"
 #include "store/mongo/consumer/lapsed.h"
 #include "store/mongo/format/change.h"
+#include "store/mongo/format/moved_query.h"
 #include "store/mongo/format/query.h"
 #include "store/mongo/lifecycle/ending.h"
 #include "store/mongo/lifecycle/follow_up.h"
+#include "store/mongo/lifecycle/java_claims.h"
 #include "store/mongo/lifecycle/locks.h"
 #include "store/mongo/lifecycle/timers.h"
 #include "store/mongo/lifecycle/transaction.h"
@@ -68,12 +71,11 @@ static bool frees(const claim *c) {
   return c->settle->how.verb == MSG_SETTLE_FREE;
 }
 
-/* With `ignores_lease`, the filter matches the jobs that have the token, however old it is. */
-static bson_t *filter_of(const claim *c, bool ignores_lease) {
+static bson_t *filter_of(const claim *c) {
   return MSG_BSON({"_id": {"$in": ObjectIds(c->ids, c->n)}, "sq.state": "claimed",
                    If(c->token) "sq.token": Text(c->token),
                    If(!c->token && !frees(c)) "sq.owner": Text(c->settle->node),
-                   If(!ignores_lease && !frees(c)) "$expr": {"$gt": ["$sq.until", Now(0)]}});
+                   If(!frees(c)) "$expr": {"$gt": ["$sq.until", Now(0)]}});
 }
 
 static bson_t *change_of(const struct msg_unit_settle *settle, const char *mark) {
@@ -172,10 +174,8 @@ static int free_other_locks(msg_mongo_session *s, msg_mongo_use *u, const batch 
 
 static int note_done(void *arg, const bson_t *doc, msg_err *err) {
   const batch *b = arg;
-  msg_oid id;
+  const size_t i = msg_mongo_moved_index(b->jobs.at, b->jobs.n, doc);
   (void)err;
-  const size_t i =
-      msg_mongo_get_oid(doc, "_id", &id) ? msg_oid_index(b->jobs.at, b->jobs.n, &id) : b->jobs.n;
   if (i < b->jobs.n)
     b->claims->items[i]->done = true;
   return MSG_OK;
@@ -189,9 +189,8 @@ static int report_items(msg_mongo_session *s, msg_mongo_use *u, batch *b, msg_er
       b->claims->items[i]->done = true;
     return MSG_OK;
   }
-  msg_auto_bson *marked =
-      MSG_BSON({"_id": {"$in": ObjectIds(b->jobs.at, b->jobs.n)}, "sq.mark": Text(w->mark)});
-  msg_auto_bson *opts = MSG_BSON({"projection": {"_id": 1}});
+  msg_auto_bson *marked = MSG_BSON({"_id": Take(msg_mongo_ids_or_moved(b->jobs.at, b->jobs.n)), "sq.mark": Text(w->mark)});
+  msg_auto_bson *opts = MSG_BSON({"projection": {"sq.origin": 1}});
   const int rc = msg_mongo_each(u, s->names.messages, w->what, marked, opts, note_done, b, err);
   if (rc == MSG_OK && how->verb == MSG_SETTLE_FREE)
     return free_other_locks(s, u, b, err);
@@ -224,7 +223,7 @@ static void add_reclaim(msg_mongo_bulk *bulk, const claim *c) {
     "exclusive": true, "sq.state": {"$ne": "done"},
     "$or": [{"sq.sent": {"$lt": Long(later_ms)}},
             {"sq.sent": null, "timestamp": {"$lt": Long(later_ms)}}],
-    "_id": {"$in": ObjectIds(c->ids, c->n)}});
+    "_id": Take(msg_mongo_ids_or_moved(c->ids, c->n))});
   msg_auto_bson *change =
       msg_mongo_change_claim(c->settle->node, c->token, RECLAIM_MS, c->settle->max_attempts, true);
   msg_mongo_bulk_add(bulk, filter, change, MSG_MONGO_WRITE_MANY);
@@ -239,9 +238,11 @@ static int acknowledge_late(msg_mongo_session *s, msg_mongo_use *u, const batch 
   for (size_t i = 0; i < b->count; i++) {
     if (b->endings[i].how->verb != MSG_SETTLE_ACK)
       continue;
-    add_reclaim(&bulk, &b->claims[i]);
+    const claim *c = &b->claims[i];
+    add_reclaim(&bulk, c);
     bson_destroy((bson_t *)b->endings[i].filter);
-    b->endings[i].filter = filter_of(&b->claims[i], true);
+    b->endings[i].filter = MSG_BSON({"_id": Take(msg_mongo_ids_or_moved(c->ids, c->n)),
+                                     "sq.state": "claimed", "sq.token": Text(c->token)});
     acks[count++] = b->endings[i];
   }
   const int rc = msg_mongo_bulk_finish(&bulk, err);
@@ -267,7 +268,7 @@ static int settle_batch(msg_mongo_session *s, msg_mongo_use *u, const settling *
   for (size_t i = 0; i < b.count; i++) {
     const claim *c = &claims[i];
     msg_mongo_ending *e = &b.endings[i];
-    e->filter = filter_of(c, false);
+    e->filter = filter_of(c);
     e->change = i > 0 && w->caller ? bson_copy(e[-1].change) : change_of(c->settle, e->mark);
     b.jobs.n += c->n;
   }
@@ -314,6 +315,22 @@ static size_t find_claims(const msg_mongo_piece *piece, msg_settle_item **items,
   return count;
 }
 
+/* The worker of a freed claim must not restore its job (java_claims.h). */
+static int revoke_freed(msg_mongo_session *s, msg_mongo_use *u, const settling *w,
+                        const msg_mongo_piece *piece, msg_err *err) {
+  msg_mongo_ids freed = {0};
+  int rc = MSG_OK;
+  for (size_t i = 0; rc == MSG_OK && i < piece->n; i++)
+    if (piece->from[i].settle->how.verb == MSG_SETTLE_FREE &&
+        msg_mongo_java_claims_have(s, &piece->items[i].id) &&
+        msg_mongo_ids_add(&freed, &piece->items[i].id) != MSG_OK)
+      rc = msg_err_nomem(err);
+  if (rc == MSG_OK)
+    rc = msg_mongo_java_claims_revoke(s, u, w->what, &freed, 0, err);
+  msg_mongo_ids_clear(&freed);
+  return rc;
+}
+
 static int settle_piece(msg_mongo_session *s, msg_mongo_use *u, const settling *w,
                         const msg_mongo_piece *piece, msg_err *err) {
   msg_mongo_session at = msg_mongo_session_at(s, piece->place);
@@ -321,7 +338,7 @@ static int settle_piece(msg_mongo_session *s, msg_mongo_use *u, const settling *
   msg_oid *ids = msg_alloc(piece->n * sizeof *ids);
   claim *claims = msg_alloc(piece->n * sizeof *claims);
   const size_t count = items && ids && claims ? find_claims(piece, items, ids, claims) : 0;
-  int rc = items && ids && claims ? MSG_OK : msg_err_nomem(err);
+  int rc = items && ids && claims ? revoke_freed(s, u, w, piece, err) : msg_err_nomem(err);
   for (size_t first = 0, n; rc == MSG_OK && first < count; first += n) {
     n = is_lock(w, &claims[first]) ? 1 : count - first;
     rc = is_lock(w, &claims[first]) ? free_known_locks(&at, u, w, &claims[first], err)
@@ -342,15 +359,22 @@ static settling new_settling(const msg_unit *unit, const msg_actor *caller, cons
   return w;
 }
 
+/* A direct call has set `done` of its items, and a unit has not. */
 static void follow_up(msg_mongo_session *s, msg_mongo_use *u, const msg_mongo_piece *piece,
-                      bool is_shared) {
+                      bool is_direct, bool is_shared) {
   msg_mongo_session at = msg_mongo_session_at(s, piece->place);
-  msg_mongo_ids ids = {0};
-  for (size_t i = 0; i < piece->n; i++)
-    (void)msg_mongo_ids_add(&ids, &piece->items[i].id);
+  msg_mongo_ids ids = {0}, dying = {0};
+  for (size_t i = 0; i < piece->n; i++) {
+    const msg_settle_item *item = &piece->items[i];
+    (void)msg_mongo_ids_add(&ids, &item->id);
+    if ((item->done || !is_direct) && msg_mongo_java_claims_end(s, &item->id) &&
+        piece->from[i].settle->how.verb != MSG_SETTLE_ACK)
+      (void)msg_mongo_ids_add(&dying, &item->id);
+  }
   if (is_shared)
     (void)msg_mongo_look_followers(&at, u, NULL);
-  (void)msg_mongo_follow_up(&at, u, &(msg_mongo_affected){.ids = ids.at, .n = ids.n}, NULL);
+  (void)msg_mongo_follow_up(&at, u,
+                            &(msg_mongo_affected){.ids = ids.at, .n = ids.n, .dying = dying}, NULL);
   msg_mongo_ids_clear(&ids);
 }
 
@@ -377,7 +401,7 @@ void msg_mongo_settle_follow_up(msg_mongo_session *s, msg_mongo_use *u, const ms
   if (is_shared && split->n > 0)
     (void)msg_mongo_sets_detect(s, u, NULL);
   for (size_t i = 0; i < split->n; i++)
-    follow_up(s, u, &split->at[i], is_shared);
+    follow_up(s, u, &split->at[i], false, is_shared);
   for (size_t i = 0; i < unit->settle_count; i++)
     msg_mongo_note_settle_due(s, &unit->settles[i].how);
 }
@@ -391,27 +415,49 @@ static bool report_piece(const msg_mongo_piece *piece) {
   return any;
 }
 
-int msg_mongo_settle(msg_session *base, const msg_actor *actor, const msg_settle *how,
-                     msg_settle_item *items, size_t n, msg_err *err) {
-  msg_mongo_session *s = (msg_mongo_session *)base;
+static int settle_directly(msg_mongo_session *s, msg_mongo_use *u, const msg_actor *actor,
+                           const msg_settle *how, msg_settle_item *items, size_t n, msg_err *err) {
   struct msg_unit_settle only = {*how, items, n, actor->node, actor->settings->max_attempts, 0};
   const msg_unit unit = {.settles = &only, .settle_count = 1};
   const settling w = new_settling(&unit, actor, WHAT[how->verb]);
   msg_mongo_split split;
+  int rc = msg_mongo_split_unit(s, u, &unit, &split, err);
+  for (size_t i = 0; rc == MSG_OK && i < split.n; i++) {
+    rc = settle_piece(s, u, &w, &split.at[i], err);
+    if (report_piece(&split.at[i]) && rc == MSG_OK && how->verb != MSG_SETTLE_EXTEND)
+      follow_up(s, u, &split.at[i], true, false);
+  }
+  msg_mongo_split_clear(&split);
+  return rc;
+}
+
+/* Settles an item again if its Java sender has deleted the job under its worker. */
+static int settle_restored(msg_mongo_session *s, msg_mongo_use *u, const msg_actor *actor,
+                           const msg_settle *how, msg_settle_item *item, msg_err *err) {
+  bool is_stored;
+  const int rc = msg_mongo_java_claims_restore(s, u, actor->node, item, &is_stored, err);
+  return rc == MSG_OK && is_stored ? settle_directly(s, u, actor, how, item, 1, err) : rc;
+}
+
+int msg_mongo_settle(msg_session *base, const msg_actor *actor, const msg_settle *how,
+                     msg_settle_item *items, size_t n, msg_err *err) {
+  msg_mongo_session *s = (msg_mongo_session *)base;
+  const int64_t until_ms =
+      how->until_ms ? how->until_ms : msg_clock_add(msg_mongo_now_ms(s->store), how->lease_ms);
   msg_mongo_use u;
-  int rc = msg_mongo_take_bounded(s, w.what, &u, err);
+  int rc = msg_mongo_take_bounded(s, WHAT[how->verb], &u, err);
   if (rc != MSG_OK)
     return rc;
   for (size_t i = 0; i < n; i++)
     items[i].done = false;
-  rc = msg_mongo_split_unit(s, &u, &unit, &split, err);
-  for (size_t i = 0; rc == MSG_OK && i < split.n; i++) {
-    rc = settle_piece(s, &u, &w, &split.at[i], err);
-    if (report_piece(&split.at[i]) && rc == MSG_OK && how->verb != MSG_SETTLE_EXTEND)
-      follow_up(s, &u, &split.at[i], false);
+  rc = settle_directly(s, &u, actor, how, items, n, err);
+  for (msg_settle_item *item = items; rc == MSG_OK && item < items + n; item++) {
+    if (!item->done && how->verb != MSG_SETTLE_FREE)
+      rc = settle_restored(s, &u, actor, how, item, err);
+    if (item->done && how->verb == MSG_SETTLE_EXTEND)
+      msg_mongo_java_claims_extended(s, item, until_ms);
   }
   msg_mongo_give(&u);
-  msg_mongo_split_clear(&split);
   if (rc != MSG_OK)
     return rc;
   msg_mongo_note_settled(s, how->verb, items, n);

@@ -1,8 +1,11 @@
 #include "store/mongo/format/change.h"
 
+#include <string.h>
+
 #include "base/hash.h"
 #include "model/options.h"
 #include "model/run.h"
+#include "store/in_transit.h"
 #include "store/mongo/format/query.h"
 
 /* --- parts that several changes share -------------------------------------------------------- */
@@ -15,6 +18,20 @@ static bson_t *claim_fields(void) {
 static bson_t *is_call(void) {
   return MSG_BSON({"$and": [{"$eq": ["$sq.max_attempts", 1]}, "$timing_out",
                             "$delete_after_processing", {"$eq": ["$map_value._call", true]}]});
+}
+
+/* This expression is msg_message.sender_deletes. */
+static bson_t *sender_deletes(void) {
+  return MSG_BSON({"$and": ["$exclusive", "$timing_out", {"$gt": ["$ttl", 0]},
+                            {"$not": ["$sq.own"]}]});
+}
+
+/* This stage follows a write that may have killed a job. See lifecycle/dead_letters.h. */
+static bson_t *moving_stage(void) {
+  msg_auto_bson *moves =
+      MSG_BSON({"$and": [{"$eq": ["$sq.state", "dead"]}, Take(sender_deletes())]});
+  return MSG_BSON({"$set": {"sq.moving": {"$cond": [Doc(moves), true, "$$REMOVE"]},
+                            "sq.until": {"$cond": [Doc(moves), Now(0), "$sq.until"]}}});
 }
 
 /* These fields keep the TTL index from a claimed job, however late the sweep comes that finds its
@@ -129,11 +146,13 @@ bson_t *msg_mongo_change_ack(const char *mark) {
 }
 
 bson_t *msg_mongo_change_bury(const char *mark, const char *reason) {
+  const bool is_in_transit = reason && strcmp(reason, MSG_REASON_IN_TRANSIT) == 0;
   return MSG_BSON([
     {"$set": {"processed_by": ["~dead"], "delete_at": null, "sq.state": "dead",
               "sq.mark": Name(mark), "sq.reason": Literal(reason ? reason : ""),
               "sq.until": {"$cond": ["$sq.head", Now(0), "$$REMOVE"]}}},
-    {"$unset": [...Take(claim_fields()), "sq.head"]}]);
+    {"$unset": [...Take(claim_fields()), "sq.head"]},
+    If(!is_in_transit) Take(moving_stage())]);
 }
 
 /* --- signals --------------------------------------------------------------------------------- */
@@ -141,6 +160,10 @@ bson_t *msg_mongo_change_bury(const char *mark, const char *reason) {
 /* Hashes keep a job's list of signals within the room that MSG_MONGO_DOCUMENT_MAX leaves. */
 static int64_t signal_hash(const char *name) {
   return (int64_t)(msg_hash_text(MSG_HASH_INIT, name) >> 1);
+}
+
+static bson_t *has_signal(const char *name) {
+  return MSG_BSON({"$in": [Long(signal_hash(name)), {"$ifNull": ["$sq.signals", []]}]});
 }
 
 bson_t *msg_mongo_expiry_stage(void) {
@@ -169,7 +192,7 @@ bson_t *msg_mongo_expiry_stage(void) {
  * signal each have this stage, so whichever is written second wakes the job. */
 static bson_t *wake_stage(const char *signal) {
   msg_auto_bson *wakes = MSG_BSON({"$and": [
-    {"$in": [Long(signal_hash(signal)), {"$ifNull": ["$sq.signals", []]}]},
+    Take(has_signal(signal)),
     {"$eq": ["$sq.wait.signal", Literal(signal)]},
     {"$eq": ["$sq.wait.until", "$timestamp"]},
     {"$gt": [{"$ifNull": ["$sq.life", Date(MSG_TIME_MAX_MS)]}, Now(0)]},
@@ -229,10 +252,16 @@ static bson_t *reschedule_stage(int64_t delay_ms) {
 }
 
 /* This expression tells whether a job would return too late. Only a claimed job and one that waits
- * for a signal have sq.life. */
+ * for a signal have sq.life. A job that its sender deletes cannot wait until its expiry. */
 static bson_t *is_too_late(const msg_settle *how) {
+  const int64_t delay_ms = BSON_MAX(how->delay_ms, 0);
+  msg_auto_bson *due =
+      how->signal                        ? MSG_BSON({"$cond": [
+    {"$and": [Take(sender_deletes()), {"$not": [Take(has_signal(how->signal))]}]},
+    Now(delay_ms), Now(0)]})
+                                         : NULL;
   return MSG_BSON({"$and": [
-    "$sq.life", {"$lte": ["$sq.life", Now(how->signal ? 0 : BSON_MAX(how->delay_ms, 0))]},
+    "$sq.life", {"$lte": ["$sq.life", If(due) Doc(due), If(!due) Now(delay_ms)]},
     {"$not": [Take(is_call())]}]});
 }
 
@@ -290,7 +319,8 @@ static bson_t *end_claim(const char *mark, const msg_settle *how, const char *lo
     {"$unset": [...Take(claim_fields()), "sq.dies", "sq.by", "sq.to"]},
     Take(yield_stage()),
     ...Take(waits ? wait_stages(how) : NULL),
-    If(moves) Take(msg_mongo_ttl_stage())]);
+    If(moves) Take(msg_mongo_ttl_stage()),
+    Take(moving_stage())]);
 }
 
 bson_t *msg_mongo_change_free(const char *mark) {
@@ -366,15 +396,22 @@ bson_t *msg_mongo_change_revive(void) {
       "delete_at": {"$cond": [{"$and": ["$timing_out", {"$gt": [Take(milliseconds("$ttl")), 0]}]},
                               {"$add": [Doc(due), "$ttl"]},
                               null]}}},
-    {"$unset": [...Take(claim_fields()), "sq.reason"]},
+    {"$unset": [...Take(claim_fields()), "sq.reason", "sq.moving"]},
     Take(msg_mongo_ttl_stage())]);
 }
 
+bson_t *msg_mongo_leave_apart_stage(void) {
+  return MSG_BSON({"$set": {"sq.state": "delayed",
+                            "sq.until": {"$cond": ["$sq.wait_for", "$sq.until", "$$NOW"]}}});
+}
+
+/* A job that has not moved, or is in transit, still has the id that its sender deletes. */
 bson_t *msg_mongo_change_redrive(bool apart) {
+  msg_auto_bson *is_own = MSG_BSON({"$and": [
+    Take(sender_deletes()), {"$not": ["$sq.moving"]},
+    {"$ne": ["$sq.reason", Name(MSG_REASON_IN_TRANSIT)]}]});
   return MSG_BSON([
+    {"$set": {"sq.attempts": "$$REMOVE", "sq.own": {"$cond": [Doc(is_own), true, "$sq.own"]}}},
     ...Take(msg_mongo_change_revive()),
-    {"$set": {"sq.attempts": "$$REMOVE",
-              "sq.own": {"$cond": [{"$and": ["$exclusive", "$timing_out"]}, true, "$sq.own"]}}},
-    If(apart) {"$set": {"sq.state": "delayed",
-                        "sq.until": {"$cond": ["$sq.wait_for", "$sq.until", "$$NOW"]}}}]);
+    If(apart) Take(msg_mongo_leave_apart_stage())]);
 }

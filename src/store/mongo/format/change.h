@@ -60,6 +60,8 @@ bson_t *msg_mongo_expiry_stage(void);
 /** Returns the stage that ends a change of `timestamp` or of the expiry. It enlarges `ttl` as far
  *  as Java listeners need it (document.h), and then keeps the user's lifetime in sq.ttl. */
 bson_t *msg_mongo_ttl_stage(void);
+/** Returns the stage that leaves a revived job in <messages>_delayed to the sweep. */
+bson_t *msg_mongo_leave_apart_stage(void);
 /** Returns an expression for the recipients that a message has once its delay has ended. */
 bson_t *msg_mongo_real_recipients(void);
 

@@ -3,6 +3,7 @@
 #include "store/mongo/catalog/place_catalog.h"
 #include "store/mongo/client/transaction_leftovers.h"
 #include "store/mongo/format/change.h"
+#include "store/mongo/format/moved_query.h"
 #include "store/mongo/format/query.h"
 #include "store/mongo/format/run_document.h"
 #include "store/mongo/lifecycle/group.h"
@@ -118,14 +119,23 @@ static int remove_runs(msg_mongo_session *s, msg_mongo_use *u, const struct runn
   return rc;
 }
 
+static bson_t *ended_jobs(const msg_mongo_action *a) {
+  return MSG_BSON({"_id": Take(msg_mongo_ids_or_moved(a->ids.at, a->ids.n))});
+}
+
 static int revive_jobs(msg_mongo_session *s, msg_mongo_use *u, void *arg, msg_err *err) {
   const struct running *r = arg;
-  bson_t *ended = filter_of("_id", &r->action->ids), *change = msg_mongo_change_revive();
+  bson_t *ended = ended_jobs(r->action), *change = msg_mongo_change_revive();
   MSG_BSON_APPEND(ended, {"sq.mark": Text(r->action->claim.token),
                           "sq.state": {"$in": ["done", "dead"]}});
   int rc = r->action->claim.has_runs ? remove_runs(s, u, r, ended, err) : MSG_OK;
-  if (rc == MSG_OK)
-    rc = update(u, r, ended, change, err);
+  bson_t *from_apart = MSG_BSON([...Doc(change), Take(msg_mongo_leave_apart_stage())]);
+  for (size_t i = 0; rc == MSG_OK && i < r->places.n; i++) {
+    const msg_mongo_place *p = r->places.at[i];
+    rc = msg_mongo_update(u, p->at.messages, WHAT, ended,
+                          p->kind == MSG_MONGO_APART ? from_apart : change, NULL, err);
+  }
+  bson_destroy(from_apart);
   bson_destroy(change);
   bson_destroy(ended);
   return rc;
@@ -134,7 +144,7 @@ static int revive_jobs(msg_mongo_session *s, msg_mongo_use *u, void *arg, msg_er
 /* A group's head is revived as a follower, and the group may have got another head meanwhile. */
 static int reorder_groups(msg_mongo_session *s, msg_mongo_use *u, void *arg, msg_err *err) {
   const struct running *r = arg;
-  bson_t *revived = filter_of("_id", &r->action->ids);
+  bson_t *revived = ended_jobs(r->action);
   msg_mongo_groups groups = {0};
   BSON_APPEND_UTF8(revived, "sq.state", "blocked");
   int rc = msg_mongo_groups_find(s, u, revived, &groups, err);

@@ -11,6 +11,7 @@
 #include "store/mongo/client/clock.h"
 #include "store/mongo/client/warnings.h"
 #include "store/mongo/client/write.h"
+#include "store/mongo/format/moved_query.h"
 #include "store/mongo/format/query.h"
 #include "store/mongo/format/run_document.h"
 #include "store/mongo/lifecycle/transaction.h"
@@ -104,6 +105,8 @@ static int add_job(void *arg, const bson_t *doc, msg_err *err) {
   for (size_t i = 0; !j->item && i < l->ending_count; i++) {
     j->ending = &l->endings[i];
     j->item = find_item(j->ending, &j->m.id);
+    if (!j->item && !msg_oid_is_zero(&j->m.origin)) /* A late acknowledgement has the first id. */
+      j->item = find_item(j->ending, &j->m.origin);
   }
   return fit_into_transaction(l, j, err);
 }
@@ -200,7 +203,8 @@ static bson_t *any_ending(const jobs *l) {
     for (size_t i = 0; i < e->item_count; i++)
       *next++ = e->items[i]->id;
   }
-  bson_t *filter = MSG_BSON({"$or": [...Doc(branches)], "_id": {"$in": ObjectIds(ids, n)}});
+  bson_t *filter =
+      MSG_BSON({"$or": [...Doc(branches)], "_id": Take(msg_mongo_ids_or_moved(ids, n))});
   bson_free(ids);
   return filter;
 }

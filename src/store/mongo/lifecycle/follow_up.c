@@ -2,6 +2,7 @@
 
 #include "store/mongo/catalog/group_presence.h"
 #include "store/mongo/format/template.h"
+#include "store/mongo/lifecycle/dead_letters.h"
 
 int msg_mongo_follow_up(msg_mongo_session *at, msg_mongo_use *u, msg_mongo_affected *affected,
                         msg_err *err) {
@@ -18,5 +19,8 @@ int msg_mongo_follow_up(msg_mongo_session *at, msg_mongo_use *u, msg_mongo_affec
   if (jobs)
     msg_mongo_sets_find(at, u, jobs, &affected->sets);
   msg_mongo_sets_decide(at, u, &affected->sets);
+  msg_err ignored = MSG_ERR_INIT;
+  (void)msg_mongo_dead_letters_move(at, u, affected->dying.at, affected->dying.n, &ignored);
+  msg_mongo_ids_clear(&affected->dying);
   return rc;
 }

@@ -17,12 +17,13 @@ typedef struct msg_mongo_affected {
   /* The caller adds those that it knows. It must find them before a write that removes the jobs. */
   msg_mongo_groups groups;
   msg_texts sets;
-  bool knows_groups; /* `groups` already has those of `ids`. */
-  bool revives;      /* Older jobs have returned to the groups, and go before their heads. */
+  msg_mongo_ids dying; /* These may have become dead letters that must move (dead_letters.h). */
+  bool knows_groups;   /* `groups` already has those of `ids`. */
+  bool revives;        /* Older jobs have returned to the groups, and go before their heads. */
 } msg_mongo_affected;
 
-/** Gives each group a head, releases or kills the jobs that wait for the sets, and clears both
- *  lists. Only an error about the groups is returned. */
+/** Gives each group a head, releases or kills the jobs that wait for the sets, moves the
+ *  dead letters, and clears the lists. Only an error about the groups is returned. */
 int msg_mongo_follow_up(msg_mongo_session *at, msg_mongo_use *u, msg_mongo_affected *affected,
                         msg_err *err);
 

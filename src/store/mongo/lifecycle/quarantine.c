@@ -8,6 +8,7 @@
 #include "store/mongo/format/change.h"
 #include "store/mongo/format/document.h"
 #include "store/mongo/format/query.h"
+#include "store/mongo/lifecycle/dead_letters.h"
 #include "store/mongo/lifecycle/ending.h"
 
 /* Only known codes count: an outage or a missing right must not empty a queue into dead letters. */
@@ -74,8 +75,10 @@ int msg_mongo_quarantine(msg_mongo_session *s, msg_mongo_use *u, const msg_oid *
     return msg_mongo_quarantine_skip(u->store, place, id, cause, err);
   if (rc != MSG_OK && err)
     *err = failure;
-  if (matched)
-    report_document(u->store, place, id, "became a dead letter", cause);
+  if (!matched)
+    return rc;
+  report_document(u->store, place, id, "became a dead letter", cause);
+  (void)msg_mongo_dead_letters_move(s, u, id, 1, &failure); /* The sweep repeats this. */
   return rc;
 }
 

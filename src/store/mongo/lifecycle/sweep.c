@@ -14,6 +14,7 @@
 #include "store/mongo/client/transaction_leftovers.h"
 #include "store/mongo/format/change.h"
 #include "store/mongo/format/query.h"
+#include "store/mongo/lifecycle/dead_letters.h"
 #include "store/mongo/lifecycle/ending.h"
 #include "store/mongo/lifecycle/finished.h"
 #include "store/mongo/lifecycle/follow_up.h"
@@ -55,6 +56,7 @@ static void due_clear(struct due *d) {
   msg_mongo_ids_clear(&d->recent);
   msg_mongo_ids_clear(&d->settled);
   msg_mongo_groups_clear(&d->affected.groups);
+  msg_mongo_ids_clear(&d->affected.dying);
 }
 
 static int add(struct due *d, msg_mongo_ids *to, const msg_oid *id, const bson_t *doc,
@@ -80,8 +82,12 @@ static int note(void *arg, const bson_t *doc, msg_err *err) {
   }
   if (!state || msg_mongo_get_int(doc, "sq.until", MSG_NEVER) > d->now_ms)
     return MSG_OK;
-  d->ends_attempts |=
+  const bool may_die =
       strcmp(state, "claimed") == 0 || msg_mongo_get_int(doc, "sq.life", MSG_NEVER) <= d->now_ms;
+  d->ends_attempts |= may_die;
+  if ((bson_has_field(doc, "sq.moving") || (may_die && msg_mongo_sender_deletes(doc))) &&
+      msg_mongo_ids_add(&d->affected.dying, &id) != MSG_OK)
+    return msg_err_nomem(err);
   if (strcmp(state, "claimed") == 0 || strcmp(state, "delayed") == 0)
     return add(d, &d->back, &id, doc, err); /* its group: it may die */
   if (strcmp(state, "done") != 0)
@@ -97,7 +103,8 @@ static int look(msg_mongo_session *s, msg_mongo_use *u, struct due *d, msg_err *
   msg_auto_bson *opts = MSG_BSON({"limit": Long(BATCH), "projection": {
     "topic": 1, "delete_at": 1, "sq.state": 1, "sq.until": 1, "sq.at": 1,
     "sq.group": 1, "processed_by": 1, "name": 1, "sender": 1, "recipients": 1, "exclusive": 1,
-    "timestamp": 1, "sq.sent": 1, "delete_after_processing": 1, "sq.head": 1, "sq.life": 1}});
+    "timestamp": 1, "sq.sent": 1, "delete_after_processing": 1, "sq.head": 1, "sq.life": 1,
+    "timing_out": 1, "sq.own": 1, "sq.moving": 1}});
   return msg_mongo_each(u, s->names.messages, "sweep", filter, opts, note, d, err);
 }
 
@@ -184,7 +191,7 @@ static int put_off(msg_mongo_session *s, msg_mongo_use *u, const msg_mongo_ids *
 
 static int note_settled(msg_mongo_session *s, msg_mongo_use *u, const msg_mongo_ids *ids,
                         msg_err *err) {
-  bson_t *filter = MSG_BSON({"sq.state": {"$in": ["dead", "blocked"]}});
+  bson_t *filter = MSG_BSON({"sq.state": {"$in": ["dead", "blocked"]}, "sq.moving": null});
   return update_some(s, u, ids, filter, MSG_BSON({"$unset": {"sq.until": 1}}), err);
 }
 

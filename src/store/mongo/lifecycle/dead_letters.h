@@ -1,0 +1,19 @@
+/* dead_letters.h - moves the dead letter of a Java sender's job to an id that the sender does not
+ * delete (store/moved_id.h).
+ *
+ * The write that kills such a job sets sq.moving, and makes it due for the sweep. One transaction
+ * then inserts the copy, gives it the steps, the signals and the key, and deletes the original. A
+ * server without transactions takes these steps in that order, and each of them can be repeated. */
+#ifndef MSG_MONGO_LIFECYCLE_DEAD_LETTERS_H
+#define MSG_MONGO_LIFECYCLE_DEAD_LETTERS_H
+
+#include "store/mongo/client/work.h"
+
+/** Tells whether the job of a document with `timing_out` and sq.own would have to move. */
+bool msg_mongo_sender_deletes(const bson_t *job);
+/** Moves those of the jobs in the session's collection that have sq.moving. This queries the
+ *  server unless n is 0, so pass only jobs that may have it. */
+int msg_mongo_dead_letters_move(msg_mongo_session *s, msg_mongo_use *u, const msg_oid *ids,
+                                size_t n, msg_err *err);
+
+#endif
