@@ -23,8 +23,8 @@ void msg_recent_add(msg_recent *r, const msg_list *list, size_t from);
 bool msg_recent_has(const msg_recent *r, const msg_oid *id);
 /** Returns false only for a remembered message that is not a remote call. */
 bool msg_recent_may_be_call(const msg_recent *r, const msg_oid *id);
-/** Copy id, origin, topic, sender, msg, life and priority of one into *out (initialised; the caller's on
- *  MSG_OK).
+/** Copy id, origin, topic, sender, msg, life and priority of one into *out (initialised; the
+ *  caller's on MSG_OK).
  *  Errors: MSG_NOTFOUND, MSG_NOMEM. */
 int msg_recent_get(const msg_recent *r, const msg_oid *id, msg_message *out);
 void msg_recent_clear(msg_recent *r);

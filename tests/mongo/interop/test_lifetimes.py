@@ -38,7 +38,8 @@ class Rule(JavaJobs):
         ours = job.get("sq", {})
         self.assertGreaterEqual(job["timestamp"] + job["ttl"], (ours.get("life") or job["delete_at"])["$date"])
         self.assertIn("$numberLong", self.find({"_id": oid(id)}, home("t"), exact=True)[0]["ttl"])
-        self.assertEqual((node.one("SELECT ttl FROM msg_messages WHERE id = ?", id), "own" in ours), (ttl_ms, is_marked))
+        self.assertEqual(node.one("SELECT ttl FROM msg_messages WHERE id = ?", id), ttl_ms)
+        self.assertEqual("own" in ours, is_marked)
 
     def overdue(self, node, **options):
         return node.enqueue("t", ttl_ms=HOUR_MS, deliver_at=now_ms() - 5 * HOUR_MS, **options)
@@ -259,6 +260,9 @@ class Moves(JavaJobs):
         n.rows("SELECT msg_reject(id, 'no') FROM msg_claim('t')")
         self.assertIsNone(n.claim("t"))
         self.assertEqual(sorted(n.column("SELECT value FROM msg_jobs WHERE state = 'dead'")), ["second", "work"])
+        self.java_job(value="third")
+        n.rows("UPDATE msg_jobs SET priority = 1 WHERE topic = 't' AND value <> 'work'")
+        self.assertEqual(sorted(n.column("SELECT value FROM msg_jobs WHERE priority = 1")), ["second", "third"])
 
     def test_a_late_acknowledgement_replaces_the_moved_dead_letter(self):
         other = self.worker("other", path=self.path + ".elsewhere")

@@ -47,18 +47,30 @@ struct looking {
   const msg_oid *ids;
   size_t n;
   msg_mongo_spots *out;
+  bool may_repeat; /* A moved dead letter was found, and its first id may be in use too. */
 };
 
+static bool has(const msg_mongo_spots *l, const msg_mongo_place *p, const msg_oid *id) {
+  for (size_t i = 0; i < l->n; i++)
+    if (l->at[i].place == p)
+      return msg_mongo_ids_have(&l->at[i].ids, id);
+  return false;
+}
+
 static int note(void *arg, const bson_t *doc, msg_err *err) {
-  const struct looking *l = arg;
+  struct looking *l = arg;
   msg_mongo_place *p = msg_mongo_pipe_place(l->places, doc);
   msg_oid id;
   if (!p || !msg_mongo_get_oid(doc, "_id", &id))
     return MSG_OK;
-  if (!bson_has_field(doc, "sq.origin"))
-    return add(l->out, p, &id, err);
-  const size_t i = msg_mongo_moved_index(l->ids, l->n, doc);
-  return i < l->n ? add(l->out, p, &l->ids[i], err) : MSG_OK;
+  if (bson_has_field(doc, "sq.origin")) {
+    const size_t i = msg_mongo_moved_index(l->ids, l->n, doc);
+    if (i == l->n)
+      return MSG_OK;
+    id = l->ids[i];
+    l->may_repeat = true;
+  }
+  return l->may_repeat && has(l->out, p, &id) ? MSG_OK : add(l->out, p, &id, err);
 }
 
 static int look(msg_mongo_use *u, const msg_mongo_places *places, const msg_oid *ids, size_t n,
@@ -66,7 +78,7 @@ static int look(msg_mongo_use *u, const msg_mongo_places *places, const msg_oid 
   msg_auto_bson *match = MSG_BSON({"_id": Take(msg_mongo_ids_or_moved(ids, n))});
   msg_auto_bson *only_id = MSG_BSON({"_id": 1, "sq.origin": 1});
   const msg_mongo_pipe pipe = {places, .match = match, .project = only_id};
-  struct looking l = {places, ids, n, out};
+  struct looking l = {places, ids, n, out, false};
   return msg_mongo_pipe_each(&pipe, u, "look for messages", note, &l, err);
 }
 

@@ -189,7 +189,8 @@ static int report_items(msg_mongo_session *s, msg_mongo_use *u, batch *b, msg_er
       b->claims->items[i]->done = true;
     return MSG_OK;
   }
-  msg_auto_bson *marked = MSG_BSON({"_id": Take(msg_mongo_ids_or_moved(b->jobs.at, b->jobs.n)), "sq.mark": Text(w->mark)});
+  msg_auto_bson *marked = MSG_BSON({"_id": Take(msg_mongo_ids_or_moved(b->jobs.at, b->jobs.n)),
+                                    "sq.mark": Text(w->mark)});
   msg_auto_bson *opts = MSG_BSON({"projection": {"sq.origin": 1}});
   const int rc = msg_mongo_each(u, s->names.messages, w->what, marked, opts, note_done, b, err);
   if (rc == MSG_OK && how->verb == MSG_SETTLE_FREE)
@@ -367,7 +368,7 @@ static void follow_up(msg_mongo_session *s, msg_mongo_use *u, const msg_mongo_pi
   for (size_t i = 0; i < piece->n; i++) {
     const msg_settle_item *item = &piece->items[i];
     (void)msg_mongo_ids_add(&ids, &item->id);
-    if ((item->done || !is_direct) && msg_mongo_java_claims_end(s, &item->id) &&
+    if ((item->done || !is_direct) && msg_mongo_java_claims_end(s, item) &&
         piece->from[i].settle->how.verb != MSG_SETTLE_ACK)
       (void)msg_mongo_ids_add(&dying, &item->id);
   }

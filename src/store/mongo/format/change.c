@@ -97,7 +97,8 @@ bson_t *msg_mongo_ttl_stage(void) {
   msg_auto_bson *needed = MSG_BSON({"$cond": [
     {"$and": ["$timing_out", {"$eq": [{"$type": Take(real_expiry())}, "date"]},
               Take(milliseconds("$timestamp"))]},
-    {"$subtract": [{"$toLong": Take(real_expiry())}, {"$toLong": Take(milliseconds("$timestamp"))}]},
+    {"$subtract": [{"$toLong": Take(real_expiry())},
+                   {"$toLong": Take(milliseconds("$timestamp"))}]},
     null]});
   msg_auto_bson *grows = MSG_BSON({"$gt": [Doc(needed), {"$ifNull": [Take(user_ttl()), null]}]});
   return MSG_BSON({"$set": {"ttl": {"$cond": [Doc(grows), Doc(needed), Take(user_ttl())]},

@@ -32,6 +32,10 @@ static java_claim *find_locked(const msg_mongo_session *s, const msg_oid *id) {
   return i < l->n && msg_oid_cmp(&l->at[i].id, id) == 0 ? &l->at[i] : NULL;
 }
 
+static bool is_claim_of(const java_claim *c, const msg_settle_item *item) {
+  return c && (!item->token || strcmp(item->token, c->token) == 0);
+}
+
 /* Returns NULL when memory is out. A full table first loses its old claims. */
 static java_claim *add_locked(const msg_mongo_session *s, const msg_oid *id, int64_t now_ms) {
   struct msg_mongo_java_claims *l = &s->queue->java_claims;
@@ -79,7 +83,7 @@ void msg_mongo_java_claims_extended(const msg_mongo_session *s, const msg_settle
                                     int64_t until_ms) {
   msg_mutex_lock(s->store->mtx);
   java_claim *c = find_locked(s, &item->id);
-  if (c && (!item->token || strcmp(item->token, c->token) == 0))
+  if (is_claim_of(c, item))
     c->until_ms = until_ms;
   msg_mutex_unlock(s->store->mtx);
 }
@@ -91,11 +95,12 @@ bool msg_mongo_java_claims_have(const msg_mongo_session *s, const msg_oid *id) {
   return is_known;
 }
 
-bool msg_mongo_java_claims_end(const msg_mongo_session *s, const msg_oid *id) {
+/* Another thread may have claimed a released job again already. */
+bool msg_mongo_java_claims_end(const msg_mongo_session *s, const msg_settle_item *item) {
   struct msg_mongo_java_claims *l = &s->queue->java_claims;
   msg_mutex_lock(s->store->mtx);
-  java_claim *c = find_locked(s, id);
-  if (c) {
+  java_claim *c = find_locked(s, &item->id);
+  if (is_claim_of(c, item)) {
     bson_destroy(c->doc);
     memmove(c, c + 1, (size_t)(l->at + --l->n - c) * sizeof *c);
   }

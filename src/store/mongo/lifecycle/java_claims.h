@@ -20,8 +20,8 @@ void msg_mongo_java_claims_note(const msg_mongo_session *s, const msg_message *m
 void msg_mongo_java_claims_extended(const msg_mongo_session *s, const msg_settle_item *item,
                                     int64_t until_ms);
 bool msg_mongo_java_claims_have(const msg_mongo_session *s, const msg_oid *id);
-/** Drops the document of a claim that has ended, and tells whether the claim was known. */
-bool msg_mongo_java_claims_end(const msg_mongo_session *s, const msg_oid *id);
+/** Forgets the item's claim, and tells whether any claim of its job was known. */
+bool msg_mongo_java_claims_end(const msg_mongo_session *s, const msg_settle_item *item);
 void msg_mongo_java_claims_free(msg_mongo_queue *queue);
 
 /** Inserts the item's job again if its sender has deleted it, and sets *is_stored if it is then in
