@@ -345,6 +345,7 @@ static int register_all(msg_connection *c) {
       msg_table_sets_register,
       msg_table_steps_register,
       msg_table_subscriptions_register,
+      msg_table_watch_register,
       msg_functions_register,
       msg_monitor_register,
       msg_sparkline_register,

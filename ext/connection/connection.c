@@ -7,6 +7,7 @@
 #include "base/thread.h"
 #include "engine/dispatch/producer.h"
 #include "engine/monitor/monitor.h"
+#include "engine/monitor/traffic.h"
 #include "engine/worker/renewal.h"
 #include "ext/connection/files.h"
 #include "ext/connection/intake.h"
@@ -134,6 +135,7 @@ void msg_opened_free(msg_opened *o) {
   msg_producer_close(o->producer);
   msg_renewal_close(o->renewal);
   msg_monitor_stop(o->monitor);
+  msg_traffic_free(o->traffic);
   msg_channel_close(o->channel);
   if (o->aside)
     o->aside->ops->session_close(o->aside);

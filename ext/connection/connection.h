@@ -26,6 +26,7 @@ typedef struct msg_opened {
   struct msg_beside *beside;         /* session with a way to aside; owned, NULL until needed */
   struct msg_channel *channel;       /* owned; NULL if the store joins the host's transaction */
   struct msg_monitor *monitor;       /* owned; NULL unless msg_monitor started one */
+  struct msg_traffic *traffic;       /* owned; NULL before the first msg_watch */
   msg_cache *cache;                  /* owned; NULL until a cache table is registered */
   struct msg_producer *producer;     /* owned; NULL before the first concurrent send */
   struct msg_renewal *renewal;       /* owned; NULL before the first claim with renew */

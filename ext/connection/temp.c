@@ -66,6 +66,15 @@ static int create_tables(msg_connection *c, msg_err *err) {
   return rc;
 }
 
+/* After a refusal (query_only, an authorizer, a table of that name), the eponymous modules serve. */
+static int allow_refusal(int rc, const msg_err *cause, msg_err *err) {
+  if (rc != MSG_NOMEM && rc != MSG_INTERRUPTED)
+    return MSG_OK;
+  if (err)
+    *err = *cause;
+  return rc;
+}
+
 int msg_temp_tables_make(msg_connection *c, bool *created, msg_err *err) {
   if (created)
     *created = false;
@@ -73,17 +82,19 @@ int msg_temp_tables_make(msg_connection *c, bool *created, msg_err *err) {
     return MSG_OK;
   msg_err own = MSG_ERR_INIT;
   int rc = create_tables(c, &own);
-  /* Refused (query_only, an authorizer, a table of that name): the eponymous modules serve. */
-  if (rc != MSG_OK && rc != MSG_NOMEM && rc != MSG_INTERRUPTED)
-    return MSG_OK;
-  if (rc != MSG_OK) {
-    if (err)
-      *err = own;
-    return rc;
-  }
-  if (created)
+  if (rc == MSG_OK && created)
     *created = c->temp_up;
-  return MSG_OK;
+  return allow_refusal(rc, &own, err);
+}
+
+int msg_temp_watch_make(msg_connection *c, bool *created, msg_err *err) {
+  *created = false;
+  if (!is_quiet(c, true))
+    return MSG_OK;
+  msg_err own = MSG_ERR_INIT;
+  const int rc = msg_nested_exec(c, "CREATE VIRTUAL TABLE temp.msg_watch USING msg_watch", &own);
+  *created = rc == MSG_OK;
+  return allow_refusal(rc, &own, err);
 }
 
 /* Reading a new or encrypted database by SQL would preempt its PRAGMA encoding or PRAGMA key. */

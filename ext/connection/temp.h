@@ -10,6 +10,10 @@
  *  which SQLite compiles its statement anew, now on the temp table. */
 int msg_temp_tables_make(msg_connection *c, bool *created, msg_err *err);
 
+/** Does the same for msg_watch alone. Only its eponymous table calls this, so the copy hides no
+ *  table that the user has then. */
+int msg_temp_watch_make(msg_connection *c, bool *created, msg_err *err);
+
 /** At load: create the tables that receive, if the main database is a readable file with a schema,
  *  which the result tells. An eponymous table belongs to main, so as a first call inside BEGIN it
  *  would start a read transaction there, and SQLite does not wait to upgrade one. Failures are

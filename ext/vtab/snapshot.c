@@ -178,7 +178,7 @@ static int plan_keys(const msg_snapshot_def *def, sqlite3_index_info *info) {
   return msg_table_set_plan(info, plan);
 }
 
-static int snapshot_best_index(sqlite3_vtab *table, sqlite3_index_info *info) {
+int msg_snapshot_best_index(sqlite3_vtab *table, sqlite3_index_info *info) {
   const msg_snapshot_def *def = ((snapshot_table *)table)->def;
   info->idxNum = (int)(~info->colUsed & (NODE_BIT - 1));
   info->estimatedRows = 50;
@@ -425,11 +425,11 @@ static int snapshot_begin(sqlite3_vtab *table) {
 
 #define MODULE(update, begin)                                                                      \
   {                                                                                                \
-    .xCreate = snapshot_connect, .xConnect = snapshot_connect, .xBestIndex = snapshot_best_index,  \
-    .xDisconnect = msg_table_disconnect, .xDestroy = msg_table_disconnect, .xOpen = snapshot_open, \
-    .xClose = snapshot_close, .xFilter = snapshot_filter, .xNext = snapshot_next,                  \
-    .xEof = snapshot_eof, .xColumn = snapshot_column, .xRowid = snapshot_rowid, .xUpdate = update, \
-    .xBegin = begin                                                                                \
+    .xCreate = snapshot_connect, .xConnect = snapshot_connect,                                     \
+    .xBestIndex = msg_snapshot_best_index, .xDisconnect = msg_table_disconnect,                    \
+    .xDestroy = msg_table_disconnect, .xOpen = snapshot_open, .xClose = snapshot_close,            \
+    .xFilter = snapshot_filter, .xNext = snapshot_next, .xEof = snapshot_eof,                      \
+    .xColumn = snapshot_column, .xRowid = snapshot_rowid, .xUpdate = update, .xBegin = begin       \
   }
 
 static const sqlite3_module READ_ONLY = MODULE(NULL, NULL);

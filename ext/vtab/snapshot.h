@@ -90,6 +90,8 @@ sqlite3_module msg_snapshot_module(void);
 /** This is the xConnect of a table of `size` bytes that begins with a msg_snapshot_table. */
 int msg_snapshot_connect(sqlite3 *db, void *aux, int argc, const char *const *argv, size_t size,
                          sqlite3_vtab **out, char **text);
+/** This is its xBestIndex. Bit i of the plan's number says that argument i is given. */
+int msg_snapshot_best_index(sqlite3_vtab *table, sqlite3_index_info *info);
 /** Registers such a table. The module is static, and its xConnect gets a msg_registration. */
 int msg_snapshot_register_module(msg_connection *c, const msg_snapshot_def *def,
                                  const sqlite3_module *module);

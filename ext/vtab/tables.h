@@ -39,6 +39,8 @@ int msg_table_receive_register(msg_connection *c);
 /* status.c: msg_queues, msg_topics, msg_locks, msg_participants, msg_lanes, msg_listeners;
  * process.c: msg_cursors, msg_stats, msg_settings, msg_doctor */
 int msg_table_status_register(msg_connection *c);
+/* watch.c: msg_watch; DIRECTONLY */
+int msg_table_watch_register(msg_connection *c);
 /* marker_table.c: msg_outbox, msg_owner */
 int msg_table_marker_register(msg_connection *c);
 /* functions.c: the scalar functions */

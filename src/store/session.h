@@ -6,6 +6,7 @@
 
 #include "store/admin.h"
 #include "store/counters.h"
+#include "store/feed.h"
 #include "store/flow.h"
 #include "store/history.h"
 #include "store/membership.h"
@@ -80,6 +81,7 @@ struct msg_session_ops {
   struct msg_flow_ops flow;
   struct msg_history_ops history;
   struct msg_step_ops steps;
+  struct msg_feed_ops feed;
 };
 
 /* The first member of an adapter's session object. */

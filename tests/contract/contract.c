@@ -64,7 +64,7 @@ int contract_run(const contract_adapter *adapter) {
       &contract_claims,    &contract_settles,       &contract_admins,  &contract_counts,
       &contract_presences, &contract_watches,       &contract_threads, &contract_records,
       &contract_flows,     &contract_counters,      &contract_history, &contract_sets,
-      &contract_steps,     &contract_subscriptions, &contract_expiry};
+      &contract_steps,     &contract_subscriptions, &contract_expiry,  &contract_feeds};
   int failed = 0;
   current = adapter;
   for (size_t i = 0; i < sizeof groups / sizeof *groups; i++)

@@ -121,6 +121,7 @@ typedef struct contract_group {
 extern const contract_group contract_puts, contract_finds, contract_listens, contract_directs,
     contract_claims, contract_settles, contract_admins, contract_counts, contract_presences,
     contract_watches, contract_threads, contract_records, contract_counters, contract_flows,
-    contract_history, contract_sets, contract_steps, contract_subscriptions, contract_expiry;
+    contract_history, contract_sets, contract_steps, contract_subscriptions, contract_expiry,
+    contract_feeds;
 
 #endif

@@ -60,6 +60,8 @@ static const char *const STATEMENTS[] = {
     "SELECT msg_purge('news')",
     "SELECT msg_redrive('*')",
     "SELECT msg_config('lease_ms', 7)",
+    "SELECT * FROM msg_watch('wo*', 0); SELECT msg_enqueue('work', 5); SELECT msg_claim('work');"
+    "SELECT msg_purge('work'); SELECT msg_send('word', 6); SELECT * FROM msg_watch('wo*', 0)",
     "SELECT msg_doctor()",
     "SELECT count(*) FROM msg_help",
     "SELECT msg_close()",

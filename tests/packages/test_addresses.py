@@ -76,7 +76,7 @@ class Users(Commands):
             "retry": [job],
             "cancel": [job],
         }
-        self.assertCountEqual([*READING, *writing, "export", "tail", "web", "worker"], _COMMANDS)
+        self.assertCountEqual([*READING, *writing, "export", "tail", "watch", "web", "worker"], _COMMANDS)
         for address in self.reader, self.target:
             self.assertIn("welcome", self.command("export", address)[0])
             for name in READING:
@@ -86,11 +86,11 @@ class Users(Commands):
                 self.assertNotIn("sesame", fetch(page))
             self.assertIn("welcome", fetch("jobs"))
         column(db, "SELECT msg_reject(id, 'declined', token) FROM msg_claim('mail', 1, '1h')")
-        for name, rest in {**writing, "tail": []}.items():
+        for name, rest in writing.items():
             self.assertRegex(self.command(name, self.reader, *rest, status=1)[1], r"\A[^{]*AUTH[^{]*\n\Z")
         for name, rest in writing.items():
             self.assertEqual(self.command(name, self.target, *rest)[1], "", name)
-        self.assertEqual(self.tail(db, self.target), "")
+        self.assertEqual(self.tail(db, self.reader), "")
         self.assertCountEqual(column(db, "SELECT value FROM msg_jobs"), ["1", "imported"])
 
 

@@ -214,15 +214,33 @@ class Local(CommandCase):
         self.assertIn("--type blob", self.call("enqueue", "a", input=b"\xff", status=2))
         self.assertEqual(self.values(), ["-007", "two\nlínes", b"\xff\n", "x", "y"])
 
-    def test_tail_prints_broadcasts_at_once_and_takes_no_job(self):
-        tail = self.start("tail", "news.*")
-        until(lambda: column(self.db, "SELECT 1 FROM msg_listeners WHERE pattern = 'news.*'"))
+    def follow(self, *arguments):
+        """Start `tail` or `watch` on news.*, and return once it has printed all messages of news.ping."""
+        process = self.start(*arguments, "news.*", bufsize=0)
+        until(lambda: sqlite_msg.send(self.db, "news.ping") and select.select([process.stdout], [], [], 0.1)[0])
+        sqlite_msg.send(self.db, "news.last")
+        while b"news.last" not in process.stdout.readline():
+            self.assertIsNone(process.poll())
+        return process
+
+    def test_watch_prints_the_events_of_a_job(self):
+        text = self.follow("watch")
+        id = sqlite_msg.enqueue(self.db, "news.job", "a\x1b")
+        self.assertRegex(text.stdout.readline().decode(), rf"^\d{{4}}-\S+ \S+  sent  job  news.job  {id}  \S+  a\\x1b\n")
+        lines = self.follow("watch", "--json")
+        column(self.db, "SELECT msg_claim('news.job', 1, '1h')")
+        row = json.loads(lines.stdout.readline())
+        self.assertEqual((row["event"], row["id"], row["topic"], row["value"]), ("claimed", id, "news.job", None))
+
+    def test_tail_prints_broadcasts_at_once_and_takes_nothing(self):
+        tail = self.follow("tail")
         sqlite_msg.enqueue(self.db, "news.local", "a job")
         self.call("send", "news.local", "open\x1b\n", "--ttl", "1h")
         self.assertRegex(tail.stdout.readline().decode(), r"^\d{4}-\S+ \S+  news.local  open\\x1b\\n\n")
         tail.terminate()
         self.assertEqual((tail.communicate(timeout=PATIENCE_S), tail.returncode), ((b"", b""), 0))
         self.assertEqual(self.values("state = 'ready'"), ["a job"])
+        self.assertEqual(column(self.db, "SELECT DISTINCT processed_by FROM msg_messages"), ["[]"])
 
     def test_many_jobs_need_a_confirmation(self):
         self.add("mail", 12, dead=True)

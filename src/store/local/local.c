@@ -16,6 +16,7 @@
 #include "store/local/lifecycle/signals.h"
 #include "store/local/lifecycle/steps.h"
 #include "store/local/tables.h"
+#include "store/local/watch/feed.h"
 
 static const struct msg_store_ops OPS;
 
@@ -242,6 +243,8 @@ static const struct msg_session_ops SESSION_OPS = {
     .records.remove = msg_local_record_remove,
     .records.remove_range = msg_local_record_remove_range,
     .records.now_ms = msg_local_record_now_ms,
+    .feed.open = msg_local_feed_open,
+    .feed.read = msg_local_feed_read,
 };
 
 static int session_open(msg_store *store, msg_host *host, const char *queue,

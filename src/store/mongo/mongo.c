@@ -36,6 +36,7 @@
 #include "store/mongo/producer/subscriptions.h"
 #include "store/mongo/producer/unflagged.h"
 #include "store/mongo/producer/validate.h"
+#include "store/mongo/watch/feed.h"
 #include "store/mongo/watch/watch.h"
 
 static unsigned caps(const msg_store *base) {
@@ -192,6 +193,8 @@ static const struct msg_session_ops SESSION_OPS = {
     .records.remove = msg_mongo_record_remove,
     .records.remove_range = msg_mongo_record_remove_range,
     .records.now_ms = msg_mongo_record_now_ms,
+    .feed.open = msg_mongo_feed_open,
+    .feed.read = msg_mongo_feed_read,
 };
 
 const struct msg_store_ops msg_mongo_ops = {

@@ -30,7 +30,7 @@ class TableNames(Case):
         for name in self.names(db):
             if later:
                 request = db.enqueue("t")
-                arguments = f"('{request}', 0)" if name == "msg_answers" else ""
+                arguments = {"msg_answers": f"('{request}', 0)", "msg_watch": "('*', 0)"}.get(name, "")
                 db.rows(f"SELECT * FROM {name}{arguments}")
                 self.assertTrue(db.rows(f"PRAGMA table_xinfo({name})"))
             db.rows(f"CREATE {kind} IF NOT EXISTS {schema}.{name} AS SELECT 7 AS mine")

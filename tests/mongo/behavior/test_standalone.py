@@ -27,6 +27,7 @@ class Standalone(OwnServer):
         reader = self.db(None, {"read_only": True})
         self.assertEqual(reader.rows("SELECT topic, value FROM msg_jobs"), [("mail", "welcome")])
         self.assertIn("--replSet", reader.one("SELECT advice FROM msg_doctor WHERE item = 'topology'"))
+        self.assertFails("needs change streams", reader.rows, "SELECT * FROM msg_watch('*', 0)")
 
 
 @support.fresh_database

@@ -25,7 +25,7 @@ _URL = re.compile(
 _TABLES = {
     f"msg_{name}"
     for name in """jobs runs steps signals sets schedules subscriptions policies history rates named_locks pending
-        backlogs""".split()
+        backlogs watch""".split()
 }
 # These settings in MSG_OPTIONS are meant for the application's own nodes, and for the files that it attaches.
 _NOT_INHERITED = dict.fromkeys(

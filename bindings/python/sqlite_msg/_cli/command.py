@@ -19,6 +19,7 @@ from . import (
     output,
     overview,
     sending,
+    watching,
     web,
     worker,
 )
@@ -35,7 +36,8 @@ _COMMANDS: dict[str, tuple[str, Callable[[argparse.ArgumentParser], None], Calla
     "show": ("show a job with its attempts, or an event's jobs", listings.add_show_arguments, listings.show),
     "enqueue": ("add a job and print its id", sending.add_enqueue_arguments, sending.enqueue),
     "send": ("broadcast a message and print its id", sending.add_send_arguments, sending.send),
-    "tail": ("print broadcasts as they come", sending.add_tail_arguments, sending.tail),
+    "tail": ("print broadcasts as they come", watching.add_arguments, watching.tail),
+    "watch": ("print every send, claim and ending as it happens", watching.add_arguments, watching.watch),
     "retry": ("make dead or delayed jobs ready", actions.add_job_arguments, actions.retry),
     "cancel": ("remove jobs", actions.add_job_arguments, actions.cancel),
     "signal": ("send a signal, or replace that of a dead letter", actions.add_signal_arguments, actions.signal),

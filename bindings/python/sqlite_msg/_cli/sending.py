@@ -1,21 +1,16 @@
-"""The subcommands that send and receive: `enqueue`, `send` and `tail`."""
+"""The subcommands `enqueue` and `send`."""
 
 import argparse
 import json
 import os
 import signal
 import sys
-import time
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
-from itertools import islice
 
 from .. import _admin as admin
-from .._client.connection import is_temporary
-from .._work.signals import STOP_SIGNALS
-from . import UsageError, cells, open_queue, output, whole_number
+from . import UsageError, cells, open_queue, output
 
-_WAIT_MS = 250  # Python notices Ctrl-C only between two waits.
 _OPTIONS = ("priority", "delay_ms", "deliver_at", "ttl_ms", "key", "group", "max_attempts")
 
 
@@ -100,33 +95,3 @@ def _options(text: str) -> object:
         if isinstance(options := json.loads(text), dict):
             return options
     raise argparse.ArgumentTypeError(f"{text!r} is not a JSON object")
-
-
-def add_tail_arguments(parser: argparse.ArgumentParser) -> None:
-    parser.add_argument("pattern", nargs="?", default="*", metavar="PATTERN", help="default: all topics")
-    parser.add_argument("--count", type=whole_number, metavar="N", help="exit after N messages")
-    output.add_json_argument(parser)
-
-
-def tail(arguments: argparse.Namespace) -> int:
-    for number in set(STOP_SIGNALS) - {signal.SIGINT}:
-        signal.signal(number, signal.default_int_handler)
-    with open_queue(arguments, write=True) as db, suppress(KeyboardInterrupt):
-        for message in islice(_messages(db, arguments.pattern), arguments.count):
-            fields = (admin.format_time(message["sent_at"]), message["topic"], message["value"])
-            print(output.as_json(message) if arguments.json else "  ".join(map(admin.format_value, fields)), flush=True)
-    return 0
-
-
-def _messages(db: admin.Database, pattern: str) -> Iterator[admin.Row]:
-    """Yield broadcasts as they come. Outlast a locked file or an outage."""
-    db.value("SELECT msg_listen(?)", pattern)
-    sql = "SELECT id, topic, value, sender, timestamp AS sent_at FROM msg_await(?, ?, 100) LIMIT 100"
-    while True:
-        try:
-            yield from db.rows(sql, pattern, _WAIT_MS)
-        except admin.AdminError as error:
-            if not is_temporary(error.__context__ or error):
-                raise
-            output.note(str(error))
-            time.sleep(1)

@@ -14,14 +14,14 @@ static void append_name(msg_str *out, const char *begin, const char *rest) {
   msg_str_append(out, rest);
 }
 
-/* All topics' collections; "lck_" begins their locks. */
-static void append_topics(msg_str *out, const char *queue) {
+/* All topics' collections or their locks, as `rest` says. "lck_" begins the locks. */
+static void append_topics(msg_str *out, const char *queue, const char *rest) {
   msg_str name = MSG_STR_INIT;
   msg_str_appendf(&name, "%s_", queue);
   char *folded = msg_str_take(&name);
   if (folded)
     msg_mongo_fold_topic(folded);
-  append_name(out, folded ? folded : "", "(?!lck_|dm_)");
+  append_name(out, folded ? folded : "", rest);
   msg_free(folded);
 }
 
@@ -40,7 +40,7 @@ static void append_main(msg_str *out, const msg_mongo_session *s) {
   if (s->queue->layout->apart)
     append_name(out, apart.messages, "$");
   if (s->queue->layout->topics)
-    append_topics(out, s->queue->name);
+    append_topics(out, s->queue->name, "(?!lck_|dm_)");
 }
 
 static char *regex_of(const msg_mongo_session *s, unsigned reach) {
@@ -50,6 +50,10 @@ static char *regex_of(const msg_mongo_session *s, unsigned reach) {
     append_main(&out, s);
   if (reach & MSG_MONGO_REACH_LANES)
     append_lanes(&out, s);
+  if (reach & MSG_MONGO_REACH_LOCKS) {
+    append_name(&out, s->queue->names.locks, "$");
+    append_topics(&out, s->queue->name, "lck_");
+  }
   msg_str_append(&out, ")");
   return msg_str_take(&out);
 }

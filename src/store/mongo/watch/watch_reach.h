@@ -5,8 +5,8 @@
 
 #include "store/mongo/catalog/place.h"
 
-/* What a watch tells of: the main collection or the topics', the lanes, or both. */
-enum { MSG_MONGO_REACH_MAIN = 1, MSG_MONGO_REACH_LANES = 2 };
+/* What a watch tells of: the main collection or the topics', the lanes, and Java nodes' locks. */
+enum { MSG_MONGO_REACH_MAIN = 1, MSG_MONGO_REACH_LANES = 2, MSG_MONGO_REACH_LOCKS = 4 };
 
 /** A $match on the events' collections; what ends a stream has none, and matches. */
 bson_t *msg_mongo_reach(const msg_mongo_session *s, unsigned reach);

@@ -114,17 +114,19 @@ static int find_start(msg_mongo_stream *s, const char *collection, msg_err *err)
   return rc;
 }
 
-static bson_t *new_command(const msg_mongo_stream *s, const bson_t *match, const bson_t *project) {
+static bson_t *new_command(const msg_mongo_stream *s, const bson_t *options, const bson_t *match,
+                           const bson_t *project) {
   bson_t *command = MSG_BSON({If(is_whole(s)) "aggregate": 1,
                               If(!is_whole(s)) "aggregate": Name(s->cursor.collection)});
   if (s->store->plain)
-    return MSG_BSON_APPEND(command, {"pipeline": [{"$changeStream": {}}], "cursor": {}});
+    return MSG_BSON_APPEND(command, {"pipeline": [{"$changeStream": Doc(options)}], "cursor": {}});
   uint32_t seconds, number;
   mongoc_client_session_get_operation_time(s->session, &seconds, &number);
   msg_auto_bson *start = bson_new();
-  BSON_APPEND_TIMESTAMP(start, "startAtOperationTime", seconds, number + 1);
+  if (!bson_has_field(options, "resumeAfter"))
+    BSON_APPEND_TIMESTAMP(start, "startAtOperationTime", seconds, number + 1);
   return MSG_BSON_APPEND(command, {
-    "pipeline": [{"$changeStream": {"fullDocument": "default", ...Doc(start)}},
+    "pipeline": [{"$changeStream": {...Doc(options), ...Doc(start)}},
                  {"$match": Doc(match)},
                  {"$project": Doc(project)}],
     "cursor": {"batchSize": 0},
@@ -141,13 +143,14 @@ static void announce(const msg_mongo_stream *s, const char *locks) {
 
 /* What a majority had before stays unseen by it: the caller looks once it is open. */
 static int aggregate(msg_mongo_stream *s, const char *collection, const char *locks,
-                     const bson_t *match, const bson_t *project, msg_err *err) {
+                     const bson_t *options, const bson_t *match, const bson_t *project,
+                     msg_err *err) {
   if (s->store->plain && !is_whole(s))
     announce(s, locks);
   int rc = find_start(s, collection, err);
   if (rc != MSG_OK)
     return rc;
-  msg_auto_bson *command = new_command(s, match, project);
+  msg_auto_bson *command = new_command(s, options, match, project);
   bson_t reply;
   bson_iter_t events;
   rc = run(s, command, &reply, err);
@@ -157,9 +160,9 @@ static int aggregate(msg_mongo_stream *s, const char *collection, const char *lo
   return rc;
 }
 
-int msg_mongo_stream_open(msg_mongo_store *store, const char *collection, const char *locks,
-                          bool whole, const bson_t *match, const bson_t *project,
-                          msg_mongo_stream *out, msg_err *err) {
+static int open_stream(msg_mongo_store *store, const char *collection, const char *locks,
+                       bool whole, const bson_t *options, const bson_t *match,
+                       const bson_t *project, msg_mongo_stream *out, msg_err *err) {
   msg_mongo_stream *s = out;
   memset(s, 0, offsetof(msg_mongo_stream, replied_ms));
   atomic_store(&s->replied_ms, 0); /* msg_mongo_watch_info reads them meanwhile */
@@ -173,16 +176,30 @@ int msg_mongo_stream_open(msg_mongo_store *store, const char *collection, const 
   if (rc == MSG_OK)
     rc = start_session(s, err);
   if (rc == MSG_OK)
-    rc = aggregate(s, collection, locks, match, project, err);
-  if (rc == MSG_OK)
-    msg_mongo_interest_follow(s->store, &s->cursor);
-  else
+    rc = aggregate(s, collection, locks, options, match, project, err);
+  if (rc != MSG_OK)
     msg_mongo_stream_close(s);
   if (rc != MSG_UNAVAILABLE)
     return rc;
   if (err)
     err->rc = MSG_IO;
   return MSG_IO;
+}
+
+int msg_mongo_stream_open(msg_mongo_store *store, const char *collection, const char *locks,
+                          bool whole, const bson_t *match, const bson_t *project,
+                          msg_mongo_stream *out, msg_err *err) {
+  msg_auto_bson *options = MSG_BSON({If(!store->plain) "fullDocument": "default"});
+  const int rc = open_stream(store, collection, locks, whole, options, match, project, out, err);
+  if (rc == MSG_OK)
+    msg_mongo_interest_follow(store, &out->cursor);
+  return rc;
+}
+
+int msg_mongo_stream_open_with(msg_mongo_store *store, const char *collection,
+                               const bson_t *options, const bson_t *match, const bson_t *project,
+                               msg_mongo_stream *out, msg_err *err) {
+  return open_stream(store, collection, NULL, true, options, match, project, out, err);
 }
 
 /* --- following ----------------------------------------------------------------------------- */

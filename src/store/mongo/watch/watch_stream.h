@@ -1,6 +1,6 @@
 /* watch_stream.h - a change stream by hand: one aggregate, then getMore after getMore on one
  * server, each no longer than its caller says. Nothing resumes by itself: whoever loses a stream
- * opens a new one and looks. Used by one thread. Private to store/mongo. */
+ * opens a new one, and looks or gives it a resume token. Used by one thread. Private to store/mongo. */
 #ifndef MSG_MONGO_WATCH_STREAM_H
 #define MSG_MONGO_WATCH_STREAM_H
 
@@ -29,6 +29,11 @@ typedef struct msg_mongo_stream {
 int msg_mongo_stream_open(msg_mongo_store *store, const char *collection, const char *locks,
                           bool whole, const bson_t *match, const bson_t *project,
                           msg_mongo_stream *out, msg_err *err);
+/** Opens a stream of the database with these options of $changeStream, which may name a token in
+ *  resumeAfter. A change of this process's interest does not end it. */
+int msg_mongo_stream_open_with(msg_mongo_store *store, const char *collection,
+                               const bson_t *options, const bson_t *match, const bson_t *project,
+                               msg_mongo_stream *out, msg_err *err);
 /** The events of one round of at most `wait_ms` (1 or more), in *reply, the caller's even on
  *  failure; `events` is on its array. MSG_TIMEOUT: none came. MSG_CORRUPT: the stream has ended
  *  (the collection was dropped or renamed, history is lost). */
