@@ -140,7 +140,7 @@ static int run(watch_cursor *c, int plan, sqlite3_value **argv, msg_err *err) {
 /* Another cursor may have started a watch with another pattern meanwhile. */
 static int step_to(watch_cursor *c, size_t at) {
   c->at = at;
-  if (at < c->n || !msg_traffic_has_pattern(c->opened->traffic, c->pattern))
+  if (at < c->n || !c->opened || !msg_traffic_has_pattern(c->opened->traffic, c->pattern))
     return SQLITE_OK;
   if (msg_grow(&c->rows, &c->cap, c->n + 1, sizeof *c->rows) != MSG_OK)
     return SQLITE_NOMEM;

@@ -37,7 +37,7 @@ typedef struct msg_feed_change {
   const char *topic; /* Unless this is NULL, the engine can begin to follow an unknown job. */
   const char *actor, *text;
   /* With STORED, these two precede every claim that is to be reported. With WAITING, `attempts` is
-   * the job's count, if the adapter needs it in msg_feed_job. */
+   * the job's count, if the adapter needs msg_feed_job.refunded. */
   int64_t since_ms;
   int32_t attempts;
 } msg_feed_change;
@@ -47,8 +47,9 @@ typedef struct msg_feed_job {
   msg_oid id;
   enum msg_feed_kind state; /* This is one of the first four kinds. */
   int64_t place;            /* On a server, this is 0 for a job that is older than the feed. */
-  int64_t since_ms;         /* These two are from the latest change that has them. */
+  int64_t since_ms;         /* These two identify the latest claim, or precede the next one. */
   int32_t attempts;
+  int32_t refunded; /* A snooze or a redrive has lowered the job's count by this much since then. */
 } msg_feed_job;
 
 typedef struct msg_feed_sink {

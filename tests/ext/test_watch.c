@@ -33,6 +33,10 @@ static void runs_show_what_happened_between_two_calls(void **state) {
                       "claimed me,released me,claimed me,done me");
   host_run(db, "SELECT msg_enqueue('t', 2); SELECT msg_ack(id) FROM msg_claim('t')");
   assert_string_equal(ROWS("event", ALL), "missed,claimed,done");
+  host_run(db, "SELECT msg_enqueue('t', 3); SELECT msg_reject(id, 'no') FROM msg_claim('t')");
+  assert_string_equal(ROWS("event", ALL), "sent,claimed,dead");
+  host_run(db, "SELECT msg_redrive('t'); SELECT * FROM " ALL "; SELECT msg_claim('t')");
+  assert_string_equal(ROWS("event", ALL), "claimed");
 }
 
 static void too_many_jobs_are_reported_as_a_gap(void **state) {

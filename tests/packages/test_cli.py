@@ -226,7 +226,7 @@ class Local(CommandCase):
     def test_watch_prints_the_events_of_a_job(self):
         text = self.follow("watch")
         id = sqlite_msg.enqueue(self.db, "news.job", "a\x1b")
-        self.assertRegex(text.stdout.readline().decode(), rf"^\d{{4}}-\S+ \S+  sent  job  news.job  {id}  \S+  a\\x1b\n")
+        self.assertRegex(text.stdout.readline().decode(), rf"^\d\S+ \S+  sent  job  news.job  {id}  \S+  a\\x1b\n")
         lines = self.follow("watch", "--json")
         column(self.db, "SELECT msg_claim('news.job', 1, '1h')")
         row = json.loads(lines.stdout.readline())

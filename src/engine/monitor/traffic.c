@@ -116,7 +116,7 @@ static void note_stored(msg_traffic *t, entry *e, const msg_feed_change *c) {
   /* A dead letter that has moved to a new id was reported under its first one. */
   const bool has_moved = m->state == MSG_STATE_DEAD && !msg_oid_is_zero(&m->origin);
   const enum msg_feed_kind state = has_moved ? MSG_FEED_DEAD : MSG_FEED_WAITING;
-  remember(t, (msg_feed_job){m->id, state, c->place, c->since_ms, c->attempts}, m);
+  remember(t, (msg_feed_job){m->id, state, c->place, c->since_ms, c->attempts, 0}, m);
   if (!has_moved)
     add_row(t, "sent", kind_of(m), m->timestamp_ms, m);
 }
@@ -144,6 +144,7 @@ static void claim(msg_traffic *t, entry *e, const msg_feed_change *c) {
   e->is_locked = c->kind == MSG_FEED_LOCKED;
   e->job.since_ms = c->since_ms;
   e->job.attempts = c->attempts;
+  e->job.refunded = 0;
   set_text(t, &e->owner, c->actor);
   add_job_row(t, e, "claimed", c->at_ms);
 }
@@ -169,7 +170,7 @@ static void note_mark(msg_traffic *t, entry *e, const msg_feed_change *c) {
 static void change_job(msg_traffic *t, entry *e, const msg_feed_change *c) {
   switch (c->kind) {
   case MSG_FEED_WAITING:
-    e->job.attempts = c->attempts;
+    e->job.refunded = e->job.attempts - c->attempts;
     if (!e->is_locked && e->job.state != MSG_FEED_DONE)
       release(t, e, c->at_ms);
     break;
@@ -261,7 +262,7 @@ static void remember_existing(msg_traffic *t, const msg_message *m, bool is_loca
     return;
   const bool is_claimed = m->state == MSG_STATE_CLAIMED;
   msg_feed_job job = {m->id, m->state == MSG_STATE_DEAD ? MSG_FEED_DEAD : MSG_FEED_WAITING,
-                      is_local ? m->seq : 0, msg_clock_now_ms(), m->attempts};
+                      is_local ? m->seq : 0, msg_clock_now_ms(), m->attempts, 0};
   if (is_claimed) {
     job.state = MSG_FEED_CLAIMED;
     job.since_ms = m->since_ms;

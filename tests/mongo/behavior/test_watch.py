@@ -56,7 +56,8 @@ class Standard(Watching):
                 self.change(id, {operator: {"processed_by": "node"}})
             self.unlock(id)
         self.delete(home("t", self.layout), id)
-        self.assertEqual(self.events(), ["sent java", *["claimed node", "released node"] * 2, "claimed node", "done node"])
+        attempt = ["claimed node", "released node"]
+        self.assertEqual(self.events(), ["sent java", *attempt, *attempt, "claimed node", "done node"])
 
     def test_a_lock_from_before_the_start(self):
         id = self.java_job(processed_by=["node"])

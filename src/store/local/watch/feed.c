@@ -54,6 +54,7 @@ static void report_run(const local_feed *f, const msg_run *run, msg_feed_job *jo
   report(f, c);
   job->since_ms = run->started_ms;
   job->attempts = run->attempt;
+  job->refunded = 0;
   job->state = c.kind = ENDINGS[run->outcome];
   c.at_ms = run->finished_ms;
   report(f, c);
@@ -122,13 +123,13 @@ static int report_job(msg_local_session *s, const local_feed *f, msg_feed_job *j
   if (now->topic)
     report(f, (msg_feed_change){MSG_FEED_TOPIC, job->id, .topic = now->topic});
   const bool is_claimed = now->kind == MSG_FEED_CLAIMED;
-  if (now->kind == job->state && (now->kind == MSG_FEED_DEAD || now->attempts == job->attempts) &&
+  if (now->kind == job->state && (now->kind == MSG_FEED_DEAD || now->attempts == job->attempts - job->refunded) &&
       (!is_claimed || now->since_ms == job->since_ms))
     return MSG_OK;
   const int rc = report_runs(s, f, job, err);
   if (rc != MSG_OK || job->state == MSG_FEED_DONE)
     return rc;
-  while (job->attempts < now->attempts - is_claimed)
+  for (int32_t n = job->attempts - job->refunded; n < now->attempts - is_claimed; n++)
     report(f, (msg_feed_change){MSG_FEED_CLAIMED, job->id, now->at_ms, .since_ms = job->since_ms,
                                 .attempts = ++job->attempts});
   report(f, *now);
@@ -153,7 +154,9 @@ static int compare_job(msg_local_session *s, const local_feed *f, msg_feed_job j
 static int compare_remembered(msg_local_session *s, const local_feed *f, msg_err *err) {
   size_t n;
   msg_feed_job *jobs = f->sink->list(f->sink, &n);
-  int rc = jobs ? MSG_OK : msg_err_nomem(err);
+  if (!jobs)
+    return msg_err_nomem(err);
+  int rc = MSG_OK;
   for (size_t i = 0; rc == MSG_OK && i < n; i++)
     rc = compare_job(s, f, jobs[i], err);
   msg_free(jobs);
@@ -190,7 +193,7 @@ static int report_message(msg_local_session *s, local_feed *f, sqlite3_stmt *row
   const bool is_imported = m.timestamp_ms < f->looked_ms - IMPORTED_MS;
   const bool has_changed = m.exclusive && (m.attempts > 0 || m.state == MSG_STATE_DEAD);
   const msg_feed_job job = {m.id, MSG_FEED_WAITING, m.seq, m.timestamp_ms,
-                            is_imported ? m.attempts - (m.state == MSG_STATE_CLAIMED) : 0};
+                            is_imported ? m.attempts - (m.state == MSG_STATE_CLAIMED) : 0, 0};
   report(f, (msg_feed_change){MSG_FEED_STORED, m.id, .place = m.seq, .message = &m,
                               .since_ms = job.since_ms, .attempts = job.attempts});
   msg_message_clear(&m);
@@ -201,9 +204,10 @@ static int report_message(msg_local_session *s, local_feed *f, sqlite3_stmt *row
 static int report_messages(msg_local_session *s, local_feed *f, int64_t last, msg_err *err) {
   static const char sql[] =
       "SELECT " MSG_LOCAL_COLUMNS ", queue = ?2"
-      " FROM @.msg_store_message AS m NOT INDEXED WHERE seq > ?1 ORDER BY seq";
+      " FROM @.msg_store_message AS m NOT INDEXED WHERE seq BETWEEN ?1 AND ?3"
+ " ORDER BY seq";
   sqlite3_stmt *stmt;
-  int rc = msg_local_bound(s, sql, &stmt, err, "it", f->seq, s->queue);
+  int rc = msg_local_bound(s, sql, &stmt, err, "iti", f->seq + 1, s->queue, last);
   while (rc == MSG_OK && (rc = msg_local_row(s, stmt, err)) == MSG_OK) {
     const int64_t seq = sqlite3_column_int64(stmt, 0);
     f->missing += seq - f->seq - 1;
