@@ -261,8 +261,12 @@ static void remember_existing(msg_traffic *t, const msg_message *m, bool is_loca
   if (!msg_pattern_match(t->pattern, m->topic) || msg_traffic_find(&t->table, &m->id))
     return;
   const bool is_claimed = m->state == MSG_STATE_CLAIMED;
-  msg_feed_job job = {m->id, m->state == MSG_STATE_DEAD ? MSG_FEED_DEAD : MSG_FEED_WAITING,
-                      is_local ? m->seq : 0, msg_clock_now_ms(), m->attempts, 0};
+  msg_feed_job job = {m->id,
+                      m->state == MSG_STATE_DEAD ? MSG_FEED_DEAD : MSG_FEED_WAITING,
+                      is_local ? m->seq : 0,
+                      msg_clock_now_ms(),
+                      m->attempts,
+                      0};
   if (is_claimed) {
     job.state = MSG_FEED_CLAIMED;
     job.since_ms = m->since_ms;

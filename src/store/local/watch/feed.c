@@ -123,7 +123,8 @@ static int report_job(msg_local_session *s, const local_feed *f, msg_feed_job *j
   if (now->topic)
     report(f, (msg_feed_change){MSG_FEED_TOPIC, job->id, .topic = now->topic});
   const bool is_claimed = now->kind == MSG_FEED_CLAIMED;
-  if (now->kind == job->state && (now->kind == MSG_FEED_DEAD || now->attempts == job->attempts - job->refunded) &&
+  if (now->kind == job->state &&
+      (now->kind == MSG_FEED_DEAD || now->attempts == job->attempts - job->refunded) &&
       (!is_claimed || now->since_ms == job->since_ms))
     return MSG_OK;
   const int rc = report_runs(s, f, job, err);
@@ -168,11 +169,11 @@ static int report_new_claims(msg_local_session *s, const local_feed *f, msg_err 
   /* clang-format off */
   static const char sql[] =
       "SELECT seq, " MSG_LOCAL_MESSAGE("id", "j.seq") " FROM @.msg_store_claim AS j"
-      " WHERE seq > 0 AND seq <= ?1 AND " MSG_LOCAL_CLAIM("since", "j.lease") " >= ?2"
-      " AND " MSG_LOCAL_MESSAGE("queue", "j.seq") " = ?3";
+      " WHERE seq BETWEEN ?1 AND ?2 AND " MSG_LOCAL_CLAIM("since", "j.lease") " >= ?3"
+      " AND " MSG_LOCAL_MESSAGE("queue", "j.seq") " = ?4";
   /* clang-format on */
   sqlite3_stmt *stmt;
-  int rc = msg_local_bound(s, sql, &stmt, err, "iit", f->seq, f->looked_ms, s->queue);
+  int rc = msg_local_bound(s, sql, &stmt, err, "iiit", INT64_C(1), f->seq, f->looked_ms, s->queue);
   while (rc == MSG_OK && !f->sink->is_full && (rc = msg_local_row(s, stmt, err)) == MSG_OK) {
     msg_feed_job job = {.state = MSG_FEED_DONE, .place = sqlite3_column_int64(stmt, 0)};
     if (msg_oid_parse((const char *)sqlite3_column_text(stmt, 1), &job.id))
@@ -192,8 +193,12 @@ static int report_message(msg_local_session *s, local_feed *f, sqlite3_stmt *row
     return rc;
   const bool is_imported = m.timestamp_ms < f->looked_ms - IMPORTED_MS;
   const bool has_changed = m.exclusive && (m.attempts > 0 || m.state == MSG_STATE_DEAD);
-  const msg_feed_job job = {m.id, MSG_FEED_WAITING, m.seq, m.timestamp_ms,
-                            is_imported ? m.attempts - (m.state == MSG_STATE_CLAIMED) : 0, 0};
+  const msg_feed_job job = {m.id,
+                            MSG_FEED_WAITING,
+                            m.seq,
+                            m.timestamp_ms,
+                            is_imported ? m.attempts - (m.state == MSG_STATE_CLAIMED) : 0,
+                            0};
   report(f, (msg_feed_change){MSG_FEED_STORED, m.id, .place = m.seq, .message = &m,
                               .since_ms = job.since_ms, .attempts = job.attempts});
   msg_message_clear(&m);
@@ -203,11 +208,10 @@ static int report_message(msg_local_session *s, local_feed *f, sqlite3_stmt *row
 /* All queues of the file share the numbers, so the rows of the others are counted too. */
 static int report_messages(msg_local_session *s, local_feed *f, int64_t last, msg_err *err) {
   static const char sql[] =
-      "SELECT " MSG_LOCAL_COLUMNS ", queue = ?2"
-      " FROM @.msg_store_message AS m NOT INDEXED WHERE seq BETWEEN ?1 AND ?3"
- " ORDER BY seq";
+      "SELECT " MSG_LOCAL_COLUMNS ", queue = ?3"
+      " FROM @.msg_store_message AS m NOT INDEXED WHERE seq BETWEEN ?1 AND ?2 ORDER BY seq";
   sqlite3_stmt *stmt;
-  int rc = msg_local_bound(s, sql, &stmt, err, "iti", f->seq + 1, s->queue, last);
+  int rc = msg_local_bound(s, sql, &stmt, err, "iit", f->seq + 1, last, s->queue);
   while (rc == MSG_OK && (rc = msg_local_row(s, stmt, err)) == MSG_OK) {
     const int64_t seq = sqlite3_column_int64(stmt, 0);
     f->missing += seq - f->seq - 1;
