@@ -58,6 +58,9 @@ class Users(Commands):
         with root_of_new_server(self) as (host, admin):
             for role in "read", "readWrite":
                 admin.run("app", {"createUser": role, "pwd": "sesame", "roles": [role]})
+            rights = [{"resource": {"db": "app", "collection": ""}, "actions": ["find", "listCollections"]}]
+            admin.run("app", {"createRole": "find", "privileges": rights, "roles": []})
+            admin.run("app", {"createUser": "find", "pwd": "sesame", "roles": ["find"]})
         self.reader = f"mongodb://read:sesame@{host}/app?replicaSet=rs0"
         self.target = self.reader.replace("read:", "readWrite:")
 
@@ -91,6 +94,9 @@ class Users(Commands):
         for name, rest in writing.items():
             self.assertEqual(self.command(name, self.target, *rest)[1], "", name)
         self.assertEqual(self.tail(db, self.reader), "")
+        without_streams = self.reader.replace("read:", "find:")
+        self.assertIn("AUTH", self.command("watch", without_streams, status=1)[1])
+        self.assertEqual(self.tail(db, without_streams), "")
         self.assertCountEqual(column(db, "SELECT value FROM msg_jobs"), ["1", "imported"])
 
 

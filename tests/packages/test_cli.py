@@ -217,8 +217,8 @@ class Local(CommandCase):
     def follow(self, *arguments):
         """Start `tail` or `watch` on news.*, and return once it has printed all messages of news.ping."""
         process = self.start(*arguments, "news.*", bufsize=0)
-        until(lambda: sqlite_msg.send(self.db, "news.ping") and select.select([process.stdout], [], [], 0.1)[0])
-        sqlite_msg.send(self.db, "news.last")
+        until(lambda: sqlite_msg.send(self.db, "news.ping", 1) and select.select([process.stdout], [], [], 0.1)[0])
+        sqlite_msg.send(self.db, "news.last", 1)
         while b"news.last" not in process.stdout.readline():
             self.assertIsNone(process.poll())
         return process

@@ -185,6 +185,8 @@ static void change_job(msg_traffic *t, entry *e, const msg_feed_change *c) {
     break;
   case MSG_FEED_DELETED: note_deleted(t, e, c); break;
   case MSG_FEED_TOPIC:
+    if (e->topic && strcmp(e->topic, c->topic) == 0)
+      break;
     if (!msg_pattern_match(t->pattern, c->topic))
       msg_traffic_remove(&t->table, e);
     else
