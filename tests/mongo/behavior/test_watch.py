@@ -1,5 +1,6 @@
 """msg_watch on MongoDB: the locks of Java nodes, and a change stream that is lost."""
 
+from atlas import Atlas
 from harness import HOUR_MS, Case, home, java_message, lane, locks, main, until
 
 CURSOR_NOT_FOUND = {"errmsg": "cursor not found", "code": 43}
@@ -104,13 +105,14 @@ class LostStream(Watching):
     def setUp(self):
         super().setUp()
         self.shop = self.db("shop")
-        self.between = self.link()
+        self.between = self.link(Atlas)
         self.start_watcher()
         self.java_job()
 
     def test_a_lost_cursor_is_resumed(self):
         self.between.refuse("getMore", CURSOR_NOT_FOUND, 1)
         self.assertEqual(self.events(), ["sent java"])
+        self.assertEqual(self.between.refused, [])
 
     def test_an_outage_is_an_error_and_loses_nothing(self):
         outage = self.between.refuse("getMore", SHUTTING_DOWN)
