@@ -133,8 +133,8 @@ function encodeOptions(options = {}, defaults = {}) {
   const given = [...Object.entries(defaults), ...Object.entries(options ?? {})];
   const entries = given.filter(([, value]) => value !== undefined).map(([name, value]) => {
     const sqlName = sqlNameOf(name);
-    // The receiver gets these two as it gets the payload.
-    if (name === "map" || name === "additional") toJson(value, `the option ${name}`, "plain");
+    // The receiver gets these as it gets the payload.
+    if (["map", "additional", "extra"].includes(name)) toJson(value, `the option ${name}`, "plain");
     return [sqlName, convertOption(sqlName, value)];
   });
   return toJson(Object.fromEntries(entries), "the options", "lenient");

@@ -21,7 +21,7 @@ const MAX_TASKS = 1000; // A claim tests this many topics before it leases a job
 const MAX_ISSUES = 10;
 // No connection exists where a task is defined, so the extension cannot check these names yet.
 const JOB_OPTIONS = `priority delay_ms deliver_at ttl_ms timing_out key on_duplicate group part_of wait_for on_failure
-  recipient recipients msg map additional in_answer_to delete_after_processing delete_after_processing_ms
+  recipient recipients msg map additional extra in_answer_to delete_after_processing delete_after_processing_ms
   call_timeout_ms node`.split(/\s+/);
 const SUBSCRIBE = `INSERT OR IGNORE INTO msg_subscriptions(name, topic)
   SELECT value ->> 'name', value ->> 'topic' FROM json_each(?) EXCEPT SELECT name, topic FROM msg_subscriptions`;

@@ -219,8 +219,7 @@ static void add_fields(struct best *b) {
       continue;
     if (column < MSG_FIELD_COUNT)
       used |= 1U << column;
-    else if (column ==
-             MSG_COLUMN_EXTRA) /* No projection can name the fields that we do not know. */
+    else if (column == MSG_COLUMN_EXTRA) /* No projection can name the unknown fields. */
       used = MSG_FIELDS_ALL;
     else if (column == MSG_COLUMN_EVENT_ID || column == MSG_COLUMN_EVENT_TOPIC)
       used |= MSG_FIELD_BIT(KEY) | MSG_FIELD_BIT(EXCLUSIVE);

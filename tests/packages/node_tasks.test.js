@@ -188,6 +188,20 @@ test("a wrong definition, payload or worker is refused", () => {
   }
   assert.throws(() => task.enqueue({ id: 1 }), /first argument must be a connection/);
   assert.throws(() => task.statement(db), /takes no connection/);
+  // The package has its own list of a job's options, which must agree with the extension's.
+  const isKnown = (call) => {
+    try {
+      call();
+    } catch (error) {
+      return !/not an option|unknown option/.test(error.message);
+    }
+    return true;
+  };
+  for (const option of column("SELECT name FROM msg_help WHERE kind = 'option'")) {
+    if (["id", "exclusive", "timeout_ms"].includes(option)) continue;
+    const ofSend = isKnown(() => msg.enqueue(db, name, 1, { [option]: [] }));
+    assert.equal(isKnown(() => msg.defineTask(name, { [option]: [] }, handler)), ofSend, option);
+  }
   for (const value of [handler, { a: new Map() }, NaN]) assert.throws(() => task.enqueue(db, value), /JSON cannot hold/);
   assert.throws(() => run([]), /1 to 1000 tasks/);
   assert.throws(() => run([task, handler]), /Element 1/);

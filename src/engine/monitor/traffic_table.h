@@ -12,8 +12,8 @@ typedef struct msg_traffic_entry {
   char *topic, *owner; /* The entry owns these. */
   int64_t sent_ms;
   bool is_job, deletes_when_done;
-  bool is_locked,
-      is_marked; /* The claim is a Java node's lock, and that node has marked the job. */
+  bool is_locked; /* The claim is a Java node's lock. */
+  bool is_marked; /* That node has marked the job. */
   struct msg_traffic_entry *next_in_bucket, *older, *newer;
 } msg_traffic_entry;
 

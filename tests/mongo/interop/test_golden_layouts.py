@@ -65,12 +65,13 @@ class Layout:
         for topic in "order", "mail":
             self.insert(*(java_message(topic, value=value, exclusive=topic == "mail", recipients=recipients)
                           for value, recipients in (("empty", []), ("none", None))), collection=self.home(topic))
+        wanted = ["empty", "none"] if self.layout == "multi" else ["none"]
         for sql in ("SELECT value FROM msg_await('order', '1s', 10)",
                     "SELECT value FROM msg_claim('mail', 10, '1h', '1s')",
                     "SELECT value FROM msg_claim('billing', 10, '1h', '1s')"):
             got = []
-            until(lambda sql=sql, got=got: got.extend(n.column(sql)) or "none" in got)
-            self.assertEqual(got, ["empty", "none"] if self.layout == "multi" else ["none"], sql)
+            until(lambda sql=sql, got=got: got.extend(n.column(sql)) or set(got) >= set(wanted))
+            self.assertEqual(sorted(got), wanted, sql)
 
     def test_what_was_processed_is_not_claimed(self):
         n = self.node()

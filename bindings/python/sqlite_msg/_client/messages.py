@@ -128,7 +128,7 @@ def _write(
 
 def encode_send_options(options: Mapping[str, object]) -> str:
     """Do what encode_options() does, but refuse content that would not arrive equal."""
-    for name in "map", "additional":
+    for name in "map", "additional", "extra":
         if name in options:
             check_json(options[name], f"the option {name!r}")
     return encode_options(options)

@@ -90,9 +90,10 @@ static int report_runs(msg_local_session *s, const local_feed *f, msg_feed_job *
 /* Reads the present state of a job as a change, which borrows from *stmt and *claim. */
 static int read_job(msg_local_session *s, sqlite3_stmt **stmt, msg_message *claim,
                     msg_feed_change *c, msg_err *err) {
-  static const char sql[] = "SELECT topic, state = 7, " MSG_LOCAL_HELD(
-      "lease") ", attempts"
-               " FROM @.msg_store_message AS m WHERE seq = ?1";
+  /* clang-format off */
+  static const char sql[] = "SELECT topic, state = 7, " MSG_LOCAL_HELD("lease") ", attempts"
+                            " FROM @.msg_store_message AS m WHERE seq = ?1";
+  /* clang-format on */
   static const char sql_attempts[] = "SELECT " MSG_LOCAL_CLAIM("attempts", "?1");
   int rc = msg_local_bound(s, sql, stmt, err, "i", c->place);
   if (rc != MSG_OK || (rc = msg_local_row(s, *stmt, err)) != MSG_OK)
