@@ -82,7 +82,8 @@ class Storage(Case):
         bad = java_message("t", exclusive=True, delete_at="soon")
         self.insert(bad, collection=home("t"))
         self.assertIsNone(db.claim("t"))
-        self.assertEqual(runs(db, bad["_id"]["$oid"]), [(0, "dead", None, "undeliverable: delete_at is not a date")])
+        id = db.one("SELECT id FROM msg_jobs WHERE state = 'dead'")
+        self.assertEqual(runs(db, id), [(0, "dead", None, "undeliverable: delete_at is not a date")])
 
     def test_a_finished_job_is_not_cancelled_when_its_document_expires(self):
         db = self.db()
