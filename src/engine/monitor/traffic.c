@@ -149,9 +149,15 @@ static void claim(msg_traffic *t, entry *e, const msg_feed_change *c) {
   add_job_row(t, e, "claimed", c->at_ms);
 }
 
-/* A Java node may delete a job instead of marking it, before it gives up its lock. */
+/* A Java node may delete a job instead of marking it, before it gives up its lock. If a Java sender
+ * deletes a job that our worker runs, the worker may store it again, which is no second send. */
 static void note_deleted(msg_traffic *t, entry *e, const msg_feed_change *c) {
   const bool is_done = e->is_locked && (e->is_marked || e->deletes_when_done);
+  if (e->job.state == MSG_FEED_CLAIMED && !e->is_locked) {
+    e->job.since_ms = 0;
+    enter(t, e, MSG_FEED_DONE, "removed", c->at_ms);
+    return;
+  }
   if (!msg_traffic_is_finished(e))
     add_job_row(t, e, is_done ? "done" : "removed", c->at_ms);
   msg_traffic_remove(&t->table, e);

@@ -1,5 +1,7 @@
 """Java nodes delete nothing early: a listener goes by timestamp + ttl, and a sender by the job's first id."""
 
+import threading
+
 from harness import (HOUR_MS, LAYOUT, Case, WithoutTransactions, clock, date, home, java_message, lane, long, main,
                      now_ms, oid, until)
 
@@ -348,12 +350,46 @@ class RunningJobs(JavaJobs):
         self.assertEqual(n.one("SELECT msg_retry(?, 'no')", id), 1)
         self.assertEqual(n.rows("SELECT value, state, reason FROM msg_jobs"), [("work", "dead", "expired: no")])
 
+    def test_the_sender_cannot_delete_a_job_between_its_death_and_its_move(self):
+        proxy = self.link()
+        n = self.node()
+        n.rows("CREATE TABLE log(x)")
+        n.rows("INSERT INTO msg_policies(topic, keep_ms) VALUES ('t', '1d')")
+        reject, delete, commands = "SELECT msg_reject('{}', 'no')", None, []
+
+        def note(command):
+            commands.append(command)
+            if delete and len(commands) == deleted_before:
+                delete.start()
+                delete.join(0.1)  # The server keeps it waiting if a transaction has changed the job.
+
+        proxy.note = note
+        for statements in [reject], ["BEGIN", "INSERT INTO log VALUES (1)", reject, "COMMIT", "SELECT msg_flush()"]:
+            for deleted_before in range(1, 100):
+                id, _ = self.running(n)
+                commands.clear()
+                delete = deleting = threading.Thread(target=self.sender_deletes, args=[id])
+                for sql in statements:
+                    n.rows(sql.format(id))
+                delete = None
+                if deleting.ident:
+                    deleting.join()
+                dead = self.dead_letter(n, id)
+                self.assertEqual(n.column("SELECT outcome FROM msg_runs WHERE id = ?", dead), ["dead"], deleted_before)
+                n.rows("DELETE FROM msg_jobs WHERE topic = 't'")
+                if not deleting.ident:
+                    break
+
     def test_the_renewal_brings_the_job_back(self):
         n = self.node()
         id, token = self.running(n, "WHERE renew = 1")
+        events = n.column("SELECT event FROM msg_watch('t', 0)")
         self.sender_deletes(id)
         until(lambda: clock.advance(1000) or self.find({"_id": oid(id)}, home("t")))
         self.assertEqual(n.one("SELECT msg_claim_state(?, ?)", id, token), "held")
+        n.rows("SELECT msg_ack(?, ?)", id, token)
+        until(lambda: events.extend(n.column("SELECT event FROM msg_watch('t', '1s')")) or "done" in events)
+        self.assertEqual(events, ["removed", "claimed", "done"])
 
     def test_a_job_that_was_cancelled_or_freed_stays_gone(self):
         n, operator = self.node(), self.worker("operator")

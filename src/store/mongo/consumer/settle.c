@@ -24,6 +24,7 @@
 #include "store/mongo/format/change.h"
 #include "store/mongo/format/moved_query.h"
 #include "store/mongo/format/query.h"
+#include "store/mongo/lifecycle/dead_letters.h"
 #include "store/mongo/lifecycle/ending.h"
 #include "store/mongo/lifecycle/follow_up.h"
 #include "store/mongo/lifecycle/java_claims.h"
@@ -117,10 +118,50 @@ static int end_claims(msg_mongo_session *s, msg_mongo_use *u, void *arg, msg_err
   return msg_mongo_end(s, u, b->endings, b->count, &b->matched, err);
 }
 
+static bool may_move(const msg_mongo_session *s, const claim *c, size_t i) {
+  const enum msg_settle_verb verb = c->settle->how.verb;
+  return (verb == MSG_SETTLE_RELEASE || verb == MSG_SETTLE_REJECT) &&
+         msg_mongo_java_claims_move_at_once(s, &c->ids[i]);
+}
+
+static bool any_may_move(const msg_mongo_session *s, const claim *claims, size_t count) {
+  for (const claim *c = claims; c < claims + count; c++)
+    for (size_t i = 0; i < c->n; i++)
+      if (may_move(s, c, i))
+        return true;
+  return false;
+}
+
+/* In one transaction with the write, a Java sender's deletion comes either before a job is
+ * restored, or after its dead letter has moved. */
+static int end_java_claims(msg_mongo_session *s, msg_mongo_use *u, void *arg, msg_err *err) {
+  batch *b = arg;
+  msg_mongo_ids dying = {0};
+  int rc = MSG_OK;
+  for (const claim *c = b->claims; c < b->claims + b->count; c++) {
+    for (size_t i = 0; rc == MSG_OK && i < c->n; i++) {
+      if (!may_move(s, c, i))
+        continue;
+      rc = msg_mongo_ids_add(&dying, &c->ids[i]) == MSG_OK
+               ? msg_mongo_java_claims_restore(s, u, c->settle->node, c->items[i], &(bool){0}, err)
+               : msg_err_nomem(err);
+    }
+  }
+  if (rc == MSG_OK && (rc = end_claims(s, u, b, err)) == MSG_OK)
+    rc = msg_mongo_dead_letters_move_within(s, u, &dying, err);
+  msg_mongo_ids_clear(&dying);
+  return rc;
+}
+
 /* A unit is in its transaction already. A direct call starts those that it needs. */
 static int write_claims(msg_mongo_session *s, msg_mongo_use *u, batch *b, msg_err *err) {
   if (!b->w->caller)
-    return end_claims(s, u, b, err);
+    return end_java_claims(s, u, b, err);
+  if (b->count <= MSG_MONGO_BULK_ENDINGS && any_may_move(s, b->claims, b->count)) {
+    if (keeps_history(b->w))
+      msg_mongo_runs_expect(s, u);
+    return msg_mongo_write_atomically(s, u, b->w->what, end_java_claims, b, err);
+  }
   return keeps_history(b->w)
              ? msg_mongo_end_each(s, u, b->endings, b->count, &b->matched, err)
              : msg_mongo_write_batch(s, u, b->w->what, b->jobs.n, end_claims, b, err);

@@ -248,7 +248,7 @@ void msg_mongo_json_read_value(msg_json_reader *r, msg_json_container *to,
 
 typedef struct writer {
   msg_str *out;
-  bool is_exact; /* It writes for msg_mongo_json_append_exact. */
+  bool is_exact;               /* It writes for msg_mongo_json_append_exact. */
   msg_mongo_form_test is_form; /* This may be NULL. */
   bool has_loss; /* With `is_form`: msg_mongo_json_append would give the text other types. */
 } writer;

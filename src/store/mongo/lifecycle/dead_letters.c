@@ -6,6 +6,7 @@
 #include "store/mongo/catalog/place_topics.h"
 #include "store/mongo/catalog/place_where.h"
 #include "store/mongo/format/query.h"
+#include "store/mongo/lifecycle/java_claims.h"
 #include "store/mongo/lifecycle/quarantine.h"
 #include "store/mongo/lifecycle/transaction.h"
 #include "store/moved_id.h"
@@ -212,15 +213,40 @@ static int move_one(msg_mongo_session *s, msg_mongo_use *u, const msg_oid *id, m
   return rc;
 }
 
-int msg_mongo_dead_letters_move(msg_mongo_session *s, msg_mongo_use *u, const msg_oid *ids,
-                                size_t n, msg_err *err) {
+static int move_within(msg_mongo_session *s, msg_mongo_use *u, const msg_oid *id, msg_err *err) {
+  move m = {*id, msg_moved_id(id), s->place, .copies_steps = true};
+  int rc = start_move(s, u, &m, err);
+  if (rc == MSG_OK)
+    rc = move_records(u, s->queue->runs, &m, err);
+  bson_destroy(m.doc);
+  msg_mongo_forget_met(s, id, 1);
+  if (rc != MSG_OK && rc != MSG_UNAVAILABLE && !u->attempt.again) {
+    msg_mongo_java_claims_defer_move(s, id);
+    u->attempt.again = true;
+  }
+  return rc;
+}
+
+static int move_each(msg_mongo_session *s, msg_mongo_use *u, const msg_oid *ids, size_t n,
+                     bool joins, msg_err *err) {
   if (n == 0)
     return MSG_OK;
   msg_mongo_ids moving = {0};
   msg_auto_bson *filter = MSG_BSON({"_id": {"$in": ObjectIds(ids, n)}, "sq.moving": true});
   int rc = msg_mongo_find_ids(u, s->names.messages, WHAT, filter, &moving, err);
   for (size_t i = 0; rc == MSG_OK && i < moving.n; i++)
-    rc = move_one(s, u, &moving.at[i], err);
+    rc = (joins ? move_within : move_one)(s, u, &moving.at[i], err);
   msg_mongo_ids_clear(&moving);
   return rc;
+}
+
+int msg_mongo_dead_letters_move(msg_mongo_session *s, msg_mongo_use *u, const msg_oid *ids,
+                                size_t n, msg_err *err) {
+  return move_each(s, u, ids, n, false, err);
+}
+
+int msg_mongo_dead_letters_move_within(msg_mongo_session *s, msg_mongo_use *u,
+                                       const msg_mongo_ids *ids, msg_err *err) {
+  const bool can_join = u->attempt.session && s->place->kind != MSG_MONGO_LANES;
+  return can_join ? move_each(s, u, ids->at, ids->n, true, err) : MSG_OK;
 }

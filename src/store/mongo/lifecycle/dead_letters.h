@@ -2,8 +2,9 @@
  * delete (store/moved_id.h).
  *
  * The write that kills such a job sets sq.moving, and makes it due for the sweep. One transaction
- * then inserts the copy, gives it the steps, the signals and the key, and deletes the original. A
- * server without transactions takes these steps in that order, and each of them can be repeated. */
+ * inserts the copy, gives it the steps, the signals and the key, and deletes the original. If a
+ * worker settles the job, that is the transaction of the write, so the sender cannot come between.
+ * A server without transactions takes the steps in that order, and each of them can be repeated. */
 #ifndef MSG_MONGO_LIFECYCLE_DEAD_LETTERS_H
 #define MSG_MONGO_LIFECYCLE_DEAD_LETTERS_H
 
@@ -15,5 +16,9 @@ bool msg_mongo_sender_deletes(const bson_t *job);
  *  server unless n is 0, so pass only jobs that may have it. */
 int msg_mongo_dead_letters_move(msg_mongo_session *s, msg_mongo_use *u, const msg_oid *ids,
                                 size_t n, msg_err *err);
+/** Does the same in the running transaction, if there is one and the collection is no lane. If a
+ *  move is refused, the transaction runs again and leaves that job to the function above. */
+int msg_mongo_dead_letters_move_within(msg_mongo_session *s, msg_mongo_use *u,
+                                       const msg_mongo_ids *ids, msg_err *err);
 
 #endif

@@ -1,6 +1,7 @@
 #include "store/mongo/lifecycle/follow_up.h"
 
 #include "store/mongo/catalog/group_presence.h"
+#include "store/mongo/format/moved_query.h"
 #include "store/mongo/format/template.h"
 #include "store/mongo/lifecycle/dead_letters.h"
 
@@ -8,7 +9,10 @@ int msg_mongo_follow_up(msg_mongo_session *at, msg_mongo_use *u, msg_mongo_affec
                         msg_err *err) {
   msg_mongo_groups *groups = &affected->groups;
   msg_auto_bson *jobs =
-      affected->n > 0 ? MSG_BSON({"_id": {"$in": ObjectIds(affected->ids, affected->n)}}) : NULL;
+      affected->n == 0 ? NULL
+                       : affected->dying.n > 0
+          ? MSG_BSON({"_id": Take(msg_mongo_ids_or_moved(affected->ids, affected->n))})
+                     : MSG_BSON({"_id": {"$in": ObjectIds(affected->ids, affected->n)}});
   int rc = MSG_OK;
   if (jobs && !affected->knows_groups && msg_mongo_is_grouped(at))
     rc = msg_mongo_groups_find(at, u, jobs, groups, err);

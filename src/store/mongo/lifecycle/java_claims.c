@@ -22,6 +22,7 @@ typedef struct msg_mongo_java_claim {
   int64_t expiry_ms, until_ms; /* These are the server's times. `until_ms` ends the lease. */
   bson_t *doc;                 /* This is NULL unless this process holds the claim. */
   msg_mongo_place *place;
+  bool defers_move;
 } java_claim;
 
 /* --- the table ------------------------------------------------------------------------------- */
@@ -40,7 +41,7 @@ static bool is_claim_of(const java_claim *c, const msg_settle_item *item) {
 static java_claim *add_locked(const msg_mongo_session *s, const msg_oid *id, int64_t now_ms) {
   struct msg_mongo_java_claims *l = &s->queue->java_claims;
   size_t wanted = l->n + 1;
-  if (l->n == l->cap) {
+  if (l->at && l->n == l->cap) {
     size_t kept = 0;
     for (size_t i = 0; i < l->n; i++) {
       if (l->at[i].until_ms + REMEMBERED_MS > now_ms)
@@ -72,8 +73,8 @@ void msg_mongo_java_claims_note(const msg_mongo_session *s, const msg_message *m
     c->expiry_ms = m->delete_at_ms;
   } else if (m->token[0] && (c || (c = add_locked(s, &m->id, now_ms)))) {
     bson_destroy(c->doc);
-    *c = (java_claim){m->id,   "", m->delete_at_ms, m->until_ms, doc ? bson_copy(doc) : NULL,
-                      s->place};
+    *c = (java_claim){m->id,    "",   m->delete_at_ms, m->until_ms, doc ? bson_copy(doc) : NULL,
+                      s->place, false};
     memcpy(c->token, m->token, sizeof c->token);
   }
   msg_mutex_unlock(s->store->mtx);
@@ -93,6 +94,22 @@ bool msg_mongo_java_claims_have(const msg_mongo_session *s, const msg_oid *id) {
   const bool is_known = find_locked(s, id) != NULL;
   msg_mutex_unlock(s->store->mtx);
   return is_known;
+}
+
+bool msg_mongo_java_claims_move_at_once(const msg_mongo_session *s, const msg_oid *id) {
+  msg_mutex_lock(s->store->mtx);
+  const java_claim *c = find_locked(s, id);
+  const bool moves = c && !c->defers_move;
+  msg_mutex_unlock(s->store->mtx);
+  return moves;
+}
+
+void msg_mongo_java_claims_defer_move(const msg_mongo_session *s, const msg_oid *id) {
+  msg_mutex_lock(s->store->mtx);
+  java_claim *c = find_locked(s, id);
+  if (c)
+    c->defers_move = true;
+  msg_mutex_unlock(s->store->mtx);
 }
 
 /* Another thread may have claimed a released job again already. */
@@ -178,8 +195,11 @@ int msg_mongo_java_claims_restore(msg_mongo_session *s, msg_mongo_use *u, const 
   if (!place)
     return MSG_OK;
   msg_mongo_session at = msg_mongo_session_at(s, place);
-  const int rc = msg_mongo_write_atomically(&at, u, WHAT, restore, &r, err);
-  if (rc != MSG_OK && rc != MSG_EXISTS) /* Another thread may have been faster. */
+  const int rc = u->attempt.is_running ? restore(&at, u, &r, err)
+                                       : msg_mongo_write_atomically(&at, u, WHAT, restore, &r, err);
+  /* Another thread may have been faster, which has aborted a running transaction. */
+  u->attempt.again |= rc == MSG_EXISTS && u->attempt.session;
+  if (rc != MSG_OK && (rc != MSG_EXISTS || u->attempt.session))
     return rc;
   if ((*is_stored = r.is_stored))
     msg_mongo_met(&at, &item->id);

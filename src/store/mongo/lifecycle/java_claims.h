@@ -20,12 +20,16 @@ void msg_mongo_java_claims_note(const msg_mongo_session *s, const msg_message *m
 void msg_mongo_java_claims_extended(const msg_mongo_session *s, const msg_settle_item *item,
                                     int64_t until_ms);
 bool msg_mongo_java_claims_have(const msg_mongo_session *s, const msg_oid *id);
+/** Tells whether a claim of the job is known, and its dead letter may move in the write that kills
+ *  it. The second function ends that. */
+bool msg_mongo_java_claims_move_at_once(const msg_mongo_session *s, const msg_oid *id);
+void msg_mongo_java_claims_defer_move(const msg_mongo_session *s, const msg_oid *id);
 /** Forgets the item's claim, and tells whether any claim of its job was known. */
 bool msg_mongo_java_claims_end(const msg_mongo_session *s, const msg_settle_item *item);
 void msg_mongo_java_claims_free(msg_mongo_queue *queue);
 
 /** Inserts the item's job again if its sender has deleted it, and sets *is_stored if it is then in
- *  its collection. For any other job this costs no command. */
+ *  its collection. For any other job this costs no command. It joins a running work. */
 int msg_mongo_java_claims_restore(msg_mongo_session *s, msg_mongo_use *u, const char *node,
                                   const msg_settle_item *item, bool *is_stored, msg_err *err);
 /** Writes the tombstones of these jobs. None of their leases lasts beyond until_ms. */
