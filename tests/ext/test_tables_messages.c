@@ -131,8 +131,10 @@ static void the_types_in_extra_are_ignored(void **state) {
   (void)state;
   host_run(db, "INSERT INTO msg_jobs(topic, map, extra) VALUES ('t', '{\"n\":7}',"
                " '{\"map_value\": {\"n\": {\"$numberLong\": \"7\"}}, \"additional\": []}')");
-  assert_string_equal(host_text(db, "SELECT json_array(map ->> 'n', extra) FROM msg_jobs"), "[7,null]");
-  assert_string_equal(host_text(db, "SELECT json_array(map ->> 'n', extra) FROM msg_claim('t')"), "[7,null]");
+  assert_string_equal(host_text(db, "SELECT json_array(map ->> 'n', extra) FROM msg_jobs"),
+                      "[7,null]");
+  assert_string_equal(host_text(db, "SELECT json_array(map ->> 'n', extra) FROM msg_claim('t')"),
+                      "[7,null]");
 }
 
 static void a_copy_keeps_what_its_sending_said(void **state) {

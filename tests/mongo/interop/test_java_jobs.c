@@ -73,7 +73,7 @@ static void reject_deleted_job(bool is_plain) {
   }
   char step[64];
   msg_oid_hex(&items[0].id, step);
-  strcat(step, "/1/a");
+  memcpy(step + MSG_OID_HEX, "/1/a", sizeof "/1/a");
   run(MSG_BSON({"insert": "sq.steps.msg", "documents": [{"_id": Text(step), "token": "t"}]}));
   run(MSG_BSON({"insert": "msg_keys",
                 "documents": [{"_id": {"t": "t", "k": "k"}, "msg": ObjectId(&items[0].id)}]}));
@@ -88,7 +88,7 @@ static void reject_deleted_job(bool is_plain) {
 
   const msg_oid moved = msg_moved_id(&items[0].id);
   msg_oid_hex(&moved, step);
-  strcat(step, "/1/a");
+  memcpy(step + MSG_OID_HEX, "/1/a", sizeof "/1/a");
   assert_int_equal(count("msg", bson_new()), 1);
   assert_int_equal(count("msg", MSG_BSON({"_id": ObjectId(&moved), "sq.state": "dead",
                                           "sq.origin": ObjectId(&items[0].id)})),
