@@ -57,12 +57,14 @@ function notAwaited(subject) {
 }
 
 /**
- * The promises of one attempt. One whose step postpones the job never settles. Once the handler awaits it, the
- * attempt is ended from outside.
+ * The promises of one attempt. One whose step postpones the job, or finds it timed out or lost, never settles. Once
+ * the handler awaits it, the attempt is ended from outside.
  */
 class StepPromises {
   /** @type {Snooze | undefined} This postpones the job, so no further step begins. */
   snooze;
+  /** @type {unknown} A step has found the job timed out or lost. Another attempt may go on from there. */
+  interruption;
   #access;
   #attempt;
   #steps;
@@ -95,6 +97,11 @@ class StepPromises {
     return this.#pending.size > 0;
   }
 
+  /** @param {unknown} error It ends the attempt, but is no failure for the handler to act on. */
+  suspends(error) {
+    return error instanceof Snooze || (error !== undefined && error === this.interruption);
+  }
+
   /**
    * Returns the handler's promise of `outcome`.
    * @param {Promise<unknown>} outcome
@@ -106,7 +113,7 @@ class StepPromises {
     /** @param {unknown} error */
     const fail = (error) => {
       this.#pending.delete(promise);
-      if (error instanceof Snooze || this.#abandoned.has(promise)) return this.#suspendAt(promise, error);
+      if (this.suspends(error) || this.#abandoned.has(promise)) return this.#suspendAt(promise, error);
       this.#failures.push({ promise, error });
       onRejection(error, () => promise.isAwaited);
       return promise.reject(error);

@@ -163,7 +163,7 @@ class Steps {
       postpones = error instanceof Snooze;
       if (postpones) this.#end(error);
       else noteFailure(error, () => true);
-      if (isSync || !postpones) throw error;
+      if (isSync || !this.#promises.suspends(error)) throw error;
       outcome = Promise.reject(error);
     }
     if (isSync && !isPromise(outcome)) return outcome;
@@ -342,6 +342,7 @@ class Steps {
     }
     if (this.#promises.snooze) throw this.#promises.snooze;
     this.#attempt.throwIfDecided();
+    if (!isActive) this.#throwIfAborted();
     if (!isActive) throw new Error(`Step '${name}' came after the end of job ${job.id}'s handler. Await it.`);
     if (this.#names.has(name)) {
       const error = new Error(`Job ${job.id} has two steps named '${name}'. In a loop, put the round into the name.`);
@@ -351,7 +352,15 @@ class Steps {
     if (isCompleting) throw new Error(`Step '${name}' came after job.completeStatement(). Complete the job last.`);
     this.#names.add(name);
     transaction?.checkStep(name);
-    this.#attempt.throwIfAborted();
+    this.#throwIfAborted();
+  }
+
+  #throwIfAborted() {
+    try {
+      this.#attempt.throwIfAborted();
+    } catch (error) {
+      throw (this.#promises.interruption = error);
+    }
   }
 
   /** @param {string} name */
@@ -467,7 +476,7 @@ class Steps {
     };
     const rows = await this.#attempt.withoutTimeout(() => access.persist(lookUp));
     if (!rows) throw new Snooze(0); // The worker was stopped during an outage.
-    this.#attempt.throwIfAborted();
+    this.#throwIfAborted();
     return storedIn(rows);
   }
 
@@ -544,6 +553,7 @@ class Steps {
    * @param {unknown} error
    */
   #adoptOrEnd({ name }, error) {
+    if (String(error).includes("msg: LOCKED")) this.#promises.interruption = error;
     try {
       const stored = String(error).includes("msg: EXISTS") && this.#lookUp(name);
       return stored || { error: this.#end(error) };

@@ -255,12 +255,12 @@ for (const [kind, handlerOf] of Object.entries(KINDS)) {
     const id = enqueue(2);
     const handler = handlerOf(function* (job, as) {
       const lose = () => db.prepare("DELETE FROM msg_jobs WHERE id = ?").run(job.id) && write("lost");
+      worker.stop();
       for (const name of ["a", "b"]) {
         try {
           yield job.step(name, as(lose));
         } catch {}
       }
-      worker.stop();
     });
     const worker = new msg.Worker(db, topic, handler, { onError: (error) => errors.push(error) });
     assert.equal(await worker.run(), 0);
@@ -395,6 +395,30 @@ test("a postponed async handler runs no catch or finally block", async () => {
   db.prepare("UPDATE msg_jobs SET state = 'ready' WHERE topic = ?").run(topic); // Now the deadlines are stored.
   await run(handler);
   assert.deepEqual([errors, written(), jobs("state || attempts")], [[], ["slow"], pauses.map(() => "delayed0")]);
+});
+
+test("a step that finds its job timed out or lost runs no catch block", async () => {
+  const overrun = async () => {
+    skip(LEASE_MS / 2);
+    await sleep(20);
+  };
+  const parts = [
+    (job) => job.step("slow", overrun).then(() => job.sleep("rest", "1h")),
+    (job) => job.step("slow", overrun).then(() => job.step("next", write, "late")),
+    (job) => job.step("cancelled", async () => void msg.cancel(other, job.id)),
+  ];
+  msg.enqueueMany(db, topic, parts.keys());
+  const caught = [];
+  const handler = async (job) => {
+    try {
+      await parts[job.value](job);
+    } catch (error) {
+      caught.push(error);
+    }
+  };
+  await run(handler, { timeoutMs: LEASE_MS / 2, leaseMs: "1h" });
+  assertErrors(/exceeded its timeout/, /exceeded its timeout/, /LOCKED/);
+  assert.deepEqual([caught, written(), jobs("state")], [[], [], ["dead", "dead"]]);
 });
 
 test("a branch that outlives its postponed attempt stops at its next step", async () => {

@@ -193,13 +193,13 @@ test("a wrong definition, payload or worker is refused", () => {
     try {
       call();
     } catch (error) {
-      return !/not an option|unknown option/.test(error.message);
+      return !/not an option|unknown option|not for msg_enqueue/.test(error.message);
     }
     return true;
   };
   for (const option of column("SELECT name FROM msg_help WHERE kind = 'option'")) {
     if (["id", "exclusive", "timeout_ms"].includes(option)) continue;
-    const ofSend = isKnown(() => msg.enqueue(db, name, 1, { [option]: [] }));
+    const ofSend = isKnown(() => msg.enqueue(db, randomUUID(), 1, { [option]: [] }));
     assert.equal(isKnown(() => msg.defineTask(name, { [option]: [] }, handler)), ofSend, option);
   }
   for (const value of [handler, { a: new Map() }, NaN]) assert.throws(() => task.enqueue(db, value), /JSON cannot hold/);

@@ -105,6 +105,15 @@ class Local(Queue):
         self.async_worker(handler).run()
         self.assert_failed({0: "beside another wait", 1: "beside another wait", 2: "came before the wait"})
 
+    def test_a_job_cannot_be_completed_past_a_step_or_a_sleep_that_was_not_awaited(self):
+        async def handler(job):
+            with closing(job.sleep("rest", "1h") if job.value else job.step("charge", int)):
+                job.complete(self.db)
+
+        self.enqueue(0, 1)
+        self.async_worker(handler).run()
+        self.assert_failed({0: "came before the step 'charge'", 1: "came before the step 'rest'"})
+
     def test_a_task_gets_a_signal_from_an_async_session(self):
         from sqlalchemy.ext.asyncio import AsyncSession, create_async_engine
 

@@ -1,6 +1,7 @@
 """A step whose error the handler has caught, and StepFailed, which later runs get in its place."""
 
 import asyncio
+import builtins
 import errno
 import json
 import sqlite3
@@ -8,6 +9,7 @@ import sys
 import urllib.error
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
+from unittest import skipIf
 
 import sqlite_msg as msg
 from installed import MONGODB, column
@@ -137,6 +139,39 @@ class Local(Queue):
         self.assertEqual((later[0].code, later[1].errno, later[3].code), (None, errno.ECONNREFUSED, 404))
         self.assertRaisesRegex(AttributeError, "step '3' has no attribute 'url'", getattr, later[3], "url")
 
+    @skipIf(sys.version_info < (3, 11), "Older versions have no exception groups.")
+    def test_a_later_group_has_members_of_the_same_classes(self):
+        def handler(job):
+            group = builtins.ExceptionGroup
+            try:
+                job.step("charge", self.call, "charge", group("all", [OSError(1), OSError(2), group("", [KeyError()])]))
+            except group as caught:
+                seen.append([caught.subgroup(kind) is not None for kind in (OSError, KeyError, ValueError)])
+            job.sleep("rest", "1h")
+
+        seen = []
+        self.enqueue(0)
+        self.run_again(handler), self.run_again(handler)
+        self.assertEqual((self.calls, seen), (["charge"], [[True, True, False]] * 2), self.left("reason"))
+
+    def test_a_snooze_in_a_step_is_no_failure_to_fall_back_from(self):
+        def sync(job):
+            try:
+                job.step("charge", self.call, "first", msg.Snooze("1h"))
+            except Exception:
+                job.step("elsewhere", self.call, "second")
+
+        async def awaiting(job):
+            try:
+                await job.step("charge", self.call, "first", msg.Snooze("1h"))
+            except Exception:
+                await job.step("elsewhere", self.call, "second")
+
+        [id] = self.enqueue(0)
+        self.run_again(sync), self.run_again(awaiting)
+        self.assertEqual((self.calls, self.steps_of(id)), (["first"] * 2, []))
+        self.assertEqual(self.left("state, attempts"), [("delayed", 0)])
+
     def test_a_record_imports_nothing(self):
         def handler(job):
             record = {"name": "Error", "message": "text", "classes": ["colorsys.Error", "builtins.OSError"]}
@@ -156,18 +191,18 @@ class Local(Queue):
                 job.step("release", int)
 
         full = sqlite3.OperationalError("msg: FULL: the topic is full [WOULD_WAIT]")
-        errors = {"error": OSError("down"), "full": full, "snooze": msg.Snooze("1h")}
+        errors = {"error": OSError("down"), "full": full}
         ids = self.enqueue(*errors)
         self.run_again(handler)
-        self.assertEqual(self.left("value, state")[::2], [("error", "delayed"), ("snooze", "delayed")])
+        self.assertEqual(self.left("value, state")[0], ("error", "delayed"))
         for _ in "retry", "redrive":
             self.run_again(handler)
-            self.assertEqual((self.left("state"), len(self.calls)), ([("dead",)] * 3, 3))
+            self.assertEqual((self.left("state"), len(self.calls)), ([("dead",)] * 2, 2))
         advice = "^StepFailed: .*delete 'failed:charge'.*"
-        self.assert_failed({"error": advice + "OSError: down", "full": advice, "snooze": advice})
+        self.assert_failed({"error": advice + "OSError: down", "full": advice})
         for id in ids:
             self.other.execute("DELETE FROM msg_steps WHERE id = ? AND name = 'failed:charge'", [id])
-        self.assertEqual((self.run_again(handler), len(self.calls)), (3, 6))
+        self.assertEqual((self.run_again(handler), len(self.calls)), (2, 4))
 
     def test_only_the_last_of_several_tries_is_retried(self):
         def handler(job):

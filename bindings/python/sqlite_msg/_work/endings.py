@@ -10,7 +10,7 @@ from typing import Literal, NamedTuple
 from .._client import errors
 from .._client.connection import query
 from .._client.options import Duration, duration_ms, require_unit
-from .reasons import detail_of, reason_of
+from .reasons import detail_of, members_of, reason_of
 from .step_failures import StepFailed, explained
 
 Outcome = Literal["done", "failed", "lost", "cancelled", "snoozed", "released"]
@@ -104,14 +104,9 @@ def ending_of(db: sqlite3.Connection, error: BaseException, is_final: bool, was_
 
 def decision_in(error: BaseException) -> BaseException | None:
     """Return a Reject, Snooze or StepFailed, also if it is the only error of a TaskGroup."""
-    if members := _members_of(error):
+    if members := members_of(error):
         return None if members[1:] else decision_in(members[0])
     return error if isinstance(error, Reject | Snooze | StepFailed) else None
-
-
-def _members_of(error: BaseException) -> tuple[BaseException, ...]:
-    is_group = any(kind.__name__ == "BaseExceptionGroup" for kind in type(error).__mro__)  # Python 3.10 has none.
-    return error.exceptions if is_group else ()  # type: ignore[attr-defined]
 
 
 def _driver_errors(error: BaseException) -> Iterator[sqlite3.Error]:
@@ -121,7 +116,7 @@ def _driver_errors(error: BaseException) -> Iterator[sqlite3.Error]:
         if isinstance(each, sqlite3.Error):
             yield each
         if len(found) < _MOST_CAUSES:
-            found += [cause for cause in (each.__cause__, *_members_of(each)) if cause is not None]
+            found += [cause for cause in (each.__cause__, *members_of(each)) if cause is not None]
 
 
 def is_damage(error: BaseException) -> bool:

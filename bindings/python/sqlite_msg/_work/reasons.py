@@ -30,6 +30,11 @@ def text_of(error: BaseException) -> str:
     return ""
 
 
+def members_of(error: BaseException) -> tuple[BaseException, ...]:
+    is_group = any(kind.__name__ == "BaseExceptionGroup" for kind in type(error).__mro__)  # Python 3.10 has none.
+    return error.exceptions if is_group else ()  # type: ignore[attr-defined]
+
+
 def detail_of(error: BaseException) -> str | None:
     """Return the traceback with its causes. A long one keeps the first cause and the last error."""
     try:

@@ -5,7 +5,7 @@ from contextlib import suppress
 from functools import lru_cache
 from typing import Any, NoReturn
 
-from .reasons import storable_text, text_of
+from .reasons import members_of, storable_text, text_of
 
 FAILED = "failed:"  # The record is the step with this prefix before the name of the failed one.
 
@@ -33,7 +33,7 @@ class StepFailed(Exception):
         )
 
 
-def record_of(error: Exception) -> dict[str, object]:
+def record_of(error: BaseException) -> dict[str, object]:
     """Return the JSON that stands for `error`. Node.js stores `name`, `message` and `code` too."""
     record: dict[str, object] = {"name": type(error).__name__, "message": text_of(error)}
     for attribute in "code", "errno":
@@ -41,14 +41,17 @@ def record_of(error: Exception) -> dict[str, object]:
             if isinstance(value := getattr(error, attribute), int | str):
                 record[attribute] = storable_text(value) if isinstance(value, str) else value
     record["classes"] = [_path_of(kind) for kind in type(error).__mro__ if _may_be_base(kind)]
+    if members := {type(member): member for member in members_of(error)}:  # One of each class satisfies `except*`.
+        record["exceptions"] = [record_of(member) for member in members.values()]
     return record
 
 
 def failure_of(step: str, record: object) -> StepFailed:
     """Return the error for a stored record. SQL may have stored any value under that name."""
     members: Mapping[str, Any] = record if isinstance(record, dict) else {"message": record}
-    error = _new_error(_loaded_classes(members.get("classes") or []))
     message = str(members.get("message", ""))
+    grouped = [failure_of(step, each) for each in members.get("exceptions") or []]
+    error = _new_error(_loaded_classes(members.get("classes") or []), *((message, grouped) if grouped else ()))
     vars(error).update(step=step, name=str(members.get("name", "Exception")), message=message, code=members.get("code"))
     with suppress(AttributeError):  # The original class may have read-only properties of these names.
         error.args = (message,)
@@ -89,12 +92,12 @@ def _loaded_classes(paths: list[str]) -> tuple[type, ...]:
     return tuple(by_path[path] for path in paths if path in by_path)
 
 
-def _new_error(bases: tuple[type, ...]) -> StepFailed:
-    """Skip the constructor, whose arguments are unknown, and any class that allows no such subclass."""
+def _new_error(bases: tuple[type, ...], *of_group: object) -> StepFailed:
+    """Skip the constructor, whose arguments are known only for a group, and any class that allows no such subclass."""
     for first in range(len(bases)):
         with suppress(Exception):
             kind = _derived(bases[first:])
-            return kind.__new__(kind)
+            return kind.__new__(kind, *of_group)
     return StepFailed()
 
 

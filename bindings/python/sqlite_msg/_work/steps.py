@@ -162,8 +162,10 @@ class Steps:
             self._end_attempt(self._attempt.error or RunAlone())
         if running := self._running.copy():
             raise _beside_step(running.pop())
-        if waits := [step.signal for step in self._unstarted.copy() if step.signal]:
-            self._end_attempt(RuntimeError(f"job.complete() came before the wait for {waits[0]!r}. {_AWAIT}"))
+        for step in self._unstarted.copy():
+            if step.signal or not _has_ended(self._runs[step.name]):
+                skipped = f"the wait for {step.signal!r}" if step.signal else f"the step {step.name!r}"
+                self._end_attempt(RuntimeError(f"job.complete() came before {skipped}. {_AWAIT}"))
 
     async def finish_async(self, error: Exception) -> None:
         """Let the running steps of a handler that has failed end, so that a retry does not repeat them."""
@@ -264,7 +266,7 @@ class Steps:
                 if found and self._has_failed_before(step):
                     step.own_error = failure_of(step.name, found[0])
                     raise step.own_error
-                with self._explaining_own_lock(step):
+                with self._postponing(), self._explaining_own_lock(step):
                     result = found[0] if found else await self._run_and_record(step)
                 if step.is_sleep and not isinstance(result, int):
                     raise ValueError(f"The job already has a step {step.name!r}. Give the sleep a name of its own.")
@@ -326,6 +328,16 @@ class Steps:
             _current.set(outer)
             self._running.discard(step)
             self._pause_timeout(step, False)
+
+    @contextmanager
+    def _postponing(self) -> Iterator[None]:
+        """Let a function's Snooze act as a sleep does, so that no handler takes it for the step's failure."""
+        try:
+            yield
+        except Exception as error:
+            if isinstance(snooze := decision_in(error), Snooze):
+                self._end_attempt(snooze)
+            raise
 
     @contextmanager
     def _explaining_own_lock(self, step: _Step) -> Iterator[None]:
