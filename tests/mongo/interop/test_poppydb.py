@@ -4,7 +4,7 @@ import threading
 import time
 
 from endings import check_endings, keep_history
-from harness import Background, Between, Case, clock, date, locks, main, mongod, now_ms, oid, until
+from harness import Background, Between, Case, clock, date, home, java_message, locks, main, mongod, now_ms, oid, until
 import support
 
 
@@ -48,6 +48,13 @@ class PoppyDb(Case):
                   WHERE msg_contains(value, '{"a": 1}')""")
         claim = "SELECT value, map FROM msg_claim('u') WHERE value LIKE '%$b%'"
         self.assertEqual(n.rows(claim), [('{"a":"$b"}', '{"m":1}')])
+
+    def test_a_worker_on_multi_takes_the_jobs_for_it_and_those_for_everybody(self):
+        n = self.node(layout="multi", sender_id="me")
+        for recipients in None, [], ["you", "me"], ["you", "them"]:
+            job = java_message("t", exclusive=True, recipients=recipients, value=str(recipients))
+            self.insert(job, collection=home("t", "multi"))
+        self.assertEqual(sorted(n.column("SELECT value FROM msg_claim('t', 10)")), ["None", "['you', 'me']", "[]"])
 
     def test_the_outbox_delivers_sends_and_acks(self):
         n = self.node()
@@ -109,7 +116,7 @@ class PoppyDb(Case):
                     collection=locks("t", layout))
         claim = Background(n.claim, "t", 30000, 15000)
         time.sleep(2)  # its first looks are over
-        self.assertTrue(claim.thread.is_alive())
+        self.assertTrue(claim.thread.is_alive(), (claim.value, claim.error))
         with clock.paused():  # The poll that comes every 10 s must not find the job.
             self.admin.delete(self.database, locks("t", layout), lock)
             self.assertEqual(claim.result()["value"], "x")

@@ -78,6 +78,24 @@ static bool is_retryable(const bson_error_t *error, const bson_t *reply) {
 }
 
 /* A lock times out while a rival creates an index, or waits to do so. */
+/* Only known codes count: an outage or a missing right must not empty a queue into dead letters. */
+bool msg_mongo_is_document_error(const msg_err *err) {
+  if (err->domain != MSG_DOMAIN_SERVER)
+    return false;
+  switch (err->native) {
+  case 14:    /* TypeMismatch */
+  case 15:    /* Overflow */
+  case 171:   /* CannotIndexParallelArrays */
+  case 241:   /* ConversionFailure */
+  case 10334: /* BSONObjectTooLarge */
+  case 16554: /* An operand of $add is not a number. */
+  case 16612: /* Two operands of $add are dates. */
+  case 17419: /* The updated document is too large. */
+  case 40400: /* An operand of $mergeObjects is not a document. */ return true;
+  default: return false;
+  }
+}
+
 bool msg_mongo_is_conflict_code(int64_t code) {
   enum { LOCK_TIMEOUT = 24 };
   return code == MSG_MONGO_WRITE_CONFLICT || code == LOCK_TIMEOUT;

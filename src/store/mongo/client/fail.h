@@ -73,6 +73,8 @@ bool msg_mongo_is_overload(uint32_t code, const bson_t *reply);
 bool msg_mongo_is_conflict_code(int64_t code);
 /** Returns the same for the result of a call. `err` may be NULL. */
 bool msg_mongo_is_conflict(int rc, const msg_err *err);
+/** Did the server refuse a write because of the content of a stored document? */
+bool msg_mongo_is_document_error(const msg_err *err);
 /** Returns whether the server's code says that a collection was dropped or renamed during the
  *  command, as happens to lanes. A retry finds no collection, or a new one of that name. */
 bool msg_mongo_is_gone(int64_t code);

@@ -28,6 +28,9 @@
 void msg_mongo_append_ready(bson_t *filter, const msg_mongo_claiming *c, char *const *topics,
                             size_t n) {
   const bool offers = c->among_offers, unnamed = !offers && msg_mongo_is_unnamed(c->s);
+  /* PoppyDB cannot find an empty list together with a name. */
+  const bool takes_empty = c->s->place->kind == MSG_MONGO_TOPIC;
+  const bool splits = takes_empty && c->s->store->plain;
   if (unnamed)
     msg_mongo_append_topics(filter, topics, n);
   MSG_BSON_APPEND(filter, {
@@ -36,8 +39,9 @@ void msg_mongo_append_ready(bson_t *filter, const msg_mongo_claiming *c, char *c
     "exclusive": true,
     If(!offers) "_id": {"$type": "objectId"},
     "processed_by": {"$in": [null, []]},
-    "recipients": {"$in": [Text(c->actor->node), null,
-                           If(c->s->place->kind == MSG_MONGO_TOPIC) []]}});
+    If(!splits) "recipients": {"$in": [Text(c->actor->node), null, If(takes_empty) []]},
+    If(splits) "$and": [{"$or": [{"recipients": Text(c->actor->node)},
+                                 {"recipients": {"$in": [null, []]}}]}]});
   msg_mongo_append_alive(filter, c->now_ms);
   msg_mongo_append_not_skipped(filter, c->s);
 }

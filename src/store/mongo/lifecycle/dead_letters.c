@@ -5,9 +5,9 @@
 #include "store/mongo/catalog/indexes.h"
 #include "store/mongo/catalog/place_topics.h"
 #include "store/mongo/catalog/place_where.h"
+#include "store/mongo/client/fail.h"
 #include "store/mongo/format/query.h"
 #include "store/mongo/lifecycle/java_claims.h"
-#include "store/mongo/lifecycle/quarantine.h"
 #include "store/mongo/lifecycle/transaction.h"
 #include "store/moved_id.h"
 

@@ -11,24 +11,6 @@
 #include "store/mongo/lifecycle/dead_letters.h"
 #include "store/mongo/lifecycle/ending.h"
 
-/* Only known codes count: an outage or a missing right must not empty a queue into dead letters. */
-bool msg_mongo_is_document_error(const msg_err *err) {
-  if (err->domain != MSG_DOMAIN_SERVER)
-    return false;
-  switch (err->native) {
-  case 14:    /* TypeMismatch */
-  case 15:    /* Overflow */
-  case 171:   /* CannotIndexParallelArrays */
-  case 241:   /* ConversionFailure */
-  case 10334: /* BSONObjectTooLarge */
-  case 16554: /* An operand of $add is not a number. */
-  case 16612: /* Two operands of $add are dates. */
-  case 17419: /* The updated document is too large. */
-  case 40400: /* An operand of $mergeObjects is not a document. */ return true;
-  default: return false;
-  }
-}
-
 /* Truncation can split a character, and both BSON and SQL text must be valid UTF-8. */
 static void trim_to_utf8(char *text) {
   size_t n = strlen(text);

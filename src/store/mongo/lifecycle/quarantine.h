@@ -6,10 +6,8 @@
 #define MSG_MONGO_QUARANTINE_H
 
 #include "store/mongo/catalog/place.h"
+#include "store/mongo/client/fail.h"
 #include "store/mongo/client/pool.h"
-
-/** Did the server refuse a write because of the content of a stored document? */
-bool msg_mongo_is_document_error(const msg_err *err);
 
 /** Make the document a dead letter unless somebody has taken it; skip it if that update fails.
  *  Errors: those of the update that are not the document's fault. */
