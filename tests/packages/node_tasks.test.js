@@ -188,7 +188,18 @@ test("a wrong definition, payload or worker is refused", () => {
   }
   assert.throws(() => task.enqueue({ id: 1 }), /first argument must be a connection/);
   assert.throws(() => task.statement(db), /takes no connection/);
-  // The package has its own list of a job's options, which must agree with the extension's.
+  for (const value of [handler, { a: new Map() }, NaN]) assert.throws(() => task.enqueue(db, value), /JSON cannot hold/);
+  assert.throws(() => run([]), /1 to 1000 tasks/);
+  assert.throws(() => run([task, handler]), /Element 1/);
+  assert.throws(() => run([task, task]), /two tasks/);
+  assert.throws(() => run([task], { batch: 2 }), /batch/);
+  assert.throws(() => run([msg.defineTask(name, { timeoutMs: "soon" }, handler)]), /timeoutMs of task/);
+  assert.throws(() => new msg.Worker(db, task), /an array of tasks/);
+  assert.deepEqual(jobs("id"), []);
+});
+
+test("a task takes the same options of a job as the extension", () => {
+  const handler = () => {};
   const isKnown = (call) => {
     try {
       call();
@@ -199,17 +210,9 @@ test("a wrong definition, payload or worker is refused", () => {
   };
   for (const option of column("SELECT name FROM msg_help WHERE kind = 'option'")) {
     if (["id", "exclusive", "timeout_ms"].includes(option)) continue;
-    const ofSend = isKnown(() => msg.enqueue(db, randomUUID(), 1, { [option]: [] }));
+    const ofSend = isKnown(() => msg.enqueue(db, name, 1, { [option]: [] }));
     assert.equal(isKnown(() => msg.defineTask(name, { [option]: [] }, handler)), ofSend, option);
   }
-  for (const value of [handler, { a: new Map() }, NaN]) assert.throws(() => task.enqueue(db, value), /JSON cannot hold/);
-  assert.throws(() => run([]), /1 to 1000 tasks/);
-  assert.throws(() => run([task, handler]), /Element 1/);
-  assert.throws(() => run([task, task]), /two tasks/);
-  assert.throws(() => run([task], { batch: 2 }), /batch/);
-  assert.throws(() => run([msg.defineTask(name, { timeoutMs: "soon" }, handler)]), /timeoutMs of task/);
-  assert.throws(() => new msg.Worker(db, task), /an array of tasks/);
-  assert.deepEqual(jobs("id"), []);
 });
 
 /** Does what an async ORM does: it writes a row and completes the job in one transaction. */

@@ -121,11 +121,15 @@ class Completions(Case):
         self.assertFails("MISUSE: complete: the job has been completed", self.complete, job)
         self.other.rows("ROLLBACK")
         self.assertEqual((self.state(job), self.completion(job)), ("held", None))
+
+    def test_a_job_can_be_completed_after_its_timeout(self):
+        job = self.claim()
         self.timeout(job, 1)
         until(lambda: self.state(job) == "timed_out")
         self.other.rows("BEGIN")
-        self.assertFails("LOCKED: complete: the attempt has exceeded", self.complete, job)
-        self.other.rows("ROLLBACK")
+        self.complete(job)
+        self.other.rows("COMMIT")
+        self.assertEqual(self.completion(job), "committed")
 
 
 class Actions(Case):

@@ -8,7 +8,7 @@ import unittest
 
 from between import is_sweep
 from edits import EditCase, ProxyCase, add_jobs, begin, commit, reject_all
-from harness import HOUR_MS, LAYOUT, WithoutTransactions, clock, main
+from harness import HOUR_MS, LAYOUT, WithoutTransactions, clock, main, until
 
 JOBS = """SELECT topic, value, map, state, priority, attempts, ttl, deliver_at > timestamp + 1800000 FROM msg_jobs
     ORDER BY id"""
@@ -476,7 +476,8 @@ class Chains(EditCase):
     def kill(self, topic, length):
         while self.other.one("SELECT count(*) FROM msg_jobs WHERE topic = ? AND state = 'ready'", topic):
             reject_all(self.other, topic)
-        self.assertEqual(self.states(topic), ["dead"] * length)
+        # The deaths spread after the commit, and a sweep goes on where a slow server has interrupted that.
+        until(lambda: self.other.claim(topic) is None and self.states(topic) == ["dead"] * length)
 
     def check_revival(self, topic, length, conditions):
         self.kill(topic, length)
