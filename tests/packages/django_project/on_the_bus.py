@@ -105,6 +105,7 @@ class Bus(unittest.TestCase):
                 Note.objects.create(text=event.value)
                 if event.value == "refused":
                     self.tasks.current_job._attempt.expire()
+                    self.assertTrue(self.tasks.current_job.cancelled)
                 with suppress(TimeoutError), transaction.atomic():
                     self.tasks.current_job.complete(connection)
             if event.value == "refused":
