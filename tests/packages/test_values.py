@@ -12,7 +12,7 @@ from http import HTTPStatus
 from itertools import product
 
 import sqlite_msg as msg
-from installed import MONGODB, Case
+from installed import MONGODB, Case, needs
 
 SEED = 7
 PLAIN = [None, True, False, 0, -1, 2**53 + 1, -(2**63) + 1, 0.1, -0.0, 1.0, 1e300, 5e-324, "", "7", "[1]", "ü\0😀"]
@@ -121,6 +121,7 @@ class Local(Case):
         self.run_program(sys.executable, __file__, MSG_OPTIONS=f'{{"queue": "q{uuid.uuid4().hex}"}}')
 
 
+@needs("slow")
 class MongoDB(Local):
     target = MONGODB
 
