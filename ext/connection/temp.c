@@ -66,7 +66,7 @@ static int create_tables(msg_connection *c, msg_err *err) {
   return rc;
 }
 
-/* After a refusal (query_only, an authorizer, a table of that name), the eponymous modules serve. */
+/* After a refusal (query_only, an authorizer, a table of that name), eponymous modules serve. */
 static int allow_refusal(int rc, const msg_err *cause, msg_err *err) {
   if (rc != MSG_NOMEM && rc != MSG_INTERRUPTED)
     return MSG_OK;

@@ -43,8 +43,8 @@ int msg_settings_read_with_environment(msg_connection *c, sqlite3_value *json, m
 
 /** The message as the JSON object of the scalar forms, with JSON subtype. Keys: id, topic, value
  *  (always there), msg, map, additional, extra, sender, sender_host, recipients, in_answer_to,
- *  exclusive, priority, timestamp, deliver_at, delete_at, key, group (absent when null), and for claims token,
- *  attempts, until. A text value is a string, a JSON-subtyped one nests, a blob is
+ *  exclusive, priority, timestamp, deliver_at, delete_at, key, group (absent when null), and for
+ *  claims token, attempts, until. A text value is a string, a JSON-subtyped one nests, a blob is
  *  {"$binary": base64}. */
 int msg_result_message(sqlite3_context *ctx, msg_connection *c, const msg_message *m, bool claimed,
                        msg_err *err);

@@ -133,7 +133,7 @@ static int compile_term(sqlite3 *db, const struct term *t, sqlite3_stmt **out) {
   return rc;
 }
 
-/* A worker names its topics in such a list, for which a statement would cost more than the claim. */
+/* A worker names its topics in such a list, whose statement would cost more than the claim. */
 static bool lists_topics(const struct term *t) {
   bool are_texts = true;
   for (size_t i = 0; i < t->n; i++)

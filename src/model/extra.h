@@ -1,7 +1,7 @@
 /* extra.h - what a message from MongoDB has beyond the fields that we know.
  *
  * msg_message.extra is a JSON object with the class_name and the fields of a Java subclass. Its
- * members map_value and additional are no such fields: they only give those two their BSON types. */
+ * members map_value and additional are no such fields: they only give those two their types. */
 #ifndef MSG_MODEL_EXTRA_H
 #define MSG_MODEL_EXTRA_H
 

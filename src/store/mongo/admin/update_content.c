@@ -68,7 +68,7 @@ int msg_mongo_content_check(const msg_mongo_session *s, const msg_message *m, co
   changed.map = has_map ? u->content->map : NULL;
   if (u->content_fields & MSG_FIELD_BIT(VALUE))
     changed.value = u->content->value;
-  /* The old types admit a long Decimal128. The rest of `extra` stays, even if we cannot write it. */
+  /* The old types admit a long Decimal128. The rest of `extra` stays, whatever it holds. */
   msg_auto_bson *doc = bson_new(), *types = bson_new();
   if (has_map && m->extra && msg_mongo_json_append_exact(types, m->extra, NULL) == MSG_NOMEM)
     kept.nomem = true;

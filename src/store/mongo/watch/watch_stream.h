@@ -1,6 +1,7 @@
 /* watch_stream.h - a change stream by hand: one aggregate, then getMore after getMore on one
  * server, each no longer than its caller says. Nothing resumes by itself: whoever loses a stream
- * opens a new one, and looks or gives it a resume token. Used by one thread. Private to store/mongo. */
+ * opens a new one, and looks or gives it a resume token. Used by one thread.
+ * Private to store/mongo. */
 #ifndef MSG_MONGO_WATCH_STREAM_H
 #define MSG_MONGO_WATCH_STREAM_H
 
