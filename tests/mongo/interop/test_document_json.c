@@ -35,8 +35,8 @@ static void comes_back_as_it_went(void **state) {
       "{\"jvm.heap.used\":1,\"$oid\":\"x\",\"$date\":5,\"a b\":3}",
       "[\"\",\"\\\"\\\\\\n\\t\\r\\b\\f\\u0001\",\"\xc3\xa4\xe2\x82\xac\xf0\x9f\x98\x80\"]",
       "{\"a\":1,\"a\":2}",
-      "[{\"$oid\":\"x\"},{\"$date\":1.5},{\"$date\":1,\"a\":2},{\"$binary\":\"A\"},{\"$minKey\":1}"
-      "]",
+      "[{\"$oid\":\"x\"},{\"$date\":1.5},{\"$date\":1,\"a\":2}]",
+      "[{\"$binary\":\"A\"},{\"$minKey\":1}]",
       "[{\"$numberLong\":\"9223372036854775808\"},{\"$numberLong\":1},{\"$numberLong\":\"\"}]",
       "[{\"$numberDecimal\":\"1E-6177\"},{\"$numberDecimal\":\"1E+4294967297\"}]",
       "[{\"$numberDecimal\":\"1.11111111111111111111111111111234549\"}]",
