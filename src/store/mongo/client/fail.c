@@ -77,7 +77,6 @@ static bool is_retryable(const bson_error_t *error, const bson_t *reply) {
           (is_retryable_code(error->code) || msg_mongo_is_overload(error->code, reply)));
 }
 
-/* A lock times out while a rival creates an index, or waits to do so. */
 /* Only known codes count: an outage or a missing right must not empty a queue into dead letters. */
 bool msg_mongo_is_document_error(const msg_err *err) {
   if (err->domain != MSG_DOMAIN_SERVER)
@@ -96,6 +95,7 @@ bool msg_mongo_is_document_error(const msg_err *err) {
   }
 }
 
+/* A lock times out while a rival creates an index, or waits to do so. */
 bool msg_mongo_is_conflict_code(int64_t code) {
   enum { LOCK_TIMEOUT = 24 };
   return code == MSG_MONGO_WRITE_CONFLICT || code == LOCK_TIMEOUT;
