@@ -39,6 +39,21 @@ static void runs_show_what_happened_between_two_calls(void **state) {
   assert_string_equal(ROWS("event", ALL), "claimed");
 }
 
+/* Most rounds take less than a millisecond, so their claims have the same time and attempt. */
+static void a_claim_is_shown_even_if_it_equals_the_previous_one(void **state) {
+  (void)state;
+  host_run(db, "SELECT msg_enqueue('t', 1); SELECT * FROM " ALL);
+  for (int round = 0; round < 200; round++) {
+    host_run(db, "SELECT msg_claim('t')");
+    assert_string_equal(ROWS("event", ALL), "claimed");
+    host_run(db, "SELECT msg_reject(id, 'no') FROM msg_jobs");
+    assert_string_equal(ROWS("event", ALL), "dead");
+    host_run(db, "SELECT msg_redrive('t')");
+    if (round % 2)
+      assert_string_equal(ROWS("event", ALL), "null");
+  }
+}
+
 static void too_many_jobs_are_reported_as_a_gap(void **state) {
   (void)state;
   host_run(db, "SELECT * FROM " ALL "; WITH n(i) AS (VALUES (1) UNION ALL SELECT i + 1 FROM n"
@@ -81,6 +96,7 @@ int main(void) {
   const struct CMUnitTest tests[] = {
       HOST_TEST(a_call_continues_after_the_last_row_that_was_read, &db),
       HOST_TEST(runs_show_what_happened_between_two_calls, &db),
+      HOST_TEST(a_claim_is_shown_even_if_it_equals_the_previous_one, &db),
       HOST_TEST(too_many_jobs_are_reported_as_a_gap, &db),
       HOST_TEST(only_commits_are_shown, &db),
       HOST_TEST(an_open_cursor_keeps_its_node, &db),

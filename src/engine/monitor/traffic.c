@@ -180,8 +180,9 @@ static void change_job(msg_traffic *t, entry *e, const msg_feed_change *c) {
     if (!e->is_locked && e->job.state != MSG_FEED_DONE)
       release(t, e, c->at_ms);
     break;
-  case MSG_FEED_CLAIMED:
-    if (c->since_ms != e->job.since_ms || c->attempts != e->job.attempts)
+  case MSG_FEED_CLAIMED: /* After a redrive or a snooze, a new claim may equal the previous one. */
+    if (e->job.state == MSG_FEED_WAITING || e->job.state == MSG_FEED_DEAD ||
+        c->since_ms != e->job.since_ms || c->attempts != e->job.attempts)
       claim(t, e, c);
     break;
   case MSG_FEED_DONE:
