@@ -36,7 +36,9 @@ static int route_item(const msg_mongo_session *s, msg_put *item, msg_mongo_route
                       msg_err *err) {
   const msg_message *m = item->message;
   msg_mongo_places to = {0};
-  const bool is_hidden = m->state == MSG_STATE_DEAD || msg_mongo_is_later(s, m, r->now_ms);
+  /* A stored event is marked as dead if its jobs will be, and still lies among the others. */
+  const bool is_dead_letter = m->exclusive && m->state == MSG_STATE_DEAD;
+  const bool is_hidden = is_dead_letter || msg_mongo_is_later(s, m, r->now_ms);
   int rc = msg_mongo_places_put(s, m, is_hidden, &to, err);
   /* Without a transaction, the first send may have reached only some of several lanes. */
   bool stored = item->repeated && (s->store->replicated || to.n == 1);
