@@ -208,8 +208,9 @@ static int open_stream(const msg_mongo_session *s, mongo_feed *f, msg_err *err) 
       {"topic": "$fullDocument.topic", "name": "$fullDocument.name",
        "exclusive": "$fullDocument.exclusive", "in_answer_to": "$fullDocument.in_answer_to"},
       "$fullDocument"]}});
-  return msg_mongo_stream_open_with(s->store, s->queue->names.participants, options, f->match,
-                                    project, &f->stream, err);
+  /* Only a query of the messages learns the time of every shard that holds them. */
+  const char *probed = s->queue->main ? s->queue->names.messages : s->queue->names.participants;
+  return msg_mongo_stream_open_with(s->store, probed, options, f->match, project, &f->stream, err);
 }
 
 /* PoppyDB is not known to resume a stream without loss, so there no token is kept. */
