@@ -49,7 +49,7 @@ static void a_claim_is_shown_even_if_it_equals_the_previous_one(void **state) {
     host_run(db, "SELECT msg_reject(id, 'no') FROM msg_jobs");
     assert_string_equal(ROWS("event", ALL), "dead");
     host_run(db, "SELECT msg_redrive('t')");
-    if (round % 2)
+    if (round % 2) /* In the other rounds, the watch still takes the job for dead at its claim. */
       assert_string_equal(ROWS("event", ALL), "null");
   }
 }

@@ -36,7 +36,8 @@ static int route_item(const msg_mongo_session *s, msg_put *item, msg_mongo_route
                       msg_err *err) {
   const msg_message *m = item->message;
   msg_mongo_places to = {0};
-  /* A stored event is marked as dead if its jobs will be, and still lies among the others. */
+  /* A Java node would run a dead letter that is inserted into its lane. An event has the state
+   * DEAD only in memory, to pass it on to its jobs (unflagged.c), so it keeps its collection. */
   const bool is_dead_letter = m->exclusive && m->state == MSG_STATE_DEAD;
   const bool is_hidden = is_dead_letter || msg_mongo_is_later(s, m, r->now_ms);
   int rc = msg_mongo_places_put(s, m, is_hidden, &to, err);

@@ -208,7 +208,8 @@ static int open_stream(const msg_mongo_session *s, mongo_feed *f, msg_err *err) 
       {"topic": "$fullDocument.topic", "name": "$fullDocument.name",
        "exclusive": "$fullDocument.exclusive", "in_answer_to": "$fullDocument.in_answer_to"},
       "$fullDocument"]}});
-  /* Only a query of the messages learns the time of every shard that holds them. */
+  /* The stream starts at the time that a query of this collection returns. On a sharded cluster,
+   * that query must reach every shard with messages, or the stream would show earlier writes. */
   const char *probed = s->queue->main ? s->queue->names.messages : s->queue->names.participants;
   return msg_mongo_stream_open_with(s->store, probed, options, f->match, project, &f->stream, err);
 }
