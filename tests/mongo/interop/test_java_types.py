@@ -217,6 +217,12 @@ class Rules(TypesCase):
         db.rows("COMMIT")
         self.assertEqual(self.find(), [])
 
+    def test_the_fields_of_a_subclass_count_towards_the_size_of_an_update(self):
+        db, large = self.db("a"), "x" * 9_000_000
+        db.enqueue("t", "small", extra={"class_name": "com.example.Order", "scan": large})
+        self.assertFails("TOOBIG", db.rows, "UPDATE msg_jobs SET value = ? WHERE topic = 't'", large)
+        self.assertEqual(db.rows("SELECT value, msg_flush() FROM msg_jobs"), [("small", 0)])
+
     def test_a_type_that_cannot_be_copied_is_refused(self):
         db = self.db("a")
         db.rows("INSERT INTO msg_subscriptions(name, topic) VALUES ('billing', 't')")
@@ -228,6 +234,18 @@ class Rules(TypesCase):
                              f"SELECT topic, {COPIED} FROM msg_messages WHERE id = ?", event["_id"]["$oid"])
         until(lambda: db.claims("billing", wait_ms=100) or len(self.contents("billing")))
         self.assertEqual(db.column("SELECT state FROM msg_jobs"), ["dead", "dead"])
+
+
+class Commands(TypesCase):
+    def test_the_first_id_of_a_moved_dead_letter_leads_to_its_topic(self):
+        job = java_message("t", exclusive=True, ttl_ms=HOUR_MS)
+        self.insert(job)
+        self.db("a").rows("SELECT msg_reject(id, 'no') FROM msg_claim('t')")
+        script = "import sys; from sqlite_msg._cli.command import main; sys.stderr = sys.stdout; print(main())"
+        target = mongod.with_database(mongod.shared_uri(), self.database)
+        for command in "retry", "cancel":
+            printed = package_worker.python(["-c", script, command, target, job["_id"]["$oid"]])
+            self.assertRegex(printed, r"is dead under a new id\. Find it in the topic 't'\.\n1\n")
 
 
 class LocalStore(TypesCase):

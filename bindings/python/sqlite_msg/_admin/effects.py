@@ -8,7 +8,7 @@ from difflib import get_close_matches
 from .._client.results import status
 from .actions import Progress, Selection, apply, select
 from .database import AdminError, Database, Row
-from .filters import EVERYTHING, Filter, job_id, job_states, keep_ms, matching
+from .filters import EVERYTHING, STATES, Filter, job_id, job_states, keep_ms, matching
 from .formatting import now_ms
 from .pausing import pausing_policies
 from .scanning import read_page, scan_jobs
@@ -160,6 +160,9 @@ def _is_empty(db: Database, which: Filter) -> bool:
 
 
 def _describe_job(db: Database, id: str) -> str:
+    is_listed = db.value("SELECT 1 FROM msg_jobs WHERE id = ?", job_id(id))
     with db.errors():
         found = status(db.connection, job_id(id))
+    if found and found["state"] in STATES and not is_listed:  # The dead letter of a Java job has moved.
+        return f"The job {id} is {found['state']} under a new id. Find it in the topic {found['topic']!r}."
     return f"The job {id} is {found['state'] if found else 'not in the queue'}."

@@ -1,6 +1,7 @@
 #include "store/mongo/admin/update_content.h"
 
 #include "store/mongo/format/document.h"
+#include "store/mongo/format/document_extra.h"
 #include "store/mongo/format/document_types.h"
 #include "store/mongo/format/query.h"
 
@@ -68,10 +69,11 @@ int msg_mongo_content_check(const msg_mongo_session *s, const msg_message *m, co
   changed.map = has_map ? u->content->map : NULL;
   if (u->content_fields & MSG_FIELD_BIT(VALUE))
     changed.value = u->content->value;
-  /* The old types admit a long Decimal128. The rest of `extra` stays, whatever it holds. */
+  /* The old types admit a long Decimal128. The rest of `extra` stays, so only its size counts. */
   msg_auto_bson *doc = bson_new(), *types = bson_new();
-  if (has_map && m->extra && msg_mongo_json_append_exact(types, m->extra, NULL) == MSG_NOMEM)
+  if (m->extra && msg_mongo_json_append_exact(types, m->extra, NULL) == MSG_NOMEM)
     kept.nomem = true;
+  msg_mongo_extra_append(doc, types);
   const int rc =
       kept.nomem ? msg_err_nomem(err)
                  : msg_mongo_document(&changed, &(msg_mongo_standing){.types = types}, doc, err);
