@@ -107,6 +107,11 @@ int msg_run_check_locks(msg_invocation *in, msg_err *err);
 int msg_check_locks(msg_connection *c, msg_err *err);
 /* pause_topic.c: verb is true to pause, and false to resume. */
 int msg_run_pause_topic(msg_invocation *in, msg_err *err);
+/** Makes the nodes of the process read the policies again, once the call's change is final. */
+int msg_in_changed_policies(const msg_invocation *in, const msg_opened *o, msg_err *err);
+/* task_policies.c */
+int msg_run_task_retries(msg_invocation *in, msg_err *err);
+int msg_run_task_history(msg_invocation *in, msg_err *err);
 /* topics.c */
 int msg_run_listen(msg_invocation *in, msg_err *err);
 int msg_run_unlisten(msg_invocation *in, msg_err *err);

@@ -11,6 +11,15 @@ static void reload_policies(const msg_undo_entry *entry) {
   msg_records_generation++;
 }
 
+int msg_in_changed_policies(const msg_invocation *in, const msg_opened *o, msg_err *err) {
+  int rc = MSG_OK;
+  if (!msg_connection_in_transaction(in->c, o))
+    reload_policies(NULL);
+  else if ((rc = msg_undo_reserve(in->c, err)) == MSG_OK)
+    msg_undo_add(in->c, reload_policies, reload_policies, NULL, 0);
+  return rc;
+}
+
 /* Returns a JSON array that holds the name, or is empty if the name is NULL. */
 static int return_name(const msg_invocation *in, const char *name, msg_err *err) {
   msg_str json = MSG_STR_INIT;
@@ -35,11 +44,8 @@ int msg_run_pause_topic(msg_invocation *in, msg_err *err) {
   int rc;
   if ((rc = msg_in_text(in, 0, "topic", &topic, err)) != MSG_OK ||
       (rc = msg_in_call(in, NULL, MSG_CALL_WRITE, &o, &call, err)) != MSG_OK ||
-      (rc = msg_pause_set(o->node, &call, topic, in->verb, &changed, err)) != MSG_OK)
+      (rc = msg_pause_set(o->node, &call, topic, in->verb, &changed, err)) != MSG_OK ||
+      (rc = msg_in_changed_policies(in, o, err)) != MSG_OK)
     return rc;
-  if (!msg_connection_in_transaction(in->c, o))
-    reload_policies(NULL);
-  else if ((rc = msg_undo_reserve(in->c, err)) == MSG_OK)
-    msg_undo_add(in->c, reload_policies, reload_policies, NULL, 0);
-  return rc == MSG_OK ? return_name(in, changed ? topic : NULL, err) : rc;
+  return return_name(in, changed ? topic : NULL, err);
 }

@@ -181,6 +181,13 @@ void msg_topic_policy_copy(msg_topic_policy *to, const msg_topic_policy *from, u
       memcpy((char *)to + c->offset, (const char *)from + c->offset, sizeof(int64_t));
 }
 
+bool msg_topic_policy_equal(const msg_topic_policy *a, const msg_topic_policy *b) {
+  for (const struct column *c = COLUMNS; c < COLUMNS + MSG_POLICY_COLUMNS; c++)
+    if (get_integer(a, c) != get_integer(b, c))
+      return false;
+  return a->given == b->given;
+}
+
 void msg_topic_policy_set_paused(msg_topic_policy *policy, bool paused) {
   policy->paused = paused;
   policy->given = (policy->given & ~(unsigned)MSG_POLICY_PAUSED) | (paused ? MSG_POLICY_PAUSED : 0);

@@ -51,6 +51,7 @@ msg_value msg_topic_policy_value(const msg_topic_policy *policy, int column);
 msg_value msg_topic_policy_column(const msg_topic_policy *policy, int column);
 /** Copy the values of a set of columns. */
 void msg_topic_policy_copy(msg_topic_policy *to, const msg_topic_policy *from, unsigned columns);
+bool msg_topic_policy_equal(const msg_topic_policy *a, const msg_topic_policy *b);
 void msg_topic_policy_set_paused(msg_topic_policy *policy, bool paused);
 
 /** Append the names of the limits and rules that `wider` sets and `policy` lacks. */

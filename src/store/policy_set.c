@@ -6,9 +6,49 @@
 #include "base/mem.h"
 #include "store/session.h"
 
-#define TASK_KEEP_MS (7 * INT64_C(86400000))
 /* A row has this bit in place of MSG_POLICY_KEEP if any other row's keep_ms overrides its own. */
 enum { KEEP_BY_DEFAULT = 1 << MSG_POLICY_COLUMNS };
+
+/* --- the rows of tasks, which are marked only by their spelling ------------------------------ */
+
+/* Returns the row that all tasks of Python or of Django share, if the text has their prefix. */
+static const char *shared_row(const char *text) {
+  static const char *const ROWS[] = {"tasks.**", "django.**"};
+  for (size_t i = 0; i < sizeof ROWS / sizeof *ROWS; i++)
+    if (strncmp(text, ROWS[i], strcspn(ROWS[i], "*")) == 0)
+      return ROWS[i];
+  return NULL;
+}
+
+static const char *after_first_character(const char *text) {
+  const char *end = text + 1;
+  while ((*end & 0xC0) == 0x80) /* These bytes continue a character. */
+    end++;
+  return end;
+}
+
+char *msg_policies_own_row(const char *topic) {
+  const char *rest = after_first_character(topic);
+  msg_str name = MSG_STR_INIT;
+  msg_str_appendf(&name, "[%.*s]%s", (int)(rest - topic), topic, rest);
+  return msg_str_take(&name);
+}
+
+char *msg_policies_history_row(const char *topic) {
+  return shared_row(topic) ? msg_strdup(shared_row(topic)) : msg_policies_own_row(topic);
+}
+
+/* With another keep_ms, a row of such a spelling is the application's own. */
+static bool is_task_default(const char *name, int64_t keep_ms) {
+  if (keep_ms != MSG_TASK_KEEP_MS)
+    return false;
+  if (name[0] != '[' || !name[1])
+    return shared_row(name) && strcmp(name, shared_row(name)) == 0;
+  const char *end = after_first_character(name + 1);
+  return *end == ']' && !strpbrk(end, "*?[");
+}
+
+/* --- the set --------------------------------------------------------------------------------- */
 
 void msg_policies_release(msg_policies *set) {
   if (!set || --set->refs > 0)
@@ -17,20 +57,6 @@ void msg_policies_release(msg_policies *set) {
     msg_pattern_free(set->rows[i].pattern);
   msg_free(set->rows);
   msg_free(set);
-}
-
-/* The packages store a default of seven days for their tasks (keep_history in calls.py, and
- * task.js). They mark those rows only by their spelling: "tasks.**", "django.**", or a name whose
- * first character is in brackets. With another keep_ms, such a row is the application's own. */
-static bool is_task_default(const char *name, int64_t keep_ms) {
-  if (keep_ms != TASK_KEEP_MS)
-    return false;
-  if (name[0] != '[' || !name[1])
-    return strcmp(name, "tasks.**") == 0 || strcmp(name, "django.**") == 0;
-  const char *end = name + 2;
-  while ((*end & 0xC0) == 0x80) /* These bytes continue a character. */
-    end++;
-  return *end == ']' && !strpbrk(end, "*?[");
 }
 
 int msg_policies_add_record(void *set_out, const msg_named_record *record, msg_err *err) {
@@ -130,6 +156,10 @@ msg_topic_policy msg_policies_merge(const msg_policies *set, const char *topic, 
 const char *msg_policies_source(const msg_policies *set, const char *topic, unsigned columns) {
   const struct msg_policy_row *row = next_match(set, topic, columns, NULL);
   return row ? msg_pattern_text(row->pattern) : NULL;
+}
+
+bool msg_policies_decide_keep(const msg_policies *set, const char *topic) {
+  return next_match(set, topic, MSG_POLICY_KEEP | KEEP_BY_DEFAULT, NULL) != NULL;
 }
 
 int64_t msg_policies_keep_ms(const msg_policies *set, const char *topic) {

@@ -8,7 +8,8 @@
 #include "model/topic_policy.h"
 #include "store/records.h"
 
-#define MSG_POLICY_KIND "policy" /* The name of such a record is its topic or pattern. */
+#define MSG_POLICY_KIND  "policy" /* The name of such a record is its topic or pattern. */
+#define MSG_TASK_KEEP_MS (7 * INT64_C(86400000))
 
 /* An immutable, reference-counted set of policies. NULL is the empty set. */
 typedef struct msg_policies {
@@ -38,8 +39,17 @@ void msg_policies_release(msg_policies *set);
 msg_topic_policy msg_policies_merge(const msg_policies *set, const char *topic, unsigned columns);
 /** Return the name of the most specific matching row that sets one of `columns`, or NULL. */
 const char *msg_policies_source(const msg_policies *set, const char *topic, unsigned columns);
+/** Tell whether any row gives the topic a keep_ms, which may be 0. */
+bool msg_policies_decide_keep(const msg_policies *set, const char *topic);
 /** Return the topic's keep_ms, or 0 if it keeps no history. */
 int64_t msg_policies_keep_ms(const msg_policies *set, const char *topic);
+
+/** Return the name of a task's own row, which the row of its exact topic overrides. The topic is
+ *  not empty. The caller frees the name, which is NULL if memory is out. */
+char *msg_policies_own_row(const char *topic);
+/** Do the same for the row in which MSG_TASK_KEEP_MS is only a default for the topic. The keep_ms
+ *  of any other row overrides it. */
+char *msg_policies_history_row(const char *topic);
 
 static inline bool msg_policies_keep_history(const msg_policies *set) {
   return set && set->keeps_history;

@@ -1,5 +1,6 @@
 """The part of Tasks that a worker needs: the registered functions, and what it stores for them when it starts."""
 
+import json
 import logging
 import sqlite3
 from contextlib import suppress
@@ -8,10 +9,9 @@ from typing import Any
 
 from .._client.connection import is_temporary, query
 from .._client.coordination import schedule, unschedule
-from .calls import PATTERN, PREFIX, keep_histories, keep_history
+from .calls import PREFIX, keep_history
 from .database import Database
 from .receivers import Receiver, Responder, Subscriber, subscribe, unsubscribe
-from .retries import store_retries
 from .task import Task
 
 _log = logging.getLogger("sqlite_msg")
@@ -52,7 +52,7 @@ class Registry(Database):
         missing = sorted(wanted - subscribed)
         try:
             with db:
-                keep_histories(db, {task.topic: None if isinstance(task, Receiver) else PATTERN for task in tasks})
+                keep_history(db, *(task.topic for task in tasks))
             for start in range(0, len(missing), _ROWS_PER_COMMIT):
                 rows = missing[start : start + _ROWS_PER_COMMIT]
                 with db:
@@ -68,7 +68,7 @@ class Registry(Database):
         retries = {topic: task._retries for topic, task in self._tasks.items() if not isinstance(task, Responder)}
         try:
             with db:
-                store_retries(db, retries)
+                query(db, "SELECT msg_task_retries(?)", json.dumps(retries))
         except sqlite3.Error as error:
             error.args = (f"{error} (while storing the tasks' max_attempts and backoff in msg_policies)",)
             raise
@@ -84,7 +84,7 @@ class Registry(Database):
                     if isinstance(task, Receiver):
                         task._declare(db, subscribed)
                         continue
-                    keep_history(db, task.topic, PATTERN)
+                    keep_history(db, task.topic)
                     if task._schedule is not None:
                         value = task.call()._value
                         schedule(db, task.topic, task._schedule, task.topic, value, **task._options)

@@ -12,7 +12,7 @@ from .._client.job_signals import signal
 from .._client.options import Duration, require_unit
 from .._client.results import cancel, is_id, poll_until_done, status, wait_until_done
 from .._client.shared_reader import SharedReader
-from .calls import PATTERN, keep_history
+from .calls import keep_history
 from .database import Database, open_queue
 
 
@@ -77,7 +77,7 @@ class TaskJob:
         open_queue(self._tasks, db)
         # No worker may have started yet, and without history a cancelled job would become unknown.
         for (topic,) in query(db, "SELECT topic FROM msg_jobs WHERE id = ?", self.id):
-            keep_history(db, topic, PATTERN)
+            keep_history(db, topic)
         return cancel(db, self.id)
 
     def _connect_to_read(self) -> sqlite3.Connection:

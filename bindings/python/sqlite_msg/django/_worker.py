@@ -119,7 +119,7 @@ class TaskWorker(SupervisedWorker):
     def call(self, job: Job) -> object:
         """Call the task that `job` names, and return the job's result."""
         db = self._connect()
-        keep_history(db, job.topic, _PATTERN)
+        keep_history(db, job.topic)
         _commit_unless_atomic(self._backend)
         found = status(db, job.id)
         if not found or found["state"] != "claimed":
@@ -241,8 +241,7 @@ def declare(backend: Backend) -> None:
     """Import each application's `tasks`. Store their schedules, and the policy that keeps results."""
     autodiscover_modules("tasks")
     with queue_connection(backend.database) as db:
-        for queue in sorted(backend.queues):
-            keep_history(db, PREFIX + queue, _PATTERN)
+        keep_history(db, *(PREFIX + queue for queue in backend.queues))
         for path, task in scheduled.items():
             if task.backend == backend.alias:
                 zone = "" if re.match(r"\s*(CRON_)?TZ=", str(task.schedule)) else f"CRON_TZ={settings.TIME_ZONE} "
