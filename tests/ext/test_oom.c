@@ -209,6 +209,8 @@ static void policies(void **state) {
   each_allocation(setup, "SELECT * FROM msg_policies, msg_flow, msg_senders");
   each_allocation(setup, "DELETE FROM msg_policies");
   each_allocation(setup, "SELECT msg_pause_topic('*'), msg_resume_topic('*')");
+  each_allocation(setup, "SELECT msg_task_retries('{\"a\": {\"max_attempts\": 2}}'),"
+                         " msg_task_history('[\"a\", \"tasks.b\"]')");
   each_allocation(
       "INSERT INTO msg_policies(topic, max_claimed) VALUES('t', 1);"
       "INSERT INTO msg_jobs(topic, timestamp, deliver_at) VALUES('t', 9, 9), ('t', 9, 9);"

@@ -339,6 +339,18 @@ static void inspect_with_another_layout(const char *target, const char *layout) 
   host_close(db);
 }
 
+static void declare_tasks(sqlite3 *db) {
+  const char *retries = "SELECT msg_task_retries('{\"scan\": {\"backoff_ms\": \"1s\"}}')";
+  expect(db, retries, "1");
+  expect(db, retries, "0");
+  expect(db, "SELECT msg_policy('scan', 'backoff_ms')", "1000");
+  host_fails(db, SQLITE_ERROR, "unknown option", "SELECT msg_task_retries('{\"a\": {\"b\": 1}}')");
+  expect(db, "SELECT msg_task_retries('{\"scan\": {}}')", "1");
+  expect(db, "SELECT msg_task_history('[\"scan\", \"scan\"]')", "1");
+  expect(db, "SELECT msg_policy('scan', 'keep_ms')", "604800000");
+  host_run(db, "DELETE FROM msg_policies WHERE topic = '[s]can'");
+}
+
 static void pause_by_overlapping_rows(sqlite3 *db) {
   host_run(db,
            "INSERT INTO msg_policies(topic, max_claimed) VALUES ('fax.*', 1), ('draft', 'none');"
@@ -355,6 +367,7 @@ static void pause_by_overlapping_rows(sqlite3 *db) {
 void workflow_run(const char *target, const char *layout) {
   const char *path = host_path();
   sqlite3 *db = open_node(path, target, layout);
+  declare_tasks(db);
   host_run(db, "INSERT INTO msg_policies(topic, keep_ms) VALUES ('*', '1d')");
   finish_a_set_from_several_threads(path, target, layout);
   enqueue_a_successor(db);
