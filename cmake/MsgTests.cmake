@@ -57,7 +57,8 @@ function(msg_mongodb_properties name)
     set_tests_properties(${name} PROPERTIES PROCESSORS 3)
   endif()
   # The longest begin first, so that none is left to run alone at the end.
-  if(name MATCHES "^(contract\\.|mongo\\.(outages|faults|races|ambiguous|migrate|layouts|registry|driver|.*_model))")
+  if(name MATCHES "^(contract\\.|mongo\\.(outages|faults|races|ambiguous|migrate|layouts|registry|driver|.*_model))"
+      OR name MATCHES "^mongo\\.(final_endings|security|edit_kill|outbox_kill)$")
     set_tests_properties(${name} PROPERTIES COST 100)
   else()
     set_tests_properties(${name} PROPERTIES COST 20)

@@ -43,6 +43,17 @@ choose() {
   ((${#chosen[@]}))
 }
 
+# tidy RECORDS FILE FLAG...: run clang-tidy, unless the file has passed with the same flags, rules and headers.
+tidy() {
+  local sources record
+  sources=$(clang-14 -M -MT "" -w "${@:3}" "$2" | tr -d '\\:')
+  record=$1/$({
+    echo "${@:2}" && clang-tidy-14 --version && cat .clang-tidy tests/.clang-tidy && xargs cat <<<"$sources"
+  } | sha256sum | cut -c 1-32)
+  [[ -e $record ]] || clang-tidy-14 --quiet "$2" -- "${@:3}"
+  touch "$record"
+}
+
 failed=()
 if choose '\.[ch]$'; then
   # Explicit flags also cover headers and files that belong to no CMake target.
@@ -52,8 +63,11 @@ if choose '\.[ch]$'; then
   for macro in MSG_VERSION MSG_SO_PATH BENCH_PYTHON BENCH_PEERS BENCH_NODE BENCH_MONGOD BENCH_BUILD; do
     flags+=("-D$macro=\"lint\"")
   done
-  printf '%s\n' "${chosen[@]}" | xargs -P "$(nproc)" -I {} clang-tidy-14 --quiet {} -- "${flags[@]}" ||
-    failed+=(clang-tidy)
+  mkdir -p "$cache/tidy"
+  find "$cache/tidy" -type f -mtime +29 -delete
+  export -f tidy
+  printf '%s\n' "${chosen[@]}" |
+    xargs -P "$(nproc)" -I {} bash -o pipefail -euc 'tidy "$@"' bash "$cache/tidy" {} "${flags[@]}" || failed+=(clang-tidy)
 fi
 if choose '\.sh$'; then
   shellcheck --external-sources --source-path=SCRIPTDIR "${chosen[@]}" || failed+=(shellcheck)

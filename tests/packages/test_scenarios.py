@@ -231,3 +231,20 @@ class Local(Scenarios):
 
 class MongoDB(Local):
     target = MONGODB
+
+    # These workers reach the store through the code of those in C and Python, which the gate runs on MongoDB.
+    @needs("slow")
+    def test_sql(self):
+        super().test_sql()
+
+    @needs("slow")
+    def test_asyncio(self):
+        super().test_asyncio()
+
+    @needs("slow")
+    def test_django(self):
+        super().test_django()
+
+    @needs("slow")
+    def test_celery(self):
+        super().test_celery()

@@ -1,5 +1,4 @@
 """Senders and workers on one file are killed at random. Rows and messages must still agree."""
-# test-labels: slow one-layout
 import collections
 import json
 import os
