@@ -155,6 +155,8 @@ class Local(Case):
         for message, declare in {
             "'echo' exists": lambda: task(name="echo")(lambda: 1),
             "cannot name a task": lambda: task(lambda: 1),
+            "Shorten it by 1 bytes": lambda: task(name="ü" * 125)(lambda: 1),
+            "Shorten it by 2 bytes": lambda: self.tasks.handler("a" * 257)(lambda job: 1),
             "generator": lambda: task(name="a")(lambda: (yield)),
             "timeout_ms must be": lambda: task(name="a", timeout_ms="soon")(lambda: 1),
             "not '1m30'": lambda: task(name="a", timeout_ms="1m30")(lambda: 1),

@@ -20,6 +20,8 @@ P = ParamSpec("P")
 R = TypeVar("R")
 F = TypeVar("F", bound=Callable[[Message], object])
 
+_MAX_TOPIC_BYTES = 255
+
 
 class Tasks(Registry):
     """The tasks of an application, and the database file and queue that hold their jobs.
@@ -65,7 +67,7 @@ class Tasks(Registry):
 
         def register(function: Callable[P, R]) -> Task[P, R]:
             task = Task(self, function, name, schedule, self._pydantic if pydantic is None else pydantic, options)
-            if self._tasks.setdefault(task.topic, task) is not task:
+            if not self._register(task):
                 raise ValueError(f"A task named {task.name!r} exists. Give one of them a name=.")
             return task
 
@@ -140,8 +142,14 @@ class Tasks(Registry):
 
         return register
 
+    def _register(self, task: Task[..., Any]) -> bool:
+        """Return False if another task has the topic."""
+        if (excess := len(task.topic.encode()) - _MAX_TOPIC_BYTES) > 0:
+            raise ValueError(f"The name {task.name!r} is too long for a topic. Shorten it by {excess} bytes.")
+        return self._tasks.setdefault(task.topic, task) is task
+
     def _add(self, receiver: Receiver) -> None:
-        if self._tasks.setdefault(receiver.topic, receiver) is not receiver:
+        if not self._register(receiver):
             raise ValueError(
                 f"A handler, responder or subscriber named {receiver.name!r} exists. Give each its own name, "
                 "and give one subscriber a list if it needs several patterns."
