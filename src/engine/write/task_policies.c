@@ -152,7 +152,13 @@ static int declare(declaration d, msg_err *err) {
 
 int msg_tasks_set_retries(msg_node *node, const msg_call *call, const msg_texts *topics,
                           const msg_topic_policy *retries, size_t *changed, msg_err *err) {
-  return declare((declaration){node, call, topics, retries, changed}, err);
+  unsigned declared = 0;
+  for (size_t i = 0; i < topics->n; i++)
+    declared |= retries[i].given;
+  *changed = 0;
+  const int rc = declare((declaration){node, call, topics, retries, changed}, err);
+  /* No policy applies to a user who may not read them, so that user has nothing to clear. */
+  return rc == MSG_AUTH && !declared && *changed == 0 ? MSG_OK : rc;
 }
 
 int msg_tasks_keep_history(msg_node *node, const msg_call *call, const msg_texts *topics,

@@ -137,6 +137,12 @@ class Rights(OwnServer):
         self.admin.run(self.database, {"updateUser": USER, "roles": ["readWrite"]})
         self.assertEqual(a.claim("billing", wait_ms=20000)["event_id"], event)
 
+    def test_only_a_task_with_retry_options_needs_the_right_to_read_the_policies(self):
+        self.allow_only_messages_and()
+        a, sql = self.open("a"), "SELECT msg_task_retries(?)"
+        self.assertEqual(a.one(sql, '{"mail": {}}'), 0)
+        self.assertFails("AUTH", a.one, sql, '{"mail": {}, "charge": {"max_attempts": 1}}')
+
     def test_inspection_shows_the_rest_without_the_optional_collections(self):
         operator = self.open("operator")
         keep_history(operator)
