@@ -14,7 +14,7 @@ build() {
   flags+=(-DCMAKE_POSITION_INDEPENDENT_CODE=ON)
   install_sqlite_headers "$sqlite"
   cat >CMakeLists.txt <<CMAKE
-cmake_minimum_required(VERSION 3.25)
+cmake_minimum_required(VERSION 4.4)
 project(sqlite C)
 add_compile_options($(debian_sqlite_flags))
 add_library(library STATIC "$sqlite/sqlite3.c")

@@ -6,9 +6,9 @@
 set -euo pipefail
 released=38603b4
 # mypy reads the types of those in the second line.
-python_tools=(ruff==0.17.8 mypy==2.5.0 import-linter==2.16
-  rich==15.0.0 Flask==3.1.3 SQLAlchemy==2.1.10 aiosqlite==0.22.1 fastapi==0.168.5)
-node_tools=(typescript@5.6.3 @types/node@20.16.11 @types/better-sqlite3@7.6.13)
+python_tools=(ruff==0.17.8 mypy==2.5.0 import-linter==2.18
+  rich==15.0.0 Flask==3.1.3 SQLAlchemy==2.1.11 aiosqlite==0.22.1 fastapi==0.171.0)
+node_tools=(typescript@7.1.2 @types/node@26.6.13 @types/better-sqlite3@9.6.0)
 actionlint_version=1.7.12
 workflows='^\.github/workflows/.*\.ya?ml$'
 
@@ -29,7 +29,7 @@ install_tools() (
   flock 9
   [[ ! -e $tools/$1.done ]] || exit 0
   if [[ $1 == python ]]; then
-    /usr/bin/python3 -m venv "$tools/python"
+    python3 -m venv "$tools/python"
     "$tools/python/bin/pip" install --quiet --no-compile --only-binary=:all: "${python_tools[@]}"
   else
     npm install --loglevel=error --no-audit --no-fund --ignore-scripts --prefix "$tools/node" "${node_tools[@]}"
@@ -46,11 +46,11 @@ choose() {
 # tidy RECORDS FILE FLAG...: run clang-tidy, unless the file has passed with the same flags, rules and headers.
 tidy() {
   local sources record
-  sources=$(clang-14 -M -MT "" -w "${@:3}" "$2" | tr -d '\\:')
+  sources=$(clang-22 -M -MT "" -w "${@:3}" "$2" | tr -d '\\:')
   record=$1/$({
-    echo "${@:2}" && clang-tidy-14 --version && cat .clang-tidy tests/.clang-tidy && xargs cat <<<"$sources"
+    echo "${@:2}" && clang-tidy-22 --version && cat .clang-tidy tests/.clang-tidy && xargs cat <<<"$sources"
   } | sha256sum | cut -c 1-32)
-  [[ -e $record ]] || clang-tidy-14 --quiet "$2" -- "${@:3}"
+  [[ -e $record ]] || clang-tidy-22 --quiet "$2" -- "${@:3}"
   touch "$record"
 }
 
@@ -59,7 +59,7 @@ if choose '\.[ch]$'; then
   # Explicit flags also cover headers and files that belong to no CMake target.
   mongoc=$(pkg-config --exists mongoc2 && echo mongoc2 || echo libmongoc-1.0)
   read -ra flags <<<"$(pkg-config --cflags sqlite3 libpcre2-8 cmocka "$mongoc" | sed -E 's/(^| )-I/ -isystem /g')"
-  flags+=(-xc -std=c11 -fno-caret-diagnostics -I. -Isrc -Itests -Ibindings/c -D_GNU_SOURCE -DMSG_HAVE_MONGODB=1)
+  flags+=(-xc -std=c23 -fno-caret-diagnostics -I. -Isrc -Itests -Ibindings/c -D_GNU_SOURCE -DMSG_HAVE_MONGODB=1)
   for macro in MSG_VERSION MSG_SO_PATH BENCH_PYTHON BENCH_PEERS BENCH_NODE BENCH_MONGOD BENCH_BUILD; do
     flags+=("-D$macro=\"lint\"")
   done

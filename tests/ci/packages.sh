@@ -9,20 +9,19 @@ cd "$(dirname "$0")/../.."
 export MSG_CACHE=${MSG_CACHE:-${XDG_CACHE_HOME:-$HOME/.cache}/sqlite-msg}
 cache=$MSG_CACHE/packages
 work=$cache/work-$(cksum <<<"$PWD" | cut -d ' ' -f 1)
-jdbc=org.xerial:sqlite-jdbc:3.50.3.0
-hikari=(com.zaxxer:HikariCP:7.0.2 org.slf4j:slf4j-{api,nop}:2.0.17)
-python=${MSG_PYTHON:-/usr/bin/python3}
-frameworks=('django~=5.2' 'django-tasks~=0.12' gunicorn 'sqlalchemy~=2.0' 'alembic~=1.13' 'celery~=5.7' 'rich~=15.0'
-  'Flask~=3.1' 'waitress~=3.0' tzdata 'sentry-sdk~=3.1' 'opentelemetry-sdk~=1.46' 'watchfiles~=1.0' mypy django-stubs
+jdbc=org.xerial:sqlite-jdbc:3.55.0.0
+hikari=(com.zaxxer:HikariCP:7.1.0 org.slf4j:slf4j-{api,nop}:2.0.20)
+frameworks=('django~=6.1' gunicorn 'sqlalchemy~=2.1' 'alembic~=1.21' 'celery~=5.7' 'rich~=15.0' 'Flask~=3.1'
+  'waitress~=3.1' tzdata 'sentry-sdk~=3.1' 'opentelemetry-sdk~=1.46' 'watchfiles~=1.3' mypy django-stubs
   aiosqlite gevent greenlet fastapi uvicorn auditwheel)
-better_sqlite3=12
+better_sqlite3=13
 pnpm=12
-no_node="Node.js 20 or newer is missing, or npm could not install better-sqlite3."
+no_node="Node.js 26 or newer is missing, or npm could not install better-sqlite3."
 quietly=$PWD/tests/ci/quietly.sh
 suite=tests/packages
 build=$(realpath -m "${MSG_BUILD:-build}")
 library=$build/tests/msg.so # The tests control the clock of this build.
-server=(/usr/bin/python3 tests/support/mongod.py run --)
+server=(python3 tests/support/mongod.py run --)
 without=(--without={dist,source}) # A copy of the code cannot run the tests with these needs.
 read -ra chosen <<<"${MSG_PACKAGE_TESTS:-}"
 
@@ -51,22 +50,19 @@ step_snapshot() {
 install_frameworks() (
   mkdir -p "$cache" && exec 9>"$cache/venv.lock" && flock 9
   local wanted
-  wanted="$("$python" --version) ${frameworks[*]}"
+  wanted="$(python3 --version) ${frameworks[*]}"
   [[ $(cat "$cache/venv/installed" 2>/dev/null) != "$wanted" ]] || exit 0
   echo "Installing the Python frameworks for the tests into $cache/venv."
   # pip compiles the modules, which each test would otherwise do again if PYTHONDONTWRITEBYTECODE is set.
-  "$python" -m venv --clear "$cache/venv" && "$cache/venv/bin/pip" install --quiet "${frameworks[@]}" &&
+  python3 -m venv --clear "$cache/venv" && "$cache/venv/bin/pip" install --quiet "${frameworks[@]}" &&
     echo "$wanted" >"$cache/venv/installed"
 )
 
 install_better_sqlite3() (
   mkdir -p "$cache/node" && cd "$cache/node" && exec 9>lock && flock 9
-  ! node -e 'require("better-sqlite3")(":memory:")' 2>/dev/null || exit 0
-  node -e 'process.exit(+(parseInt(process.versions.node) < 20))' 2>/dev/null || exit 1
-  rm -rf node_modules
-  CFLAGS=-O0 CXXFLAGS=-O0 npm_config_build_from_source=true \
-    npm_config_nodedir=$(node -p 'path.resolve(process.execPath, "../..")') \
-    "$quietly" "Compiling better-sqlite3 for the tests in $PWD" npm install --prefix "$PWD" "better-sqlite3@$better_sqlite3"
+  node -e 'process.exit(+(parseInt(process.versions.node) < 26))' 2>/dev/null || exit 1
+  [[ $(cat installed 2>/dev/null) != "$better_sqlite3" ]] || exit 0
+  npm install --loglevel=error --prefix "$PWD" "better-sqlite3@$better_sqlite3" && echo "$better_sqlite3" >installed
 )
 
 step_frameworks() {
@@ -104,7 +100,7 @@ build_examples() {
 install_packages() {
   local app=$work/$1
   rm -rf "$app"
-  "$python" -m venv --without-pip "$app/venv"
+  python3 -m venv --without-pip "$app/venv"
   TMPDIR=$work/tmp SKBUILD_BUILD_DIR=build-pip \
     "$cache/venv/bin/pip" --python "$app/venv/bin/python" install --quiet "$2"
   npm install --prefix "$app" --cache "$work/tmp/npm" "$3"
@@ -189,13 +185,13 @@ copy_packages() {
   local site
   work=$(mktemp -d "$1/msg-packages-XXXXXX")
   trap 'rm -rf "$work"' EXIT
-  "$python" -m venv --without-pip "$work/built/venv"
+  python3 -m venv --without-pip "$work/built/venv"
   site=$(echo "$work"/built/venv/lib/*/site-packages)
   cp -R bindings/python/sqlite_msg "$site"
   cp -R "$library" sql "$site/sqlite_msg"
   copy_node_package
   link_frameworks "$work/built"
-  "$python" -m compileall -q "$site/sqlite_msg" # pip does this too.
+  python3 -m compileall -q "$site/sqlite_msg" # pip does this too.
 }
 
 # go_without WHAT: reports what the tests cannot use here. In CI that is an error.
@@ -235,7 +231,7 @@ step_mongodb() { test_checkout --part=rest --only=mongodb --without=slow; }
 step_slow() { test_checkout --only=slow; }
 
 step_all() {
-  if [[ ! -x $build/tests/bin/host_admin ]] || ! /usr/bin/python3 tests/support/mongod.py fetch >/dev/null; then
+  if [[ ! -x $build/tests/bin/host_admin ]] || ! python3 tests/support/mongod.py fetch >/dev/null; then
     go_without "There is no MongoDB server, or the extension was built without libmongoc."
     without+=(--without=mongodb) server=(env -u MSG_TEST_MONGODB_URI)
   fi
@@ -245,7 +241,7 @@ step_all() {
 # Runs tests/distant in real time, and prints their figures. The classes mostly wait, so many run at once.
 step_distant() {
   local status=0
-  suite=tests/distant library=$build/msg.so server=(/usr/bin/python3 tests/distant/server.py)
+  suite=tests/distant library=$build/msg.so server=(python3 tests/distant/server.py)
   run frameworks
   copy_packages "${TMPDIR:-/tmp}"
   PYTHONPATH=$(printf '%s:' "$PWD"/tests/{packages,hosts,mongo,sql})$PWD/tests/support MSG_SO=$library \
@@ -264,8 +260,8 @@ step_drivers() {
   MSG_JARS=$(class_path "$jdbc" "${hikari[@]}")
   export MSG_DATA_TOOLS MSG_JARS
   copy_packages "$tools"                       # Node.js finds the npm packages in the folder above.
-  rm "$work/built/node_modules/better-sqlite3" # That one is built for another Node.js.
-  PATH=$tools/node/bin:$tools/node_modules/.bin:$PATH
+  rm "$work/built/node_modules/better-sqlite3" # Prisma needs another version.
+  PATH=$tools/node_modules/.bin:$PATH
   # Prisma's command would otherwise download its schema engine and look for updates.
   export PRISMA_SCHEMA_ENGINE_BINARY=/bin/false CHECKPOINT_DISABLE=1
   suite=tests/drivers
@@ -301,7 +297,7 @@ step_newest() {
 step_browser() {
   tests/ci/install-deps.sh browser
   install_better_sqlite3 || { echo "$no_node" >&2 && exit 1; }
-  packaging/venv.sh "$build" 'Flask~=3.1' 'waitress~=3.0' 'selenium~=4.25' fastapi uvicorn
+  packaging/venv.sh "$build" 'Flask~=3.1' 'waitress~=3.1' 'selenium~=4.55' fastapi uvicorn
   work=$build/browser library=$build/msg.so
   rm -rf "$work"
   copy_node_package

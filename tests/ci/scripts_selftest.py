@@ -170,7 +170,7 @@ class QuickList(Case):
     def configure(self, listing, status=0):
         (self.folder / "quick.txt").write_bytes(listing.encode())
         (self.folder / "CMakeLists.txt").write_text(f"""
-            cmake_minimum_required(VERSION 3.25)
+            cmake_minimum_required(VERSION 4.4)
             project(sample NONE)
             include("{CI}/../../cmake/MsgTests.cmake")
             enable_testing()

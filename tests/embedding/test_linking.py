@@ -19,7 +19,7 @@ class Linking(Case):
     def test_a_subproject_leaves_its_host_alone(self):
         (self.folder / "app.c").write_text("#include <sqlite_msg.h>\nint main(void) { return 0; }\n")
         (self.folder / "CMakeLists.txt").write_text(f"""
-            cmake_minimum_required(VERSION 3.25)
+            cmake_minimum_required(VERSION 4.4)
             project(app C)
             enable_testing()
             add_subdirectory("{SOURCE}" msg)
