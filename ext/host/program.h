@@ -2,7 +2,6 @@
 #ifndef MSG_EXT_PROGRAM_H
 #define MSG_EXT_PROGRAM_H
 
-#include <stdbool.h>
 #include <stdint.h>
 
 #include "ext/host/sqlite.h"

@@ -2,8 +2,6 @@
 #ifndef MSG_EXT_SQL_TEXT_H
 #define MSG_EXT_SQL_TEXT_H
 
-#include <stdbool.h>
-
 /** Skips white space, comments, byte order marks and empty statements. */
 const char *msg_sql_skip_space(const char *sql);
 /** Counts how often a function is called in the text, outside of strings and comments. */

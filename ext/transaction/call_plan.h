@@ -2,8 +2,6 @@
 #ifndef MSG_EXT_CALL_PLAN_H
 #define MSG_EXT_CALL_PLAN_H
 
-#include <stdbool.h>
-
 enum msg_call_kind {
   MSG_CALL_READ,
   MSG_CALL_PEEK, /* This read connects to the server itself, if it needs to. */

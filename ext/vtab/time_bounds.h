@@ -7,7 +7,6 @@
 #ifndef MSG_EXT_VTAB_TIME_BOUNDS_H
 #define MSG_EXT_VTAB_TIME_BOUNDS_H
 
-#include <stdbool.h>
 #include <stdint.h>
 
 #include "base/err.h"

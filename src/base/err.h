@@ -2,8 +2,6 @@
 #ifndef MSG_BASE_ERR_H
 #define MSG_BASE_ERR_H
 
-#include <stdbool.h>
-
 #include "base/platform/library.h"
 
 /* Result of every fallible function. MSG_OK is 0; outs are written only on MSG_OK. */

@@ -3,7 +3,6 @@
 #ifndef MSG_BASE_GATE_H
 #define MSG_BASE_GATE_H
 
-#include <stdbool.h>
 #include <stdint.h>
 
 typedef struct msg_gate msg_gate;

@@ -3,7 +3,6 @@
 #ifndef MSG_BASE_NOTIFY_H
 #define MSG_BASE_NOTIFY_H
 
-#include <stdbool.h>
 #include <stdint.h>
 
 #include "base/err.h"

@@ -2,8 +2,6 @@
 #ifndef MSG_BASE_PROCESS_H
 #define MSG_BASE_PROCESS_H
 
-#include <stdbool.h>
-
 #include "base/err.h"
 
 #define MSG_PROCESS_ID_MAX 96

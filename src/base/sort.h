@@ -2,7 +2,6 @@
 #ifndef MSG_BASE_SORT_H
 #define MSG_BASE_SORT_H
 
-#include <stdbool.h>
 #include <stddef.h>
 
 /** As qsort, which is left out where all is in order. True: it was. `at` may be NULL for n 0. */

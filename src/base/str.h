@@ -2,7 +2,6 @@
 #ifndef MSG_BASE_STR_H
 #define MSG_BASE_STR_H
 
-#include <stdbool.h>
 #include <stddef.h>
 #include <stdint.h>
 

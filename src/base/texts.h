@@ -2,7 +2,6 @@
 #ifndef MSG_BASE_TEXTS_H
 #define MSG_BASE_TEXTS_H
 
-#include <stdbool.h>
 #include <stddef.h>
 
 typedef struct msg_texts {

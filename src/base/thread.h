@@ -2,7 +2,6 @@
 #ifndef MSG_BASE_THREAD_H
 #define MSG_BASE_THREAD_H
 
-#include <stdbool.h>
 #include <stdint.h>
 
 #include "base/err.h"

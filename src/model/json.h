@@ -5,7 +5,6 @@
 #ifndef MSG_MODEL_JSON_H
 #define MSG_MODEL_JSON_H
 
-#include <stdbool.h>
 #include <stddef.h>
 #include <stdint.h>
 

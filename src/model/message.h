@@ -2,7 +2,6 @@
 #ifndef MSG_MODEL_MESSAGE_H
 #define MSG_MODEL_MESSAGE_H
 
-#include <stdbool.h>
 #include <stddef.h>
 #include <stdint.h>
 

@@ -2,7 +2,6 @@
 #ifndef MSG_MODEL_REGEX_H
 #define MSG_MODEL_REGEX_H
 
-#include <stdbool.h>
 #include <stddef.h>
 
 #include "base/err.h"

@@ -4,8 +4,6 @@
 #ifndef MSG_MODEL_REGEX_SYNTAX_H
 #define MSG_MODEL_REGEX_SYNTAX_H
 
-#include <stdbool.h>
-
 #include "base/err.h"
 #include "base/str.h"
 

@@ -2,7 +2,6 @@
 #ifndef MSG_MODEL_TOPIC_H
 #define MSG_MODEL_TOPIC_H
 
-#include <stdbool.h>
 #include <stddef.h>
 
 #include "base/err.h"

@@ -5,7 +5,6 @@
 #ifndef MSG_MODEL_UNKNOWN_TASK_H
 #define MSG_MODEL_UNKNOWN_TASK_H
 
-#include <stdbool.h>
 #include <string.h>
 
 #define MSG_REASON_UNKNOWN_TASK "unknown_task: "

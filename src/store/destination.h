@@ -6,7 +6,6 @@
 #define MSG_STORE_DESTINATION_H
 
 #include <stdatomic.h>
-#include <stdbool.h>
 #include <stddef.h>
 #include <stdint.h>
 

@@ -4,7 +4,6 @@
 #define MSG_STORE_OUTBOX_H
 
 #include <stdatomic.h>
-#include <stdbool.h>
 #include <stddef.h>
 #include <stdint.h>
 

@@ -11,7 +11,6 @@
 #define MSG_STORE_RECORDS_H
 
 #include <stdatomic.h>
-#include <stdbool.h>
 #include <stddef.h>
 #include <stdint.h>
 

@@ -8,7 +8,6 @@
 #ifndef MSG_STORE_STORE_H
 #define MSG_STORE_STORE_H
 
-#include <stdbool.h>
 #include <stddef.h>
 #include <stdint.h>
 

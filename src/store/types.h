@@ -4,7 +4,6 @@
 #ifndef MSG_STORE_TYPES_H
 #define MSG_STORE_TYPES_H
 
-#include <stdbool.h>
 #include <stddef.h>
 #include <stdint.h>
 

@@ -8,7 +8,6 @@
 #define BENCH_H
 
 #include <sqlite3.h>
-#include <stdbool.h>
 #include <stdint.h>
 
 #define BENCH_PAYLOAD 256 /* bytes of a message's value */
@@ -52,7 +51,7 @@ void bench_wait(int pid);
 /** End it by SIGTERM, and wait. */
 void bench_stop(int pid);
 /** An error ends the run. */
-_Noreturn void bench_die(const char *what, const char *why);
+[[noreturn]] void bench_die(const char *what, const char *why);
 
 /* ---- report ---- */
 /** One line: figure, ours, floor and ratio. unit e.g. "/s". */

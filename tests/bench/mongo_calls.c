@@ -18,7 +18,7 @@ typedef struct consumer {
 /* Takes until nothing is left; a batch may be had by another. */
 static void *consume(void *arg) {
   consumer *c = arg;
-  static _Thread_local char ids[100 * 40];
+  static thread_local char ids[100 * 40];
   while (c->shared ? *c->shared > 0 : c->left > 0) {
     if (!mongo_text(c->take, ids, sizeof ids) || ids[1] == ']')
       continue;

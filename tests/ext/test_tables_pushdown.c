@@ -5,7 +5,6 @@
 #include "support/cmocka_compat.h"
 
 #include <inttypes.h>
-#include <stdbool.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>

@@ -6,7 +6,6 @@
  * succeeds, and that nothing crashes. */
 #include <pthread.h>
 #include <stdatomic.h>
-#include <stdbool.h>
 #include <stdint.h>
 #include <stdio.h>
 #include <string.h>

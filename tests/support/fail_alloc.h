@@ -3,8 +3,6 @@
 #ifndef MSG_TESTS_FAIL_ALLOC_H
 #define MSG_TESTS_FAIL_ALLOC_H
 
-#include <stdbool.h>
-
 /** Point msg_mem at libc with counting; nothing fails until armed. Thread: one, while nothing of
  *  msg_mem is alive. */
 void fail_alloc_install(void);

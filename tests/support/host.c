@@ -123,8 +123,8 @@ static void vrun(sqlite3 *db, char *out, const char *sql, va_list ap) {
 }
 
 static char *storage(void) {
-  static _Thread_local char kept[KEPT][TEXT_SIZE];
-  static _Thread_local int n;
+  static thread_local char kept[KEPT][TEXT_SIZE];
+  static thread_local int n;
   return kept[n++ % KEPT];
 }
 

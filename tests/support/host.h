@@ -3,7 +3,6 @@
 #ifndef MSG_TESTS_HOST_H
 #define MSG_TESTS_HOST_H
 
-#include <stdbool.h>
 #include <stdint.h>
 
 #include <sqlite3.h>

@@ -1,7 +1,6 @@
 #include "support/local_plans.h"
 
 #include <sqlite3.h>
-#include <stdbool.h>
 #include <stdio.h>
 #include <string.h>
 

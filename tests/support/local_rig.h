@@ -4,7 +4,6 @@
 #define MSG_TESTS_LOCAL_RIG_H
 
 #include <sqlite3.h>
-#include <stdbool.h>
 
 #include "store/local/db/host.h"
 #include "store/local/db/session.h"

@@ -19,7 +19,7 @@ static void real_gate_sleep(msg_gate *g, uint32_t seen, int64_t deadline_ms);
 #undef msg_clock_sleep_ms
 #undef msg_gate_sleep
 
-static _Thread_local struct planned_clock {
+static thread_local struct planned_clock {
   int64_t now_ms; /* This is 0 while the thread uses the real clock. */
   int64_t since_ms, alarm_ms;
   void (*ring)(void *);

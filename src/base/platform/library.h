@@ -2,7 +2,6 @@
 #ifndef MSG_BASE_PLATFORM_LIBRARY_H
 #define MSG_BASE_PLATFORM_LIBRARY_H
 
-#include <stdbool.h>
 #include <stddef.h>
 
 #ifdef _WIN32

@@ -10,7 +10,6 @@
 #define MSG_ENGINE_CURSOR_H
 
 #include <stdatomic.h>
-#include <stdbool.h>
 #include <stdint.h>
 
 #include "base/gate.h"

@@ -139,8 +139,8 @@ static const struct field {
 #define FIELDS_END (FIELDS + sizeof FIELDS / sizeof FIELDS[0])
 
 /* The stored edits have these sets of fields as numbers, and hashes from msg_value_hash. */
-_Static_assert(MSG_FIELD_TOPIC == 1 && MSG_FIELD_VALUE == 2 && MSG_FIELD_MAP == 4,
-               "content_fields is stored");
+static_assert(MSG_FIELD_TOPIC == 1 && MSG_FIELD_VALUE == 2 && MSG_FIELD_MAP == 4,
+              "content_fields is stored");
 
 msg_edit msg_record_edit(const msg_record *record) {
   msg_edit edit = record->edit;

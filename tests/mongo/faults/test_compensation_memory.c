@@ -10,7 +10,7 @@
 #include "support/mongod.h"
 
 /* Only the test's own thread fails an allocation, so the background worker plays no part. */
-static _Thread_local int countdown;
+static thread_local int countdown;
 static sqlite3 *db;
 static msg_session *session;
 

@@ -3,8 +3,6 @@
 #ifndef MSG_LOCAL_CONNECT_H
 #define MSG_LOCAL_CONNECT_H
 
-#include <stdbool.h>
-
 #include "base/str.h"
 #include "store/local/db/sqlite.h"
 

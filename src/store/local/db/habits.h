@@ -6,7 +6,6 @@
 #ifndef MSG_LOCAL_HABITS_H
 #define MSG_LOCAL_HABITS_H
 
-#include <stdbool.h>
 #include <stdint.h>
 
 #include "base/err.h"

@@ -2,8 +2,6 @@
 #ifndef MSG_LOCAL_HOST_H
 #define MSG_LOCAL_HOST_H
 
-#include <stdbool.h>
-
 #include "store/local/db/sqlite.h"
 #include "store/store.h"
 

@@ -7,7 +7,6 @@
 #ifndef MSG_LOCAL_UNDONE_H
 #define MSG_LOCAL_UNDONE_H
 
-#include <stdbool.h>
 #include <stddef.h>
 #include <stdint.h>
 

@@ -3,7 +3,6 @@
 #ifndef MSG_LOCAL_FIRSTS_H
 #define MSG_LOCAL_FIRSTS_H
 
-#include <stdbool.h>
 #include <stddef.h>
 
 #include "base/err.h"

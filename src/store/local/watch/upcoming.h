@@ -3,7 +3,6 @@
 #ifndef MSG_LOCAL_UPCOMING_H
 #define MSG_LOCAL_UPCOMING_H
 
-#include <stdbool.h>
 #include <stddef.h>
 #include <stdint.h>
 

@@ -46,7 +46,7 @@ bool msg_mongo_clock_is_stale(const msg_mongo_store *store) {
 }
 
 /* The thread sent its last command at this monotonic time, after it had connected and logged in. */
-static _Thread_local int64_t sent_ms;
+static thread_local int64_t sent_ms;
 
 void msg_mongo_clock_note_command(void) {
   sent_ms = msg_clock_mono_ms();

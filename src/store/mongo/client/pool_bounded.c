@@ -2,7 +2,7 @@
 
 #include "base/clock.h"
 
-static _Thread_local int64_t bound_ms; /* 0: none */
+static thread_local int64_t bound_ms; /* 0: none */
 
 static int32_t left_of(int64_t until_ms) {
   int64_t left_ms = until_ms - msg_clock_mono_ms();
@@ -43,7 +43,7 @@ typedef struct bounded {
   bool has_failed;
 } bounded;
 
-static _Thread_local bool has_failed; /* The last read or write of this thread has failed. */
+static thread_local bool has_failed; /* The last read or write of this thread has failed. */
 
 /* A deadline replaces the socket timeout, also a shorter one. A timeout of 0 asks not to block. */
 static int32_t within(int32_t timeout_ms) {

@@ -16,8 +16,8 @@
 #define BACKOFF_MAX_MS 1600 /* ... up to this. */
 
 /* The driver calls back on the thread that runs the command, but does not name the client. */
-static _Thread_local msg_mongo_timeout *current;
-static _Thread_local unsigned overloads; /* The server has shed so many commands of this thread. */
+static thread_local msg_mongo_timeout *current;
+static thread_local unsigned overloads; /* The server has shed so many commands of this thread. */
 
 /* --- the reply deadline ---------------------------------------------------------------------- */
 

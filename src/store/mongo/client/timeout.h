@@ -9,7 +9,6 @@
 #ifndef MSG_MONGO_CLIENT_TIMEOUT_H
 #define MSG_MONGO_CLIENT_TIMEOUT_H
 
-#include <stdbool.h>
 #include <stdint.h>
 
 #include "store/mongo/format/driver.h"

@@ -5,7 +5,6 @@
 #ifndef MSG_MONGO_LAYOUT_NAMES_H
 #define MSG_MONGO_LAYOUT_NAMES_H
 
-#include <stdbool.h>
 #include <stddef.h>
 
 #include "base/err.h"
