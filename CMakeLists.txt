@@ -8,7 +8,6 @@ option(MSG_FUZZ "Build the libFuzzer targets (clang)" OFF)
 option(MSG_TESTS "Build the tests" ${PROJECT_IS_TOP_LEVEL})
 set(MSG_SANITIZE "" CACHE STRING "'', 'address,undefined' or 'thread'")
 set(MSG_SQLITE3 sqlite3 CACHE STRING "SQLite shell of the script tests")
-set(MSG_PYTHON /usr/bin/python3 CACHE FILEPATH "Interpreter of the script tests")
 set(MSG_SQLITE_HEADER_DIR "" CACHE PATH "Folder of the host's sqlite3.h; by default the system's")
 
 # As a subproject, this changes nothing of its host's build. That is also why the names have a prefix.

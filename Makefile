@@ -43,11 +43,11 @@ run-mongodb: deps-test # the same demonstration on a temporary MongoDB server
 mongodb: deps-test # a temporary MongoDB replica set on port 27717, until Ctrl-C
 	@$(CONFIGURE) -DMSG_TESTS=ON
 	@$(COMPILE) --target host_admin
-	@MSG_BUILD="$(BUILD)" exec /usr/bin/python3 -B tests/support/mongod.py serve --port 27717 --database shop
+	@MSG_BUILD="$(BUILD)" exec python3 -B tests/support/mongod.py serve --port 27717 --database shop
 
 demo: deps-demo # the dashboard on PORT over a small live workload, until Ctrl-C
 	@$(COMPILE_EXTENSION)
-	@packaging/venv.sh "$(BUILD)" 'Flask~=3.1' 'waitress~=3.0'
+	@packaging/venv.sh "$(BUILD)" 'Flask~=3.1' 'waitress~=3.1'
 	@exec "$(BUILD)/venv/bin/python" examples/python/dashboard_demo.py --port "$(PORT)"
 
 test: # the quick set: each feature and the basics of both packages, on both stores
@@ -80,7 +80,7 @@ shell: deps-run # sqlite3 on FILE with the extension loaded
 bench: deps-bench # the figures of docs/operations/speed.md; MSG_BENCH: all, python, node, local, mongo, sharded, or names of benches
 	@$(CONFIGURE) -DMSG_TESTS=ON -DCMAKE_BUILD_TYPE=RelWithDebInfo
 	@cmake --build "$(BUILD)" --target msg bench
-	@packaging/venv.sh "$(BUILD)" huey==3.5.5 litequeue==0.9 nats-py==2.17.0 pymongo==4.20.3
+	@packaging/venv.sh "$(BUILD)" huey==3.6.3 litequeue==0.14 nats-py==2.17.0 pymongo==4.21.0
 	@tests/bench/honker.sh "$(BUILD)/venv" 0.5.0
 	@MONGOC_DISABLE_SHM=1 "$(BUILD)/bench/bench" $(MSG_BENCH)
 

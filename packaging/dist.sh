@@ -14,9 +14,9 @@ trap 'rm -rf "$work"' EXIT
 mkdir "$work/out"
 
 tools=${MSG_CACHE:-$PWD/.cache}/dist-tools
-[[ -x $tools/bin/pip ]] || /usr/bin/python3 -m venv "$tools"
+[[ -x $tools/bin/pip ]] || python3 -m venv "$tools"
 PATH=$tools/bin:$PATH
-pip install --quiet --no-compile wheel 'scikit-build-core>=0.11'
+pip install --quiet --no-compile wheel 'scikit-build-core>=1.2'
 
 # Each target's wheel is the wheel of a source install with another library in it.
 pip wheel --quiet --no-build-isolation --config-settings build-dir="$build" --wheel-dir "$work" .
@@ -76,7 +76,7 @@ pack windows-x86_64 msg.dll win_amd64 win32 x64
 
 for arch in arm64 x86_64; do
   compile "macos-$arch"
-  oldest=$(llvm-objdump-14 --macho --private-headers "$build-macos-$arch/msg.dylib" | awk '$1 == "minos" {print $2}')
+  oldest=$(llvm-objdump-22 --macho --private-headers "$build-macos-$arch/msg.dylib" | awk '$1 == "minos" {print $2}')
   pack "macos-$arch" msg.dylib "macosx_${oldest/./_}_$arch" darwin "${arch/x86_64/x64}"
 done
 packaging/npm-prebuilt.sh "$work/package" "$work/out"

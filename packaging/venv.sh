@@ -3,7 +3,7 @@
 # with a copy of this checkout's package, which uses the extension in BUILD.
 set -euo pipefail
 venv=$1/venv
-[[ -x $venv/bin/pip ]] || "${PYTHON:-/usr/bin/python3}" -m venv "$venv"
+[[ -x $venv/bin/pip ]] || python3 -m venv "$venv"
 "$venv/bin/pip" install --quiet --disable-pip-version-check "${@:2}"
 package=$("$venv/bin/python" -c 'import site; print(site.getsitepackages()[0])')/sqlite_msg
 rm -rf "$package"

@@ -9,7 +9,7 @@ MSG_CACHE=${MSG_CACHE:-$root/.cache}
 
 install_zig() {
   local command
-  /usr/bin/python3 -m venv venv
+  python3 -m venv venv
   venv/bin/pip install --no-compile --target . "ziglang==$1"
   rm -rf venv
   for command in clang:cc clang++:c++ ar:ar ranlib:ranlib; do

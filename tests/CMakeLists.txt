@@ -7,6 +7,9 @@ endif()
 
 pkg_check_modules(CMOCKA REQUIRED IMPORTED_TARGET cmocka)
 find_program(MSG_BASH bash REQUIRED)
+# The tests call the interpreter itself, because the wrapper of a version manager is slow to start.
+execute_process(COMMAND python3 -c "import sys; print(sys.executable, end='')" OUTPUT_VARIABLE python)
+set(MSG_PYTHON "${python}" CACHE FILEPATH "Interpreter of the script tests")
 
 msg_add_support()
 file(GLOB contract_suite CONFIGURE_DEPENDS contract/contract*.c)

@@ -31,17 +31,13 @@ jobs:
       - name: Prepare the container
         run: |
           apt-get update -q
-          DEBIAN_FRONTEND=noninteractive apt-get install -yq --no-install-recommends ca-certificates git zstd
+          DEBIAN_FRONTEND=noninteractive apt-get install -yq --no-install-recommends \
+            ca-certificates git libc6-dev python3-venv zstd
           git config --system --add safe.directory "$GITHUB_WORKSPACE"
       - uses: actions/checkout@v6
         with:
           fetch-depth: 0 # The linter reads the history.
           persist-credentials: false
-      # Debian's Node.js is too old. This one includes the headers that better-sqlite3 needs.
-      - uses: actions/setup-node@v6
-        with:
-          node-version: 20
-          package-manager-cache: false
       # Nothing removes old tools from the cache, so it starts empty when the scripts that fill it change.
       - uses: actions/cache/restore@v5
         id: cache
@@ -49,9 +45,10 @@ jobs:
           path: ${{ env.MSG_CACHE }}
           key: gate-${{ hashFiles('tests/ci/*.sh', 'packaging/*.sh') }}-${{ github.sha }}
           restore-keys: gate-${{ hashFiles('tests/ci/*.sh', 'packaging/*.sh') }}-
-      # The sanitizers of Debian 12 can crash under the wider address randomization of newer kernels.
+      - name: Install the compilers and interpreters
+        run: tests/ci/toolchain.sh >>"$GITHUB_PATH"
       - name: Run the gate
-        run: setarch -R .ci/run
+        run: .ci/run
       # The downloads and objects are worth keeping after a failed test too.
       - uses: actions/cache/save@v5
         if: >-
@@ -84,12 +81,14 @@ jobs:
         with:
           msystem: UCRT64
           update: true
-      # Linux uses the distribution's Python and macOS uses Homebrew's, which can load extensions.
+      # Linux uses the Python of conda-forge and macOS that of Homebrew, which can load extensions.
+      - run: MSG_CACHE=$RUNNER_TEMP/cache tests/ci/toolchain.sh >>"$GITHUB_PATH"
+        if: runner.os == 'Linux'
       - uses: actions/setup-python@v6
         if: runner.os == 'Windows'
         id: python
         with:
-          python-version: "3.12"
+          python-version-file: .python-version
       - run: tests/ci/native.sh deps
       - run: tests/ci/native.sh build
         id: build

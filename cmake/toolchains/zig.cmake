@@ -1,5 +1,5 @@
 # The targets for Linux and macOS compile with zig, which brings the headers of their C libraries.
-execute_process(COMMAND ${CMAKE_CURRENT_LIST_DIR}/../../packaging/zig.sh 0.15.2
+execute_process(COMMAND ${CMAKE_CURRENT_LIST_DIR}/../../packaging/zig.sh 0.17.1
   OUTPUT_VARIABLE zig OUTPUT_STRIP_TRAILING_WHITESPACE COMMAND_ERROR_IS_FATAL ANY)
 set(CMAKE_C_COMPILER ${zig}/clang)
 set(CMAKE_CXX_COMPILER ${zig}/clang++)

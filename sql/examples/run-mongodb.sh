@@ -5,6 +5,6 @@ set -euo pipefail
 here=$(cd "$(dirname "$0")" && pwd)
 
 if [[ ${1:-} != --server-started ]]; then
-  exec /usr/bin/python3 -B "$here/../../tests/support/mongod.py" run -- bash "$0" --server-started
+  exec python3 -B "$here/../../tests/support/mongod.py" run -- bash "$0" --server-started
 fi
 DEMO_TARGET=${MSG_TEST_MONGODB_URI/\/\?//demo?} exec bash "$here/run.sh"

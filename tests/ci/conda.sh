@@ -4,9 +4,9 @@
 . tests/ci/debian.sh
 
 install_rattler() {
-  /usr/bin/python3 -m venv .
-  bin/pip install --quiet --only-binary=:all: 'py-rattler==0.28.*'
+  python3 -m venv .
+  bin/pip install --quiet --only-binary=:all: 'py-rattler==0.30.*'
 }
-rattler=$(cached "$MSG_CACHE/rattler-0.28" install_rattler)
+rattler=$(cached "$MSG_CACHE/rattler-0.30" install_rattler)
 conda_script=$PWD/tests/support/conda.py
 conda() { CONDA_PKGS_DIRS=$MSG_CACHE/conda "$rattler/bin/python" "$conda_script" "$@"; }

@@ -6,10 +6,10 @@ cd "$(dirname "$0")/../.."
 . tests/ci/conda.sh
 
 litestream='litestream=0.5'
-modules=('datasette~=0.65' 'pandas~=3.1' 'sqlite-utils~=4.2')
+modules=('datasette~=0.65' 'pandas~=3.1' 'sqlite-utils~=4.4')
 
 install() {
-  /usr/bin/python3 -m venv .
+  python3 -m venv .
   bin/pip install --quiet --only-binary=:all: "${modules[@]}"
   conda "$PWD/litestream" "$litestream"
   ln -s ../litestream/bin/litestream bin/

@@ -18,14 +18,14 @@ if [[ $so == *.dll ]]; then
 fi
 
 if [[ $so == *.dylib ]]; then
-  exported=$(llvm-objdump-14 --macho --exports-trie "$so" | awk '/^0x/ {print $2}' | tr '\n' ' ')
+  exported=$(llvm-objdump-22 --macho --exports-trie "$so" | awk '/^0x/ {print $2}' | tr '\n' ' ')
   [[ $exported == "_sqlite3_msg_init " ]] || complain "exported: $exported"
-  libraries=$(llvm-objdump-14 --macho --dylibs-used "$so" | awk '/^\t/ {print $1}' | tr '\n' ' ')
+  libraries=$(llvm-objdump-22 --macho --dylibs-used "$so" | awk '/^\t/ {print $1}' | tr '\n' ' ')
   [[ $libraries == "@rpath/msg.dylib /usr/lib/libSystem.B.dylib " ]] || complain "names the libraries: $libraries"
   # A weak symbol is one that the oldest supported macOS may lack.
-  loose=$(llvm-nm-14 -m --undefined-only "$so" | sed -E '/\(undefined\) external \S+ \(from libSystem\)$/d')
+  loose=$(llvm-nm-22 -m --undefined-only "$so" | sed -E '/\(undefined\) external \S+ \(from libSystem\)$/d')
   [[ -z $loose ]] || complain "weak or left to dynamic lookup: $loose"
-  /usr/bin/python3 "$(dirname "$0")/signature.py" "$so" || rc=1
+  python3 "$(dirname "$0")/signature.py" "$so" || rc=1
   exit $rc
 fi
 

@@ -16,16 +16,32 @@ need() {
 }
 # want PACKAGE COMMAND...: the same for MongoDB, unless the build is told to leave it out.
 want() { [[ ${CMAKE_FLAGS:-} == *-DMSG_MONGODB=OFF* ]] || "${@:2}" >/dev/null 2>&1 || wanted+=("$1"); }
+# require WHAT COMMAND...: ends the script if COMMAND fails. This is for what Debian 12 has only in an older version.
+require() {
+  ! "${@:2}" >/dev/null 2>&1 || return 0
+  echo "$1 or newer is missing. Install it, and put it first on the PATH; see docs/start/install.md." >&2
+  exit 1
+}
+at_least() { printf '%s\n' "$1" "$2" | sort --version-sort --check; }
 compiles() { echo "#include <stdio.h>" | "$1" -x c -fsyntax-only -; }
 links() { echo "int main(void){return 0;}" | "$1" -x c "$2" -o /dev/null -; }
 mongoc_found() { pkg-config --exists mongoc2 || pkg-config --exists 'libmongoc-1.0 >= 1.23'; }
 archives_known() { [[ -n $(apt-get indextargets 'Origin: Debian') ]]; } # If not, an update follows.
 formats() { [[ $(clang-format-14 --version) == *"version 14."* ]]; }
 
+check_python() { require "Python 3.15" python3 -c 'import ensurepip, sys; sys.exit(sys.version_info < (3, 15))'; }
+check_node() { require "Node.js 26" node -e 'process.exit(+(parseInt(process.versions.node) < 26))'; }
+check_languages() {
+  require "Go 1.27" at_least go1.27 "$(go env GOVERSION 2>/dev/null)"
+  require "Rust 1.100" at_least "cargo 1.100" "$(cargo --version 2>/dev/null)"
+  require "Java 25" at_least "javac 25" "$(javac --version 2>/dev/null)"
+  require "Maven 3.10" at_least 3.10 "$(mvn --version --quiet 2>/dev/null)"
+}
 check_run() {
-  need "gcc libc6-dev" compiles gcc
+  require "GCC 16" at_least 16 "$(gcc -dumpversion 2>/dev/null)"
+  require "CMake 4.4" at_least "cmake version 4.4" "$(cmake --version 2>/dev/null | head -1)"
+  need libc6-dev compiles gcc
   need make command -v make
-  need cmake command -v cmake
   need ninja-build command -v ninja
   need pkg-config command -v pkg-config
   need sqlite3 command -v "${SQLITE3:-sqlite3}"
@@ -38,11 +54,8 @@ check_test() {
   check_run
   need libcmocka-dev pkg-config --exists cmocka
   need git command -v git
-  need python3 test -x /usr/bin/python3
-  need python3-croniter /usr/bin/python3 -c 'import croniter'
+  check_python
   need tzdata test -e /usr/share/zoneinfo/Europe/Berlin
-  need python3-venv /usr/bin/python3 -c 'import ensurepip'
-  ! command -v npm >/dev/null || need g++ command -v g++ # npm compiles better-sqlite3 for the tests.
   want openssl command -v openssl
 }
 check_test_all() {
@@ -56,7 +69,7 @@ check_bench() {
 }
 check_demo() {
   check_run
-  need python3-venv /usr/bin/python3 -c 'import ensurepip'
+  check_python
 }
 check_browser() {
   check_bindings
@@ -65,8 +78,8 @@ check_browser() {
 }
 check_dist() {
   check_run
-  need python3-venv /usr/bin/python3 -c 'import ensurepip'
-  need npm command -v npm
+  check_python
+  check_node
   check_linux
   check_windows
   check_macos
@@ -74,40 +87,33 @@ check_dist() {
 }
 check_bindings() {
   check_run
-  need python3-venv /usr/bin/python3 -c 'import ensurepip'
-  need npm command -v npm
+  check_python
+  check_node
   need ccache command -v ccache
-  need g++ command -v g++
 }
 check_drivers() {
   check_bindings
   check_sources
-  need golang-go command -v go
-  need "cargo rust-clippy" cargo clippy --version
-  need rustfmt cargo fmt --version
+  check_languages
   need "ruby ruby-sqlite3 ruby-activerecord" ruby -rsqlite3 -ractive_record -e ''
   need rubocop command -v rubocop
   need "php-cli php-sqlite3" php -r 'new SQLite3(":memory:");'
   need php-codesniffer command -v phpcs
-  need default-jdk-headless command -v javac
-  need maven command -v mvn
 }
 check_packages() {
   check_dist
   check_bindings
   check_musl
-  need golang-go command -v go
-  need cargo command -v cargo
-  need default-jdk-headless command -v javac
-  need maven command -v mvn
+  check_languages
   need "gcc-aarch64-linux-gnu libc6-dev-arm64-cross" compiles aarch64-linux-gnu-gcc
+  need clang-22 compiles clang-22
   need qemu-user command -v qemu-aarch64
 }
 check_lint() {
   check_test
-  need clang-tidy-14 command -v clang-tidy-14
+  need clang-tidy-22 command -v clang-tidy-22
   need shellcheck command -v shellcheck
-  need npm command -v npm
+  check_node
 }
 check_sources() { # This is what it takes to build from Debian's source packages.
   need dpkg-dev command -v dpkg-source
@@ -117,14 +123,15 @@ check_sources() { # This is what it takes to build from Debian's source packages
 check_windows() {
   CMAKE_FLAGS=-DMSG_MONGODB=OFF check_run
   check_sources
+  need clang-22 compiles clang-22
   need g++-mingw-w64-x86-64-win32 compiles x86_64-w64-mingw32-g++-win32
 }
 check_macos() { # The build itself installs zig, from PyPI.
   CMAKE_FLAGS=-DMSG_MONGODB=OFF check_run
   check_sources
-  need python3-venv /usr/bin/python3 -c 'import ensurepip'
-  need lld-14 command -v ld64.lld-14
-  need llvm-14 command -v llvm-objdump-14
+  check_python
+  need lld-22 command -v ld64.lld-22
+  need llvm-22 command -v llvm-objdump-22
 }
 check_linux() {
   check_demo
@@ -138,7 +145,7 @@ check_musl() {
 check_wine() {
   check_windows
   need libcmocka-dev pkg-config --exists cmocka
-  need python3 test -x /usr/bin/python3
+  check_python
   need tzdata test -e /usr/share/zoneinfo/Europe/Berlin
   need "wine wine64" test -x /usr/bin/wine -a -x /usr/lib/wine/wine64
 }
@@ -146,23 +153,19 @@ check_sid() {
   need debootstrap test -e /usr/sbin/debootstrap
   need util-linux command -v unshare
 }
-check_newest() {
-  check_test
-  check_bindings
-}
 check_ci() {
   check_lint
   check_bindings
-  need clang-14 compiles clang-14
-  need libclang-rt-14-dev links clang-14 -fsanitize=address
+  need clang-22 compiles clang-22
+  need libclang-rt-22-dev links clang-22 -fsanitize=address
   need clang-format-14 formats
-  need llvm-14 command -v llvm-symbolizer-14 # The sanitizers' reports take their function names from it.
+  need llvm-22 command -v llvm-symbolizer-22 # The sanitizers' reports take their function names from it.
   check_windows
 }
 
 case $goal in
-run | demo | browser | test | test-all | bench | lint | dist | bindings | drivers | packages | windows | macos | musl | wine | sid | newest | ci) "check_${goal/-/_}" ;;
-*) echo "usage: install-deps.sh run|demo|browser|test|test-all|bench|lint|dist|bindings|drivers|packages|windows|macos|musl|wine|sid|newest|ci" >&2 && exit 2 ;;
+run | demo | browser | test | test-all | bench | lint | dist | bindings | drivers | packages | windows | macos | musl | wine | sid | ci) "check_${goal/-/_}" ;;
+*) echo "usage: install-deps.sh run|demo|browser|test|test-all|bench|lint|dist|bindings|drivers|packages|windows|macos|musl|wine|sid|ci" >&2 && exit 2 ;;
 esac
 ((${#missing[@]} + ${#wanted[@]})) || exit 0
 

@@ -14,12 +14,12 @@ tests='^(contract\.local_.*|ext\.processes|sql\.(examples|schema))$'
 case $(uname -s) in
 Linux)
   system=linux library=msg.so venv_python=bin/python
-  sqlite3=sqlite3 python=/usr/bin/python3
+  sqlite3=sqlite3 python=python3
   ;;
 Darwin)
   system=macos library=msg.dylib venv_python=bin/python
   homebrew=$(brew --prefix)/opt
-  sqlite3=$homebrew/sqlite/bin/sqlite3 python=$homebrew/python@3.13/bin/python3.13
+  sqlite3=$homebrew/sqlite/bin/sqlite3 python=$homebrew/python@3.15/bin/python3.15
   PATH=$homebrew/gnu-sed/libexec/gnubin:$PATH # The SQL tests use \b, which Apple's sed lacks.
   ;;
 MINGW*)
@@ -34,12 +34,9 @@ esac
 step_deps() {
   local formula
   case $system in
-  linux) # The goal `demo` adds Python's venv.
-    CMAKE_FLAGS=-DMSG_MONGODB=OFF tests/ci/install-deps.sh test
-    CMAKE_FLAGS=-DMSG_MONGODB=OFF tests/ci/install-deps.sh demo
-    ;;
+  linux) CMAKE_FLAGS=-DMSG_MONGODB=OFF tests/ci/install-deps.sh test ;;
   macos)
-    for formula in bash cmake cmocka gnu-sed ninja pcre2 pkgconf python@3.13 sqlite; do
+    for formula in bash cmake cmocka gnu-sed ninja pcre2 pkgconf python@3.15 sqlite; do
       [[ -e $homebrew/$formula ]] || brew install "$formula"
     done
     ;;
@@ -76,7 +73,7 @@ step_test() {
 step_python() {
   local interpreter=$build/venv/$venv_python packages=(tzdata) site
   [[ $system == windows ]] ||
-    packages+=('celery~=5.7' 'django~=5.2' 'django-tasks~=0.12' 'Flask~=3.1' 'rich~=15.0' 'waitress~=3.0')
+    packages+=('celery~=5.7' 'django~=6.1' 'Flask~=3.1' 'rich~=15.0' 'waitress~=3.1')
   "${MSG_PYTHON:-$python}" -m venv --clear "$build/venv"
   "$interpreter" -m pip install --quiet --no-compile --disable-pip-version-check "${packages[@]}"
   site=$("$interpreter" -c 'import os, sysconfig; print(sysconfig.get_path("purelib").replace(os.sep, "/"), end="")')

@@ -25,7 +25,7 @@ NEEDS = {
     "source": "They build the packages from a git URL. `.ci/run packages` runs them.",
     "mongodb": "They need MongoDB. `{command}` runs them if it can start a server.",
     "slow": "They are slow. `{command}` runs them.",
-    "node": "They need Node.js 20 or newer with its headers, npm and g++.",
+    "node": "They need Node.js 26 or newer, and npm.",
     "clock": "They need the controllable clock, which an installed package lacks.",
 }
 TIMEOUT_S = 900  # This only ends a class that hangs.

@@ -144,7 +144,8 @@ step_aarch64() {
   ln -sfn "$sysroot" "$work/sysroot"
   PKG_CONFIG_SYSROOT_DIR=$sysroot PKG_CONFIG_LIBDIR=$sysroot/usr/lib/aarch64-linux-gnu/pkgconfig \
     cmake -S "$work/source" -B "$work/aarch64" -G Ninja --log-level=NOTICE -DCMAKE_SYSTEM_NAME=Linux \
-    -DCMAKE_SYSTEM_PROCESSOR=aarch64 -DCMAKE_C_COMPILER=aarch64-linux-gnu-gcc -DCMAKE_SYSROOT="$sysroot" \
+    -DCMAKE_SYSTEM_PROCESSOR=aarch64 -DCMAKE_C_COMPILER=clang-22 -DCMAKE_C_COMPILER_TARGET=aarch64-linux-gnu \
+    -DCMAKE_C_COMPILER_EXTERNAL_TOOLCHAIN=/usr -DCMAKE_SYSROOT="$sysroot" \
     -DCMAKE_BUILD_TYPE=None -DMSG_MONGODB=ON -DMSG_TESTS=OFF -DMSG_WERROR=ON
   ninja --quiet -C "$work/aarch64" msg
 }
@@ -203,7 +204,7 @@ go_without() {
 # test_checkout FLAG...: runs tests on a copy of the packages' code.
 test_checkout() {
   if ! install_frameworks; then
-    go_without "The Python frameworks could not be installed. That needs python3-venv and access to PyPI."
+    go_without "The Python frameworks could not be installed. That needs Python 3.15 and access to PyPI."
     echo "LEFT OUT: all package tests, because their frameworks are missing." | tee -a "${MSG_SUMMARY:-/dev/null}"
     return "${#chosen[@]}" # It is an error if the caller asked for particular tests.
   fi
@@ -279,8 +280,8 @@ step_embedding() {
   PYTHONPATH=$PWD/tests/packages run_tests
 }
 
-# Installs both packages from the git URL with $MSG_PYTHON and the Node.js on the PATH, beside the
-# newest frameworks, and runs the examples on them. The other tests run on a copy of the code.
+# Installs both packages from the git URL beside the newest frameworks, and runs the examples
+# on them. The other tests run on a copy of the code.
 step_newest() {
   work=$cache/newest-${work##*-} frameworks=("${frameworks[@]%~=*}") better_sqlite3=latest
   local cache=$work/frameworks # The snapshot empties $work, so each run takes the newest versions.

@@ -9,7 +9,7 @@ source=$(cd "$here/../.." && pwd)
 . "$here/debian.sh"
 root=$MSG_CACHE/sid
 packages=(gcc libc6-dev make cmake ninja-build pkgconf libsqlite3-dev sqlite3 libcmocka-dev python3 iso-codes
-  python3-croniter tzdata ccache libpcre2-dev
+  tzdata ccache libpcre2-dev
   libmongoc-dev openssl) # for MongoDB, and its tests
 
 mkdir -p "$MSG_CACHE"
@@ -35,7 +35,7 @@ upgrade() {
 # inside SCRIPT: in the chroot's /src, with the newest mongod. The mounts die with the namespace.
 inside() {
   local mongod
-  mongod=$(MSG_TEST_MONGODB_VERSION=8.3 /usr/bin/python3 "$source/tests/support/mongod.py" fetch)
+  mongod=$(MSG_TEST_MONGODB_VERSION=8.3 python3 "$source/tests/support/mongod.py" fetch)
   unshare --mount --pid --fork bash -euc '
     root=$1
     mount --bind "${2%/bin/mongod}" "$root/opt/mongodb"
@@ -69,7 +69,7 @@ test)
   # The tests of `make check` whose result a newer library or server can change, then the slow tests
   # that depend most on them.
   inside 'run() { tests/ci/run-tests.sh build "$@"; }
-    run -LE "^slow$" -E "^(ci\.(walls|new_files|package_tests|scripts)|sql\.links|mongo\.(layouts|golden_layouts|ambiguous))"
+    run -LE "^slow$" -E "^(ci\.(walls|new_files|package_tests|scripts)|sql\.links|hosts\.cron|mongo\.(layouts|golden_layouts|ambiguous))"
     run -L "^slow$" -R "^(unit\.|ext\.|mongo\.(plans|lag|driver)$)"'
   ;;
 *) echo "usage: sid.sh build|test" >&2 && exit 2 ;;

@@ -210,7 +210,7 @@ check_header() { # FILE
     mongodb=(${mongoc//-I/-isystem })
   fi
   output=$(printf '#include "%s"\n#include "%s"\n' "$name" "$name" |
-    "$cc" -x c -std=c11 -D_GNU_SOURCE -DMSG_VERSION='""' -Wall -Wextra -Werror -Wno-unused \
+    "$cc" -x c -std=c23 -D_GNU_SOURCE -DMSG_VERSION='""' -Wall -Wextra -Werror -Wno-unused \
       -fsyntax-only -Isrc -I. "${mongodb[@]}" - 2>&1) || complain header "$1" "$(grep -m1 -E 'error|warning' <<<"$output")"
 }
 

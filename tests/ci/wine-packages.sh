@@ -2,23 +2,19 @@
 # wine-packages.sh DLL: tests the code of the Python and Node.js packages with conda-forge's Python
 # and Node.js for Windows. Run it through `wine.sh run`. The downloads are kept in $MSG_CACHE.
 set -euo pipefail
-[[ -n ${MSG_TEST_MONGODB_URI:-} ]] || exec /usr/bin/python3 "$(dirname "$0")/../support/mongod.py" run -- "$0" "$@"
+[[ -n ${MSG_TEST_MONGODB_URI:-} ]] || exec python3 "$(dirname "$0")/../support/mongod.py" run -- "$0" "$@"
 mongodb=${MSG_TEST_MONGODB_URI/\/\?//packages?}
 dll=$(realpath "$1")
 cd "$(dirname "$0")/../.."
-# shellcheck source=tests/ci/debian.sh
-. tests/ci/debian.sh
+# shellcheck source=tests/ci/conda.sh
+. tests/ci/conda.sh
 tests/ci/install-deps.sh bindings
-root=$PWD
 app="$(dirname "$dll")/application é"
 
 download() {
-  /usr/bin/python3 -m venv installer
-  installer/bin/pip install --quiet --only-binary=:all: 'py-rattler==0.28.*'
-  CONDA_SUBDIR=win-64 installer/bin/python "$root/tests/support/conda.py" "$PWD/conda" 'python 3.12.*' 'nodejs 22.*'
-  installer/bin/pip install --quiet --no-compile --target site-packages tzdata
+  CONDA_SUBDIR=win-64 conda "$PWD/conda" python nodejs
+  python3 -m pip install --quiet --no-compile --target site-packages tzdata
   npm install --loglevel=error --no-audit --no-fund --ignore-scripts --prefix . better-sqlite3@13
-  rm -rf installer conda.cache
 }
 tools=$(cached "$MSG_CACHE/wine-packages-$(declare -f download | cksum | cut -d ' ' -f 1)" download)
 

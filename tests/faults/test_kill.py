@@ -1,4 +1,4 @@
-#!/usr/bin/python3
+#!/usr/bin/env python3
 """Kill -9 in a loop while processes send and claim on one file.
 
 Senders write an order and its message in one transaction and say so after COMMIT; workers log each claim before they

@@ -5,7 +5,7 @@ Fenced blocks, by language (a block in another one needs `not run`):
            `$ sqlite3 ...` of the terminal opened; the other lines are the output. Ids, times and automatic sender ids
            are normalised.
   sql      runs in an empty database with msg loaded; it must not fail, and must print the line of each `-- prints LINE`.
-  python   runs by /usr/bin/python3; c: is compiled with -lsqlite3 and run. They must not fail.
+  python   runs by python3; c: is compiled with -lsqlite3 and run. They must not fail.
 Comments right before a block change that:
   <!-- not run: REASON -->           is left alone
   <!-- mongodb -->                   runs only where the messages are in MongoDB (mongo/test_sql.py), with SERVERS

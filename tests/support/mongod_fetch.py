@@ -10,7 +10,7 @@ import sys
 import tempfile
 
 VERSION = "8.0"  # where none is asked for
-INSTALLER = "py-rattler==0.28.*"  # conda without conda, from its makers
+INSTALLER = "py-rattler==0.30.*"  # conda without conda, from its makers
 
 
 class Unavailable(Exception):

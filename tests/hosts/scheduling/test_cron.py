@@ -6,7 +6,7 @@ from datetime import datetime, timedelta, timezone
 from itertools import groupby
 
 import support
-from croniter import croniter
+from pypi import provide
 
 MONTHS = ["", "jan", "feb", "mar", "apr", "may", "jun", "jul", "aug", "sep", "oct", "nov", "dec"]
 WEEKDAYS = ["SUN", "MON", "TUE", "WED", "THU", "FRI", "SAT"]
@@ -31,6 +31,9 @@ class Cron(support.Case):
         return self.node.one("SELECT msg_schedule_next(?, ?)", schedule, after)
 
     def test_random_schedules_agree_with_croniter(self):
+        provide("croniter==8.0.1")
+        from croniter import croniter
+
         rng = random.Random(21)
         schedules = ["@hourly", "@daily", "@weekly", "@monthly", "@yearly", "@annually", "@midnight"]
         while len(schedules) < 500:

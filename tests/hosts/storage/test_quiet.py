@@ -1,4 +1,4 @@
-#!/usr/bin/python3
+#!/usr/bin/env python3
 """The background thread is in nobody's way: with a rollback journal and no busy time-out, the host's own commits never
 meet it."""
 # test-labels: local-only
