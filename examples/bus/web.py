@@ -81,7 +81,7 @@ async def order_events(bus: sqlite3.Connection) -> AsyncIterator[str]:
         while not server.should_exit:  # uvicorn cannot stop until every stream has ended.
             try:
                 event = await asyncio.wait_for(anext(events), 1)  # A timeout loses no event.
-            except asyncio.TimeoutError:
+            except TimeoutError:
                 yield ":\n\n"  # This comment keeps proxies from closing an idle stream.
             else:
                 yield f"data: {json.dumps({'topic': event.topic, 'order': event.json()})}\n\n"

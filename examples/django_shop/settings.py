@@ -5,8 +5,7 @@ ALLOWED_HOSTS = ["localhost", "127.0.0.1"]
 INSTALLED_APPS = ["sqlite_msg.django", "shop"]
 ROOT_URLCONF = "shop.urls"
 TIME_ZONE = "Europe/Berlin"
-EMAIL_BACKEND = "django.core.mail.backends.console.EmailBackend"
-DEFAULT_AUTO_FIELD = "django.db.models.BigAutoField"
+MAILERS = {"default": {"BACKEND": "django.core.mail.backends.console.EmailBackend"}}
 SQLITE = {"init_command": "PRAGMA journal_mode = wal", "transaction_mode": "IMMEDIATE", "timeout": 30}
 DATABASES = {"default": {"ENGINE": "django.db.backends.sqlite3", "NAME": "shop.db", "OPTIONS": SQLITE}}
 TASKS = {"default": {"BACKEND": "sqlite_msg.django.Backend"}}

@@ -369,7 +369,7 @@ print(tasks.drain(), job.result(0))"""
         printed = self.run_program(sys.executable, "-c", code)
         self.assertEqual(printed, "True\n1 Trip(stop=Stop(day=datetime.date(1, 1, 1)))\n")
 
-    def test_the_annotations_of_newer_pythons_need_no_quotes(self):
+    def test_annotations_need_no_quotes(self):
         code = """import datetime, sqlite_msg
 tasks = sqlite_msg.Tasks("other.db", "local", pydantic=True)
 def declare():
@@ -383,8 +383,6 @@ type Days = list[datetime.date]
 with tasks.connect() as db:
     job = first.enqueue(db, [datetime.date.min], datetime.date.max)
 print(tasks.drain(), [day.year for day in job.result(0)])"""
-        if sys.version_info < (3, 14):
-            self.skipTest("Earlier versions evaluate an annotation at once.")
         self.assertEqual(self.run_program(sys.executable, "-c", code), "1 [1, 9999]\n")
 
     def test_a_result_that_does_not_fit_is_lost(self):

@@ -197,7 +197,7 @@ class Settings(Project):
 
     def test_the_system_checks(self):
         change = (
-            "INSTALLED_APPS = ['app', 'django.tasks' if __import__('django').VERSION >= (6,) else 'django_tasks'];"
+            "INSTALLED_APPS = ['app', 'django.tasks'];"
             "TASKS['other']['OPTIONS'] = {'database': 'absent', 'target': 'x', 'timeout_ms': 'y', 'max_attempts': 0}"
         )
         output = self.manage("check", fails=True, CHANGE_SETTINGS=change)
@@ -255,10 +255,9 @@ class Settings(Project):
         calls = ("fail", {"max_attempts": 2}), ("crash", {}), ("hang", {"timeout_ms": 50}), ("crash_once", {})
         ids = self.enqueue(*(("default", *call) for call in calls))
         change = (
-            "ADMINS = [('Ann', 'ann@example.org')]; LOGGING = {'version': 1}; EMAIL_FILE_PATH = 'mails';"
-            "EMAIL_BACKEND = 'django.core.mail.backends.filebased.EmailBackend';"
-            # As in Django 6, the task API's own error for a failed task reaches the logger "django".
-            "import logging; logging.getLogger('django_tasks').parent = logging.getLogger('django')"
+            "ADMINS = ['ann@example.org']; LOGGING = {'version': 1};"
+            "MAILERS = {'default': {'BACKEND': 'django.core.mail.backends.filebased.EmailBackend',"
+            " 'OPTIONS': {'file_path': 'mails'}}}"
         )
         log = self.manage("msg_worker", "--burst", "--processes", "2", CHANGE_SETTINGS=change)
         mails = "".join(path.read_text() for path in (self.folder / "mails").iterdir())
@@ -271,7 +270,7 @@ class Settings(Project):
             "import time\nclass Backend:\n  def __init__(self, *_, **__): print('mailing', flush=True); time.sleep(999)"
         )
         ids = self.enqueue(("default", "crash", {}), ("default", "crash", {}))
-        change = "ADMINS = [('Ann', 'ann@example.org')]; EMAIL_BACKEND = 'slow.Backend'"
+        change = "ADMINS = ['ann@example.org']; MAILERS = {'default': {'BACKEND': 'slow.Backend'}}"
         worker = self.start(*MANAGE, "msg_worker", CHANGE_SETTINGS=change)
         self.addCleanup(worker.kill)
         until(lambda: self.log().count("mailing") == len(ids))

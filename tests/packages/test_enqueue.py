@@ -61,7 +61,6 @@ class Defining(Case):
                 self.assertIn("'answers' is not for msg_enqueue", misplaced)
                 self.assertEqual(os.listdir(self.folder), ["module.py"])
 
-    @unittest.skipIf(sys.version_info < (3, 14), "Annotations are deferred from Python 3.14 on.")
     def test_annotations_are_not_evaluated(self):
         self.run_module(IMPORTS["tasks"] + "@task\ndef one(a: Missing, b: int.missing): ...\none.call(1, 2)")
         self.run_module(IMPORTS["django"] + "@task(takes_context=True)\ndef one(context: Missing) -> Missing: ...")

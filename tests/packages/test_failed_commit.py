@@ -3,7 +3,6 @@
 import asyncio
 import sqlite3
 import sys
-import unittest
 import uuid
 from collections.abc import Callable, Iterator
 from contextlib import closing, contextmanager
@@ -17,7 +16,6 @@ from sqlalchemy import create_engine, text
 from sqlalchemy.ext.asyncio import create_async_engine
 from sqlalchemy.orm import Session
 
-has_autocommit = unittest.skipIf(sys.version_info < (3, 12), "Older connections have no attribute autocommit.")
 INSERT = "INSERT INTO orders VALUES (:item)"
 DJANGO = """
 import os, sqlite_msg
@@ -152,11 +150,9 @@ class Drivers(Shop):
     def test_sqlite3_without_an_isolation_level(self) -> None:
         self.check_sqlite3(is_explicit=True, isolation_level=None)
 
-    @has_autocommit
     def test_sqlite3_with_autocommit(self) -> None:
         self.check_sqlite3(is_explicit=True, autocommit=True)
 
-    @has_autocommit
     def test_a_call_of_the_package_begins_the_transaction_that_sqlite3_has_lost(self) -> None:
         db = self.connect(autocommit=False)
         task = msg.Tasks(self.path, self.target).task(name=self.topic)(lambda: None)
@@ -180,7 +176,6 @@ class Drivers(Shop):
         self.assertEqual(column(self.db, "SELECT id FROM msg_jobs WHERE topic = ?", task.topic), [])
         self.assertFalse(msg.unschedule(self.db, self.topic))
 
-    @has_autocommit
     def test_sqlite3_without_autocommit_as_the_manual_advises(self) -> None:
         def place_order(item: str) -> None:
             try:
@@ -199,7 +194,6 @@ class Drivers(Shop):
     def test_sqlalchemy(self) -> None:
         self.check_sqlalchemy()
 
-    @has_autocommit
     def test_sqlalchemy_without_autocommit(self) -> None:
         self.check_sqlalchemy(autocommit=False)
 
@@ -219,7 +213,6 @@ class Drivers(Shop):
     def test_an_async_engine(self) -> None:
         self.check_async_engine()
 
-    @has_autocommit
     def test_an_async_engine_without_autocommit(self) -> None:
         self.check_async_engine(autocommit=False)
 
@@ -232,7 +225,6 @@ class Drivers(Shop):
         environment |= {"PYTHONPATH": str(SOURCE / "tests/packages/django_project")}
         return self.run_program(sys.executable, "-m", "django", *arguments, "--settings=settings", **environment)
 
-    @has_autocommit
     def test_a_task_on_an_engine_without_load_and_autocommit(self) -> None:
         def place_order(item: str) -> None:
             with Session(engine) as session:

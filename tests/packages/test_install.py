@@ -1,6 +1,7 @@
 """What the packages contain, and what an installation says when something is missing."""
 
 import importlib.metadata
+import inspect
 import json
 import re
 import shlex
@@ -37,10 +38,19 @@ class Install(Case):
 
     def test_errors_advise_the_versions_that_the_extras_require(self):
         extras = tomllib.loads((SOURCE / "pyproject.toml").read_text())["project"]["optional-dependencies"]
-        del extras["celery"]  # Only a program that already has Celery imports that part of the package.
+        del extras["celery"], extras["django"]  # Only a program that has the framework imports its part of the package.
         code = "".join(file.read_text("utf-8") for file in Path(sqlite_msg.__file__).parent.rglob("*.py"))
         advised = shlex.split(' '.join(re.findall(r"pip install ([^']+)", code)))
         self.assertEqual(set(advised), {requirement for extra in extras.values() for requirement in extra})
+
+    def test_the_public_signatures_can_be_inspected(self):
+        """An unquoted name that only a type checker imports would make this raise NameError."""
+        for name in sqlite_msg.__all__:
+            public = getattr(sqlite_msg, name)
+            members = list(vars(public).values()) if inspect.isclass(public) else [public]
+            for function in filter(inspect.isfunction, members):
+                with self.subTest(function.__qualname__):
+                    inspect.signature(function)
 
     @needs("node")
     def test_the_packages_are_typed(self):

@@ -4,9 +4,7 @@ import asyncio
 import os
 import socket
 import sqlite3
-import sys
 import threading
-import unittest
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing
 from unittest.mock import patch
@@ -142,7 +140,6 @@ class Local(Case):
             self.assertTrue(self.db.in_transaction)
             self.db.rollback()
 
-    @unittest.skipIf(sys.version_info < (3, 12), "Older connections have no attribute autocommit.")
     def test_a_wait_with_autocommit_false(self):
         self.db.autocommit = False
         job = self.enqueue(self.echo, 7)

@@ -99,8 +99,7 @@ class Local(Case):
         explicit = self.engine(loads, connect_args={"isolation_level": None})
         sa.event.listen(explicit, "begin", lambda connection: connection.exec_driver_sql("BEGIN"))
         yield "begin event", explicit
-        if sys.version_info >= (3, 12):
-            yield "autocommit=False", self.engine(loads, connect_args={"autocommit": False})
+        yield "autocommit=False", self.engine(loads, connect_args={"autocommit": False})
 
     def rows(self):
         with self.db:
@@ -183,7 +182,7 @@ class Local(Case):
         self.assert_jobs(*expected)
 
     def test_load_sets_the_journal_mode_of_an_engine(self):
-        for number, how in enumerate([{}, {"autocommit": False}] if sys.version_info >= (3, 12) else [{}]):
+        for number, how in enumerate([{}, {"autocommit": False}]):
             engine = sa.create_engine(f"sqlite:///{self.folder}/{number}.db", connect_args=how)
             self.addCleanup(engine.dispose)
             msg.load(engine, "local", journal_mode="wal")

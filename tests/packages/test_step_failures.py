@@ -1,7 +1,6 @@
 """A step whose error the handler has caught, and StepFailed, which later runs get in its place."""
 
 import asyncio
-import builtins
 import errno
 import json
 import sqlite3
@@ -9,7 +8,6 @@ import sys
 import urllib.error
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
-from unittest import skipIf
 
 import sqlite_msg as msg
 from installed import MONGODB, column
@@ -139,13 +137,12 @@ class Local(Queue):
         self.assertEqual((later[0].code, later[1].errno, later[3].code), (None, errno.ECONNREFUSED, 404))
         self.assertRaisesRegex(AttributeError, "step '3' has no attribute 'url'", getattr, later[3], "url")
 
-    @skipIf(sys.version_info < (3, 11), "Older versions have no exception groups.")
     def test_a_later_group_has_members_of_the_same_classes(self):
         def handler(job):
-            group = builtins.ExceptionGroup
+            group = ExceptionGroup("all", [OSError(1), OSError(2), ExceptionGroup("", [KeyError()])])
             try:
-                job.step("charge", self.call, "charge", group("all", [OSError(1), OSError(2), group("", [KeyError()])]))
-            except group as caught:
+                job.step("charge", self.call, "charge", group)
+            except ExceptionGroup as caught:
                 seen.append([caught.subgroup(kind) is not None for kind in (OSError, KeyError, ValueError)])
             job.sleep("rest", "1h")
 

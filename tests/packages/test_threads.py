@@ -14,7 +14,6 @@ import sqlite_msg as msg
 import test_hooks
 from installed import MONGODB, PATIENCE_S, Case, column, until
 from proxy import Proxy
-from sqlite_msg._client import errors
 from sqlite_msg._tasks.worker import TaskWorker
 from sqlite_msg._work.endings import Ending
 
@@ -264,22 +263,6 @@ class Libraries(Case):
 
         self.assertRaisesRegex(RuntimeError, "'_execute' of aiosqlite", asyncio.run, main())
 
-    def test_an_error_without_a_result_code_is_known_by_its_text(self):
-        with closing(sqlite3.connect(":memory:")) as db:
-            db.executescript("CREATE TABLE t(x); PRAGMA max_page_count = 2")
-            cursor = db.cursor()
-            for sql, code in (
-                ("INSERT INTO t VALUES (zeroblob(99999))", errors.FULL),
-                ("RELEASE missing", errors.ERROR),
-                ("COMMIT", errors.BUSY),
-            ):
-                if code == errors.BUSY:
-                    cursor.execute("INSERT INTO t VALUES (1), (2) RETURNING x")
-                with self.assertRaises(sqlite3.Error) as caught:
-                    db.execute(sql)
-                as_in_python_3_10 = sqlite3.OperationalError(str(caught.exception))
-                self.assertEqual(set(map(errors.result_code, (caught.exception, as_in_python_3_10))), {code})
-
     def test_tasks_with_a_timeout_are_defined_in_a_python_that_loads_no_extension(self):
         program = """if True:
             import functools, sqlite3
@@ -287,8 +270,8 @@ class Libraries(Case):
                 enable_load_extension = property()
             sqlite3.connect = functools.partial(sqlite3.connect, factory=Plain)
             import django, django.conf, sqlite_msg
-            api = "django.tasks" if django.VERSION >= (6,) else "django_tasks"
-            django.conf.settings.configure(TASKS={"default": {"BACKEND": api + ".backends.immediate.ImmediateBackend"}})
+            backend = "django.tasks.backends.immediate.ImmediateBackend"
+            django.conf.settings.configure(TASKS={"default": {"BACKEND": backend}})
             django.setup()
             import sqlite_msg.django
             def double(n):

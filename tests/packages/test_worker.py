@@ -354,7 +354,6 @@ class OnBothStores:
         self.assertEqual([company[f"lost {n}"] for n in (1, 2, 3)], [set()] * 3)
         self.assertEqual([value for value, others in company.items() if any("lost" in each for each in others)], [])
 
-    @unittest.skipUnless(hasattr(asyncio, "TaskGroup"), "Python 3.10 has no TaskGroup.")
     def test_cancellations_inside_a_handler_do_not_stop_the_worker(self):
         async def fail():
             await asyncio.sleep(0.01)

@@ -4,19 +4,13 @@ Every start of Alembic imports this module, whatever the database. It therefore 
 which is slow to import and needs the module sqlite3.
 """
 
-from __future__ import annotations
-
 import logging
-from types import ModuleType
-from typing import TYPE_CHECKING
 
-if TYPE_CHECKING:
-    from collections.abc import Iterator
-
-    from alembic.autogenerate.api import AutogenContext
-    from alembic.operations.ops import UpgradeOps
-    from alembic.runtime.plugins import Plugin
-    from alembic.util import PriorityDispatchResult
+# Importing Alembic loads this module, so these imports have to be lazy.
+lazy from alembic.autogenerate.api import AutogenContext
+lazy from alembic.operations.ops import UpgradeOps
+lazy from alembic.runtime.plugins import Plugin
+lazy from alembic.util import DispatchPriority, PriorityDispatchResult
 
 # The names are exact, because a pattern could match a table of the application.
 TABLES = frozenset(
@@ -55,8 +49,6 @@ def remove_operations(
     _context: AutogenContext, upgrade: UpgradeOps, _schemas: set[str | None]
 ) -> PriorityDispatchResult:
     """Removes the operations on the extension's tables. Alembic derives the downgrade from those that remain."""
-    from alembic.util import PriorityDispatchResult
-
     kept = [operation for operation in upgrade.ops if getattr(operation, "table_name", None) not in TABLES]
     if len(kept) < len(upgrade.ops):
         log.info("Ignoring the changes to the msg_store tables and their indexes, which belong to sqlite-msg")
@@ -64,19 +56,7 @@ def remove_operations(
     return PriorityDispatchResult.CONTINUE
 
 
-class PluginModule(ModuleType):
-    """Alembic 1.18.0 to 1.20.0 iterate over the entry point, and later versions expect it to be a module."""
-
-    def __iter__(self) -> Iterator[ModuleType]:
-        yield self
-
-    def setup(self, plugin: Plugin) -> None:
-        # Importing Alembic loads this module, so this module cannot import Alembic at its top.
-        from alembic.util import DispatchPriority
-
-        plugin.add_autogenerate_comparator(
-            remove_operations, "schema", "sqlite_msg", qualifier="sqlite", priority=DispatchPriority.LAST
-        )
-
-
-plugin = PluginModule(__name__)
+def setup(plugin: Plugin) -> None:
+    plugin.add_autogenerate_comparator(
+        remove_operations, "schema", "sqlite_msg", qualifier="sqlite", priority=DispatchPriority.LAST
+    )

@@ -24,14 +24,17 @@ from app.models import Note  # noqa: E402
 from django.core import mail  # noqa: E402
 from django.core.management import CommandError, call_command  # noqa: E402
 from django.db import DatabaseError, IntegrityError, connection, transaction  # noqa: E402
+from django.tasks import task_backends  # noqa: E402
+from django.tasks.exceptions import InvalidTask, TaskResultDoesNotExist  # noqa: E402
+from django.tasks.signals import task_enqueued, task_finished, task_started  # noqa: E402
 from django.test import override_settings  # noqa: E402
 from django.utils import timezone  # noqa: E402
-from sqlite_msg.django import _api, drain, task  # noqa: E402
+from sqlite_msg.django import drain, task  # noqa: E402
 
 logging.disable()
 mail.outbox = []  # The mail backend "locmem" sets this outside tests too.
 call_command("migrate", run_syncdb=True, verbosity=0)
-backend = _api.task_backends["default"]
+backend = task_backends["default"]
 
 
 def sql(statement, *parameters):
@@ -99,15 +102,15 @@ class Contract(Case):
         for value in datetime.now(), float("nan"), b"text", {7: 2}, "\ud800":
             self.assertRaisesRegex(TypeError, "JSON cannot hold.*'app.tasks.echo'", tasks.echo.enqueue, value)
         self.assertRaises(ValueError, tasks.echo.using, timeout_ms="soon")
-        self.assertRaises(_api.InvalidTask, tasks.echo.using, queue_name="unknown")
-        self.assertRaises(_api.InvalidTask, task(tasks.not_a_task).enqueue)
+        self.assertRaises(InvalidTask, tasks.echo.using, queue_name="unknown")
+        self.assertRaises(InvalidTask, task(tasks.not_a_task).enqueue)
         self.assertRaisesRegex(DatabaseError, "max_attempts", tasks.echo.using(max_atempts=2).enqueue)
         self.assertEqual(sql("SELECT id FROM msg_jobs"), [])
 
     def test_unknown_ids(self):
         [foreign] = sql("SELECT msg_enqueue('not.django', 1)")
         for job_id in ("", "123", "0" * 24, None, foreign):
-            self.assertRaises(_api.TaskResultDoesNotExist, backend.get_result, job_id)
+            self.assertRaises(TaskResultDoesNotExist, backend.get_result, job_id)
 
     def test_an_exception_fails_the_task_at_once(self):
         result = tasks.fail.enqueue()
@@ -121,8 +124,8 @@ class Contract(Case):
             finished.append(task_result)
 
         result, finished = tasks.return_object.enqueue(), []
-        _api.task_finished.connect(note_finished)
-        self.addCleanup(_api.task_finished.disconnect, note_finished)
+        task_finished.connect(note_finished)
+        self.addCleanup(task_finished.disconnect, note_finished)
         self.assertEqual((drain(), summary(result), len(finished)), (1, ["SUCCESSFUL", 1], 1))
         for each in result, *finished:
             self.assertRaisesRegex(sqlite_msg.ResultLost, "type object", getattr, each, "return_value")
@@ -182,7 +185,7 @@ class Contract(Case):
                 transaction.set_rollback(True)
         drain()
         self.assertEqual(notes(), ["kept"])
-        self.assertRaises(_api.TaskResultDoesNotExist, undone.refresh)
+        self.assertRaises(TaskResultDoesNotExist, undone.refresh)
 
     def test_a_cancellation_joins_the_transaction(self):
         results = {name: tasks.note.enqueue(name) for name in ("kept", "cancelled")}
@@ -257,15 +260,15 @@ class Contract(Case):
         def receive(signal, sender, task_result, **_):
             seen.append((signal, sender, task_result.status, sys.exc_info()[0]))
 
-        for signal in (_api.task_enqueued, _api.task_started, _api.task_finished):
+        for signal in (task_enqueued, task_started, task_finished):
             signal.connect(receive)
         for each, ending, error in ((tasks.echo, "SUCCESSFUL", None), (tasks.fail, "FAILED", tasks.Refused)):
             seen.clear()
             each.enqueue()
             drain()
             sender = type(backend)
-            expected = [(_api.task_enqueued, sender, "READY", None), (_api.task_started, sender, "RUNNING", None)]
-            self.assertEqual(seen, [*expected, (_api.task_finished, sender, ending, error)])
+            expected = [(task_enqueued, sender, "READY", None), (task_started, sender, "RUNNING", None)]
+            self.assertEqual(seen, [*expected, (task_finished, sender, ending, error)])
 
     def test_only_a_task_runs_and_others_are_retried(self):
         sql("INSERT INTO msg_policies(topic, backoff_ms) VALUES ('*', '1h')")

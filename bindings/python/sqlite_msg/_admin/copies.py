@@ -19,7 +19,7 @@ _OPTIONS = """priority, deliver_at, ttl_ms, max_attempts, key, "group", part_of,
     delete_after_processing_ms"""
 
 
-def job_copies(db: Database, which: Filter) -> Generator[tuple[Row, list[str]], None, None]:
+def job_copies(db: Database, which: Filter) -> Generator[tuple[Row, list[str]]]:
     """Yield each job, oldest first, with a sentence in the form of NOTES for each thing that its copy would lack."""
     stored, scanned = job_terms(db, which)
     (condition, parameters), (matches, values) = where(stored), where(scanned)

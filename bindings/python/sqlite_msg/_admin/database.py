@@ -137,7 +137,7 @@ class Database:
             if self.on_warning:
                 self.on_warning(sentence)
 
-    def __enter__(self) -> "Database":
+    def __enter__(self) -> Database:
         return self
 
     def __exit__(self, *_: object) -> None:
@@ -177,7 +177,7 @@ class Database:
             if self.connection.in_transaction:
                 self.connection.rollback()
 
-    def stream(self, sql: str, *parameters: object) -> Generator[Row, None, None]:
+    def stream(self, sql: str, *parameters: object) -> Generator[Row]:
         """Yield the rows of a query. The read transaction lasts until the generator ends or is closed."""
         with self.errors(), closing(self.connection.execute(sql, parameters)) as cursor:
             names = [column[0] for column in cursor.description]

@@ -106,7 +106,7 @@ def parse_time(text: str) -> int:
     """Return the time that is a duration such as '1d' ago, or that of an ISO date, in local time by default."""
     try:
         if re.match(r"\s*\d{4}-", text):
-            return round(datetime.fromisoformat(re.sub("[Zz]$", "+00:00", text.strip())).timestamp() * 1000)
+            return round(datetime.fromisoformat(re.sub("z$", "Z", text.strip())).timestamp() * 1000)
         return now_ms() - parse_duration(text)
     except (AdminError, ValueError, OverflowError, OSError):
         raise AdminError(

@@ -25,7 +25,7 @@ _END = 2**62  # This comes after every seq and time.
 
 # A scan yields a time, the position after a row, and that row if it matches. The rows that do not match
 # let the reader stop in time.
-Scan = Generator[tuple[int, str, Row | None], None, None]
+Scan = Generator[tuple[int, str, Row | None]]
 
 
 @dataclass(frozen=True)

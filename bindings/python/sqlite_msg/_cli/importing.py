@@ -11,7 +11,7 @@ import tempfile
 from collections import Counter
 from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager
-from datetime import timezone
+from datetime import UTC
 from functools import lru_cache, partial
 from typing import BinaryIO
 from zoneinfo import ZoneInfo
@@ -37,7 +37,7 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
     parser.add_argument("--topic", help="the topic of rows that have none")
     parser.add_argument("--ignore", action="append", default=[], metavar="COLUMN", help="skip this column")
     parser.add_argument("--encoding", type=_encoding, help="such as windows-1252 (default: UTF-8 or UTF-16)")
-    parser.add_argument("--timezone", type=_zone, default=timezone.utc, help="such as Europe/Berlin (default: UTC)")
+    parser.add_argument("--timezone", type=_zone, default=UTC, help="such as Europe/Berlin (default: UTC)")
     order = parser.add_mutually_exclusive_group()
     order.add_argument("--day-first", action="store_const", const=True, help="01/02/2030 is 1 February")
     order.add_argument("--month-first", action="store_const", const=False, dest="day_first", help="it is 2 January")

@@ -79,7 +79,7 @@ def print_table(rows: Sequence[Cells], empty: str) -> None:
             print("  ".join(map(str.ljust, line, widths)).rstrip())
 
 
-def rich_table(rows: Sequence[Cells]) -> "Table":
+def rich_table(rows: Sequence[Cells]) -> Table:
     """Return a table without the columns that are empty in every row."""
     from rich.table import Table
     from rich.text import Text

@@ -68,7 +68,7 @@ def top(arguments: argparse.Namespace) -> int:
 
 def _show_live(db: admin.Database, refreshes: Iterable[list[admin.Row]]) -> None:
     if not output.uses_rich():
-        raise UsageError('top needs rich from the extra sqlite-msg[web]. Install it with: pip install "rich>=13.3"')
+        raise UsageError('top needs rich from the extra sqlite-msg[web]. Install it with: pip install "rich>=15.0"')
     from rich.console import Group
     from rich.live import Live
     from rich.text import Text

@@ -35,7 +35,7 @@ def run(arguments: argparse.Namespace) -> int:
         from ..web import create_app
         from ..web._guards import is_loopback
     except ModuleNotFoundError as error:
-        advice = 'Install its packages with: pip install "Flask>=3.0" "waitress>=3.0.1"'
+        advice = 'Install its packages with: pip install "Flask>=3.1" "waitress>=3.1"'
         raise UsageError(f"{error}. The dashboard needs the extra sqlite-msg[web]. {advice}") from None
 
     host, password = arguments.host.strip("[]").lower(), _password(arguments)

@@ -7,20 +7,19 @@ import sqlite3
 import threading
 from collections.abc import Callable
 from concurrent.futures import Future
-from typing import Any, TypeVar
+from typing import Any
 from weakref import WeakSet
 
 from .connection import wake_connection
 from .second_connection import SecondConnection
 
-T = TypeVar("T")
-Call = Callable[[sqlite3.Connection], T]
+type Call[T] = Callable[[sqlite3.Connection], T]
 
 # A message ends a wait at once. This limit only decides how soon a stop or Ctrl-C is noticed.
 WAIT_MS = 500
 POLL_S = 0.02
 CLOSE_S = 1.0  # A caller waits this long for a second connection to close, which an outage can delay.
-_closing: "WeakSet[threading.Thread]" = WeakSet()
+_closing: WeakSet[threading.Thread] = WeakSet()
 
 
 @atexit.register
@@ -36,7 +35,7 @@ def running_loop() -> asyncio.AbstractEventLoop | None:
         return None
 
 
-def call_in_thread(function: Callable[[], T], name: str) -> "Future[T]":
+def call_in_thread[T](function: Callable[[], T], name: str) -> Future[T]:
     """Run `function` in a new daemon thread. The returned future cannot be cancelled."""
     outcome: Future[T] = Future()
     outcome.set_running_or_notify_cancel()
@@ -65,7 +64,7 @@ class ConnectionThread:
         # An executor would refuse calls once the main thread has ended.
         self._thread = threading.Thread(target=self._serve, name="sqlite-msg", daemon=True)
 
-    def submit(self, call: Call[T]) -> "Future[T]":
+    def submit[T](self, call: Call[T]) -> Future[T]:
         """Run `call` on the thread, after the calls that were submitted earlier."""
         future: Future[T] = Future()
         self._calls.put((call, future))
@@ -102,7 +101,7 @@ class ConnectionThread:
         if self._db:
             self._db.close()
 
-    def _next(self) -> "tuple[Call[Any], Future[Any]] | None":
+    def _next(self) -> tuple[Call[Any], Future[Any]] | None:
         """Wait for a call to run, or return None after close()."""
         while True:
             try:
@@ -111,7 +110,7 @@ class ConnectionThread:
                 if self.timer and self._db:
                     self.timer(self._db)
 
-    def _fail(self, future: "Future[Any]", error: BaseException) -> None:
+    def _fail(self, future: Future[Any], error: BaseException) -> None:
         future.set_exception(error)
 
 

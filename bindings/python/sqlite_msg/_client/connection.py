@@ -31,8 +31,6 @@ if sys.platform == "win32":
 Rows = list[tuple[Any, ...]]
 _LOAD_TIMEOUT_MS = 50
 
-# The value of sqlite3.LEGACY_TRANSACTION_CONTROL, which exists from Python 3.12 on.
-LEGACY_TRANSACTION_CONTROL = -1
 _TEMPORARY_ERRORS = ("msg: BUSY", "msg: UNAVAILABLE", "database is locked")
 _decode = methodcaller("decode", "utf-8", "surrogateescape")
 
@@ -49,9 +47,9 @@ class _Opened:
 
 
 # The key is id(connection). A connection accepts neither attributes nor weak references.
-_opened: "WeakValueDictionary[int, _Opened]" = WeakValueDictionary()
+_opened: WeakValueDictionary[int, _Opened] = WeakValueDictionary()
 # The key is the process id. A forked child must neither use nor close its parent's connection.
-_private: dict[int, "tuple[threading.RLock, sqlite3.Connection]"] = {}
+_private: dict[int, tuple[threading.RLock, sqlite3.Connection]] = {}
 _MOST_LOADED = 15
 # These are the serial numbers of the last connections that the running job has loaded the extension into.
 loaded_by_job: ContextVar[list[int] | None] = ContextVar("loaded_by_job", default=None)
@@ -63,7 +61,7 @@ def loadable_path() -> str:
     return str(Path(__file__).parent.with_name(name))
 
 
-def load(db: "sqlite3.Connection | AnyEngine", target: str | None = None, **settings: object) -> None:
+def load(db: sqlite3.Connection | AnyEngine, target: str | None = None, **settings: object) -> None:
     """Load the extension into `db`, or into each connection of a SQLAlchemy engine.
 
     A target and settings are passed to msg_open. A setting that is None has its default, whatever MSG_OPTIONS says.
@@ -76,6 +74,7 @@ def load(db: "sqlite3.Connection | AnyEngine", target: str | None = None, **sett
         _load(cast(sqlite3.Connection, db), target, settings)
 
 
+# The quotes let inspect.signature() work, although only a type checker imports aiosqlite here.
 async def load_async(db: "aiosqlite.Connection", target: str | None = None, **settings: object) -> None:
     """Do what load() does for a connection of aiosqlite."""
     if not is_aiosqlite(db):
@@ -299,7 +298,7 @@ def begin_implicitly(db: sqlite3.Connection) -> None:
 
     It is IMMEDIATE because a function may read before it writes, and could then no longer wait for another writer.
     """
-    implicit = getattr(db, "autocommit", LEGACY_TRANSACTION_CONTROL) == LEGACY_TRANSACTION_CONTROL
+    implicit = getattr(db, "autocommit", sqlite3.LEGACY_TRANSACTION_CONTROL) == sqlite3.LEGACY_TRANSACTION_CONTROL
     if implicit and db.isolation_level is not None and not db.in_transaction:
         db.execute("BEGIN IMMEDIATE")
 

@@ -3,19 +3,7 @@
 import re
 import sqlite3
 
-# These are SQLite's result codes. Python names them only from version 3.11 on.
-ERROR, BUSY, READONLY, IOERR, CORRUPT, FULL, NOTADB = 1, 5, 8, 10, 11, 13, 26
-
 _ENGINE_CODE = re.compile("msg: ([A-Z_]+):")
-# The errors of Python 3.10 have no result code, so there the fixed text of a code stands for it.
-_TEXTS = {
-    BUSY: "msg: BUSY:|database is locked|.* SQL statements in progress",
-    READONLY: "msg: READONLY:|attempt to write a readonly database",
-    IOERR: "msg: IO:|disk I/O error",
-    CORRUPT: "msg: CORRUPT:|database disk image is malformed",
-    FULL: "database or disk is full",
-    NOTADB: "file is not a database",
-}
 
 
 def driver_error(error: BaseException | None) -> sqlite3.Error | None:
@@ -25,11 +13,14 @@ def driver_error(error: BaseException | None) -> sqlite3.Error | None:
     return error if isinstance(error, sqlite3.Error) else None
 
 
+def extended_code(error: sqlite3.Error) -> int:
+    """Return SQLite's extended result code. An error that was made in Python counts as SQLITE_ERROR."""
+    return getattr(error, "sqlite_errorcode", None) or sqlite3.SQLITE_ERROR
+
+
 def result_code(error: sqlite3.Error) -> int:
     """Return SQLite's primary result code."""
-    if code := int(getattr(error, "sqlite_errorcode", None) or 0) & 0xFF:
-        return code
-    return next((code for code, text in _TEXTS.items() if re.match(text, str(error))), ERROR)
+    return extended_code(error) & 0xFF
 
 
 def engine_code(error: BaseException) -> str | None:
@@ -38,6 +29,10 @@ def engine_code(error: BaseException) -> str | None:
     return found[1] if found else None
 
 
+def is_damaged_file(error: sqlite3.Error) -> bool:
+    return result_code(error) in (sqlite3.SQLITE_CORRUPT, sqlite3.SQLITE_NOTADB)
+
+
 def is_json_too_deep(error: sqlite3.Error, placeholder: str) -> bool:
     """Tell whether an INSERT into one of our tables has failed in json(?). Any other failure has a code of its own."""
-    return placeholder != "?" and not engine_code(error) and result_code(error) == ERROR
+    return placeholder != "?" and not engine_code(error) and result_code(error) == sqlite3.SQLITE_ERROR

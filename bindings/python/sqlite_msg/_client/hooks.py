@@ -4,10 +4,10 @@ import inspect
 import logging
 from collections.abc import Callable
 from contextlib import AbstractContextManager, contextmanager
-from typing import Any, TypeVar
+from typing import Any
 
-EnqueueHook = TypeVar("EnqueueHook", bound=Callable[[str, dict[str, Any]], object])
-RunHook = TypeVar("RunHook", bound=Callable[[Any], object])
+type EnqueueHook = Callable[[str, dict[str, Any]], object]
+type RunHook = Callable[[Any], object]
 # The key is what the application has registered. The value returns a context manager.
 Hooks = dict[object, Callable[..., Any]]
 
@@ -18,7 +18,7 @@ send_hooks: Hooks = {}
 run_hooks: Hooks = {}
 
 
-def around_enqueue(hook: EnqueueHook) -> EnqueueHook:
+def around_enqueue[H: EnqueueHook](hook: H) -> H:
     """Wrap each enqueue in `hook(topic, headers)`. What it adds to `headers` travels in the job's map.
 
     A hook is a generator that yields once, or a function that returns a context manager.
@@ -27,13 +27,13 @@ def around_enqueue(hook: EnqueueHook) -> EnqueueHook:
     return hook
 
 
-def around_send(hook: EnqueueHook) -> EnqueueHook:
+def around_send[H: EnqueueHook](hook: H) -> H:
     """Do for each send() what around_enqueue() does for each enqueue. The headers reach listeners and subscribers."""
     send_hooks[hook] = _as_manager(hook)
     return hook
 
 
-def around_run(hook: RunHook) -> RunHook:
+def around_run[H: RunHook](hook: H) -> H:
     """Wrap each attempt in `hook(job)`, from before its handler until it is settled and logged.
 
     The attempt's exception is raised at the hook's `yield`. Catching it does not change the job's ending.

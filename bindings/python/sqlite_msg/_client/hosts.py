@@ -5,7 +5,7 @@ import sys
 from collections.abc import Callable, Mapping
 from contextlib import AbstractContextManager, nullcontext, suppress
 from contextvars import copy_context
-from typing import TYPE_CHECKING, Any, Protocol, TypeAlias, TypeVar, cast
+from typing import TYPE_CHECKING, Any, Protocol, cast
 
 from .errors import engine_code
 from .private_names import require
@@ -24,13 +24,12 @@ class DjangoConnection(Protocol):
     in_atomic_block: bool
 
 
-T = TypeVar("T")
-PlainHost: TypeAlias = sqlite3.Connection | DjangoConnection
-Host: TypeAlias = "PlainHost | Session | scoped_session[Any] | Connection"
-AsyncHost: TypeAlias = "aiosqlite.Connection | AsyncSession | async_scoped_session[Any] | AsyncConnection"
-AwaitableHost: TypeAlias = "AsyncHost | DjangoConnection"
-AnyEngine: TypeAlias = "Engine | AsyncEngine"
-Location: TypeAlias = tuple[str, str | None, Mapping[str, object]]  # These are a path, a target and settings.
+type PlainHost = sqlite3.Connection | DjangoConnection
+type Host = PlainHost | Session | scoped_session[Any] | Connection
+type AsyncHost = aiosqlite.Connection | AsyncSession | async_scoped_session[Any] | AsyncConnection
+type AwaitableHost = AsyncHost | DjangoConnection
+type AnyEngine = Engine | AsyncEngine
+type Location = tuple[str, str | None, Mapping[str, object]]  # These are a path, a target and settings.
 
 _ASYNCIO = "sqlalchemy.ext.asyncio"
 _NOT_LOADED = ("no such function: msg_", "no such table: msg_jobs")
@@ -56,7 +55,7 @@ def lent(host: PlainHost) -> AbstractContextManager[sqlite3.Connection]:
     return lend_django(host)
 
 
-def write_on(host: Host, write: Callable[[sqlite3.Connection], T]) -> T:
+def write_on[T](host: Host, write: Callable[[sqlite3.Connection], T]) -> T:
     """Call `write` with the host's sqlite3 connection, inside the host's transaction."""
     if isinstance(host, sqlite3.Connection):
         return _write(host, write)
@@ -82,7 +81,7 @@ def write_on(host: Host, write: Callable[[sqlite3.Connection], T]) -> T:
     return _write(cast(sqlite3.Connection, host), write)  # A wrapper or another build of the driver works too.
 
 
-async def write_on_async(host: AwaitableHost, write: Callable[[sqlite3.Connection], T]) -> T:
+async def write_on_async[T](host: AwaitableHost, write: Callable[[sqlite3.Connection], T]) -> T:
     """Do what write_on() does, in the thread of the host's connection."""
     if is_django(host):
         return await call_in_own_thread(host, write)
@@ -95,7 +94,7 @@ async def write_on_async(host: AwaitableHost, write: Callable[[sqlite3.Connectio
     return await call_async(cast(AsyncHost, host), lambda inner: write_on(inner, write))
 
 
-async def call_async(host: AsyncHost, function: Callable[[Host], T]) -> T:
+async def call_async[T](host: AsyncHost, function: Callable[[Host], T]) -> T:
     """Call `function` with the sync session or connection behind an async one."""
     if is_aiosqlite(host):
         return await call_in_aiosqlite(host, function)
@@ -134,14 +133,14 @@ def sqlite3_connection_of(driver: object) -> sqlite3.Connection | None:
     return driver if isinstance(driver, sqlite3.Connection) else None
 
 
-async def call_in_aiosqlite(db: Any, function: Callable[[sqlite3.Connection], T]) -> T:
+async def call_in_aiosqlite[T](db: Any, function: Callable[[sqlite3.Connection], T]) -> T:
     """Call `function` in the caller's context. A later commit or rollback waits for it, even after a cancellation."""
     # aiosqlite has no public way to run a function in its thread.
     execute, inner = require("aiosqlite", db, "_execute"), require("aiosqlite", db, "_conn")
     return cast(T, await execute(copy_context().run, function, inner))
 
 
-async def call_in_own_thread(host: object, function: Callable[[sqlite3.Connection], T]) -> T:
+async def call_in_own_thread[T](host: object, function: Callable[[sqlite3.Connection], T]) -> T:
     """Call `function` in the thread in which aiosqlite or Django uses the connection. Any other is used here."""
     if is_aiosqlite(host):
         return await call_in_aiosqlite(host, function)
@@ -169,7 +168,7 @@ def prepare_connections(engine: Any, prepare: Callable[[sqlite3.Connection], Non
     _watch_commits(engine)
 
 
-def _watch_commits(engine: "Engine") -> None:
+def _watch_commits(engine: Engine) -> None:
     from sqlalchemy import event
 
     if not event.contains(engine.dialect, "handle_error", _after_error):
@@ -209,7 +208,7 @@ def _is_a(host: object, module: str, *classes: str) -> bool:
     return any(isinstance(host, getattr(sys.modules.get(module), name, ())) for name in classes)
 
 
-def _write(db: sqlite3.Connection, write: Callable[[sqlite3.Connection], T]) -> T:
+def _write[T](db: sqlite3.Connection, write: Callable[[sqlite3.Connection], T]) -> T:
     _restore_transaction(db)
     try:
         return write(db)
@@ -220,14 +219,14 @@ def _write(db: sqlite3.Connection, write: Callable[[sqlite3.Connection], T]) -> 
         raise
 
 
-def _call_with_driver(driver: Any, function: Callable[[sqlite3.Connection], T]) -> T:
+def _call_with_driver[T](driver: Any, function: Callable[[sqlite3.Connection], T]) -> T:
     """Call `function` with a connection of SQLAlchemy's pool. That of an async engine is an adapter of aiosqlite."""
     if hasattr(driver, "run_async"):
         return cast(T, driver.run_async(lambda db: call_in_aiosqlite(db, function)))
     return function(driver)
 
 
-def _connection_of(session: Any) -> "Connection":
+def _connection_of(session: Any) -> Connection:
     from sqlalchemy.exc import UnboundExecutionError
 
     try:
@@ -239,7 +238,7 @@ def _connection_of(session: Any) -> "Connection":
         ) from error
 
 
-def _require_sqlite(engine: "Engine") -> None:
+def _require_sqlite(engine: Engine) -> None:
     if engine.dialect.name != "sqlite":
         raise TypeError(
             f"sqlite_msg works only with SQLite, but this engine's dialect is {engine.dialect.name}. "

@@ -3,14 +3,11 @@
 import json
 import math
 from collections.abc import Iterable
-from typing import TypeVar
-
-T = TypeVar("T")
 
 _SEQUENCES = (list, tuple)
 
 
-def json_copy(value: T, what: str, advice: str = "") -> T:
+def json_copy[T](value: T, what: str, advice: str = "") -> T:
     """Return `value` as a worker would read it. Refuse what check_json() refuses."""
     check_json(value, what, advice)
     try:

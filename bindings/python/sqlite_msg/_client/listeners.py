@@ -25,7 +25,7 @@ _WAIT_MS = 2000  # On MongoDB, a shorter wait would cost more round trips.
 _READS_PER_TURN = 100  # A reader with a backlog lets other asyncio tasks run after this many messages.
 
 
-async def listen(db: BusHost, pattern: str, *, buffer: int = 10_000) -> "Listener":
+async def listen(db: BusHost, pattern: str, *, buffer: int = 10_000) -> Listener:
     """Return a listener for the broadcasts on a topic or pattern from now on. Read them with `async for`.
 
     It is cheap enough to have one for each client. If more than `buffer` messages are unread, it drops the oldest.
@@ -51,7 +51,7 @@ async def listen(db: BusHost, pattern: str, *, buffer: int = 10_000) -> "Listene
 class Listener:
     """An async iterator of messages, and an async context manager that closes it. A cancelled read loses nothing."""
 
-    def __init__(self, inbox: "_Inbox") -> None:
+    def __init__(self, inbox: _Inbox) -> None:
         self._inbox = inbox
         self._reads = 0
         weakref.finalize(self, inbox.abandon)
@@ -72,7 +72,7 @@ class Listener:
         while not receiver.inboxes and receiver.thread.is_alive() and time.monotonic() < until:
             await asyncio.sleep(0.001)
 
-    async def __aenter__(self) -> "Listener":
+    async def __aenter__(self) -> Listener:
         return self
 
     async def __aexit__(self, kind: object = None, *_: object) -> None:
@@ -81,7 +81,7 @@ class Listener:
         else:
             await self.aclose()
 
-    def __aiter__(self) -> "Listener":
+    def __aiter__(self) -> Listener:
         return self
 
     async def __anext__(self) -> Message:
@@ -102,7 +102,7 @@ class Listener:
 class _Inbox:
     """The part of a listener that the receiver holds, so that a forgotten listener can be collected and unlisten."""
 
-    def __init__(self, receiver: "_Receiver", pattern: str, buffer: int) -> None:
+    def __init__(self, receiver: _Receiver, pattern: str, buffer: int) -> None:
         self.receiver, self.pattern, self._buffer = receiver, pattern, buffer
         # The receiver's lock guards the rest.
         self.messages: deque[Message] = deque(maxlen=buffer)
@@ -130,7 +130,7 @@ class _Inbox:
         self.messages.extend(messages)
         return self.missed > 0 and not before
 
-    def take_waiters(self) -> "list[asyncio.Future[None]]":
+    def take_waiters(self) -> list[asyncio.Future[None]]:
         waiters, self._waiters = self._waiters, []
         return waiters
 

@@ -10,9 +10,7 @@ from datetime import date, datetime, timedelta
 from decimal import Decimal
 from functools import lru_cache
 from numbers import Real
-from typing import TypeVar
 
-T = TypeVar("T")
 Duration = int | float | str | timedelta
 
 MAX_DURATION_MS = 100 * 365 * 86_400_000
@@ -68,7 +66,7 @@ def checked_duration(name: str, value: object, least: int = 0) -> int | str:
         return str(value)
 
 
-def require_unit(call: str, duration: T, **named_ms: T) -> T:
+def require_unit[T](call: str, duration: T, **named_ms: T) -> T:
     """Return the duration that `call` was given, either as `duration` or by its one keyword that ends in _ms.
 
     Python counts in seconds and the engine in milliseconds, so only that keyword may have a number other than 0.

@@ -69,7 +69,7 @@ async def call_async(db: BusHost, topic: str, value: Payload, timeout_ms: Durati
 @contextmanager
 def _opened(
     queue: Queue, waiter: Waiter, topic: str, value: Payload, timeout_ms: Duration, options: dict[str, object]
-) -> Iterator["_Call"]:
+) -> Iterator[_Call]:
     if not isinstance(topic, str):
         raise TypeError(f"A call needs its topic as text, not {topic!r}.")
     with in_hooks(enqueue_hooks, topic, options):
@@ -85,7 +85,7 @@ def _opened(
 class _Call:
     """One open call. The caller's timer ends it, wherever the thread is."""
 
-    caller: "_Caller"
+    caller: _Caller
 
     def __init__(self, waiter: Waiter, topic: str, value: Payload, timeout_ms: int, options: dict[str, object]) -> None:
         self.waiter, self.topic, self.timeout_ms = waiter, topic, timeout_ms

@@ -11,11 +11,11 @@ from collections import defaultdict
 from collections.abc import Iterable, Iterator
 from contextlib import closing, contextmanager, suppress
 from functools import cache
-from typing import TYPE_CHECKING, Any, TypeAlias, TypeVar, cast
+from typing import TYPE_CHECKING, Any, Self, cast
 
 from .background import CLOSE_S
 from .connection import query_messages, queue_key, wake_connection, without_waiting
-from .errors import BUSY, engine_code, result_code
+from .errors import engine_code, result_code
 from .hosts import PlainHost, call_in_own_thread, write_on
 from .messages import MESSAGE_COLUMNS
 from .second_connection import SharedConnection, will_open_mongodb
@@ -23,9 +23,8 @@ from .second_connection import SharedConnection, will_open_mongodb
 if TYPE_CHECKING:
     import aiosqlite
 
-Node = TypeVar("Node", bound="SharedNode")
-BusHost: TypeAlias = "PlainHost | aiosqlite.Connection"
-Waiter: TypeAlias = "asyncio.Future[None] | threading.Event"
+type BusHost = PlainHost | aiosqlite.Connection
+type Waiter = asyncio.Future[None] | threading.Event
 
 _log = logging.getLogger("sqlite_msg")
 
@@ -37,14 +36,14 @@ _AWAIT = f"SELECT {MESSAGE_COLUMNS}, {{}} FROM msg_await(NULL, ?, {BATCH}) LIMIT
 
 # The key is the process id, because a forked child has none of its parent's threads. The lock guards the table and
 # each node's users. Nobody waits while holding it. It is reentrant, since garbage collection may end a coroutine.
-_processes: dict[int, "tuple[threading.RLock, dict[object, SharedNode]]"] = {}
+_processes: dict[int, tuple[threading.RLock, dict[object, SharedNode]]] = {}
 
 
-def _this_process() -> "tuple[threading.RLock, dict[object, SharedNode]]":
+def _this_process() -> tuple[threading.RLock, dict[object, SharedNode]]:
     return _processes.get(os.getpid()) or _processes.setdefault(os.getpid(), (threading.RLock(), {}))
 
 
-def _running_nodes() -> "list[SharedNode]":
+def _running_nodes() -> list[SharedNode]:
     """This includes the nodes that have left the table and are closing their connection."""
     return [thread.node for thread in threading.enumerate() if isinstance(thread, _Thread) and thread.is_alive()]
 
@@ -86,13 +85,13 @@ if hasattr(os, "register_at_fork"):
 
 
 class _Thread(threading.Thread):
-    node: "SharedNode"
+    node: SharedNode
 
 
 class Queue:
     """The queue of a connection. Finding it out waits neither for a locked file nor for a server."""
 
-    def __init__(self, db: sqlite3.Connection, kind: "type[SharedNode]") -> None:
+    def __init__(self, db: sqlite3.Connection, kind: type[SharedNode]) -> None:
         if not isinstance(db, sqlite3.Connection):
             raise TypeError(
                 "This call needs a connection of sqlite3 or Django, or in async code of aiosqlite, not "
@@ -109,7 +108,7 @@ class Queue:
                 self.second = SharedConnection(db)
 
     @staticmethod
-    async def of(db: BusHost, kind: "type[SharedNode]") -> "Queue":
+    async def of(db: BusHost, kind: type[SharedNode]) -> Queue:
         return await call_in_own_thread(db, lambda inner: Queue(inner, kind))
 
 
@@ -133,7 +132,7 @@ class SharedNode:
 
     @classmethod
     @contextmanager
-    def joining(cls: type[Node], queue: Queue) -> Iterator[Node]:
+    def joining(cls, queue: Queue) -> Iterator[Self]:
         """Yield the queue's node with the lock held, so that it cannot end before the caller has become its user."""
         lock, nodes = _this_process()
         with lock:
@@ -141,7 +140,7 @@ class SharedNode:
                 node = cls(queue)
                 node.thread.start()
                 nodes[queue.key] = node
-            yield cast(Node, node)
+            yield cast(Self, node)
 
     def wake(self) -> None:
         """End the thread's current or next wait for messages. This takes another lock, so do not hold `lock`."""
@@ -150,7 +149,7 @@ class SharedNode:
     def _may_pass(self, error: BaseException) -> bool:
         """Tell whether an error comes from a locked file or an outage. A local file that is gone stays away."""
         is_outage = engine_code(error) == "UNAVAILABLE" and not self.second.is_local
-        return isinstance(error, sqlite3.Error) and (is_outage or result_code(error) == BUSY)
+        return isinstance(error, sqlite3.Error) and (is_outage or result_code(error) == sqlite3.SQLITE_BUSY)
 
     def _receive(self, db: sqlite3.Connection, more_columns: str, wait_ms: int) -> list[tuple[Any, ...]]:
         return query_messages(db, _AWAIT.format(more_columns), wait_ms)
@@ -219,7 +218,7 @@ def wake_waiters(waiters: Iterable[Waiter]) -> None:
             loop.call_soon_threadsafe(resolve, *futures)
 
 
-def resolve(*futures: "asyncio.Future[None]") -> None:
+def resolve(*futures: asyncio.Future[None]) -> None:
     for future in futures:
         if not future.done():
             future.set_result(None)

@@ -10,16 +10,14 @@ from collections.abc import Callable, Hashable
 from concurrent.futures import Future
 from dataclasses import dataclass
 from heapq import heappop, heappush
-from typing import Any, Generic, TypeVar, cast
+from typing import Any, Self, cast
 
 from .background import Call, ConnectionThread
 from .connection import is_temporary
 
-T = TypeVar("T")
-
 # The outer key is the process id, because a forked child has none of its parent's threads. The lock guards the
 # readers, their `users` and the start of their threads. It is reentrant, since garbage collection may end a coroutine.
-_processes: dict[int, "tuple[threading.RLock, dict[Hashable, _Reader]]"] = {}
+_processes: dict[int, tuple[threading.RLock, dict[Hashable, _Reader]]] = {}
 
 
 class _Reader(ConnectionThread):
@@ -38,11 +36,11 @@ class _Reader(ConnectionThread):
             else:
                 self._is_closed = True
 
-    def _next(self) -> "tuple[Call[Any], Future[Any]] | None":
+    def _next(self) -> tuple[Call[Any], Future[Any]] | None:
         self._collect()
         return None if self._is_closed else heappop(self._reads)[2:]
 
-    def _fail(self, future: "Future[Any]", error: BaseException) -> None:
+    def _fail(self, future: Future[Any], error: BaseException) -> None:
         """Fail the queued reads too, or each would wait in turn for the same locked file or unreachable server."""
         if is_temporary(error):
             if not self._calls.empty():
@@ -54,7 +52,7 @@ class _Reader(ConnectionThread):
 
 
 @dataclass
-class _Read(Generic[T]):
+class _Read[T]:
     call: Call[T]
     deadline: float
 
@@ -72,7 +70,7 @@ class SharedReader:
         self._key, self._connect = key, connect
         self._lock, self._readers = _processes.setdefault(os.getpid(), (threading.RLock(), {}))
 
-    async def __aenter__(self) -> "SharedReader":
+    async def __aenter__(self) -> Self:
         unused = _Reader(self._connect)
         with self._lock:
             self._reader = self._readers.setdefault(self._key, unused)
@@ -93,7 +91,7 @@ class SharedReader:
     def users(self) -> int:
         return self._reader.users
 
-    async def read(self, call: Call[T], patience_ms: float = 0) -> T:
+    async def read[T](self, call: Call[T], patience_ms: float = 0) -> T:
         """Run `call`, which must not wait for a change. For `patience_ms`, more urgent reads may overtake it."""
         with self._lock:
             answer = self._reader.submit(_Read(call, time.monotonic() + patience_ms / 1000))

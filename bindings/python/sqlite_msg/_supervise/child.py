@@ -75,7 +75,7 @@ class SupervisedWorker(Worker):
     concurrency: int = field(default=1, kw_only=True)
     isolate: Isolation = field(default="lost", kw_only=True)
     _shares_connection: ClassVar[bool] = False
-    _child: "Child | None" = field(default=None, init=False)
+    _child: Child | None = field(default=None, init=False)
     _loop: HandlerLoop = field(init=False)  # The async tasks run on this.
 
     def __post_init__(self) -> None:

@@ -31,7 +31,7 @@ def refusal(burst: bool) -> str | None:
     if burst:
         return "--reload cannot be combined with --burst, which exits. Leave one of them out."
     if not importlib.util.find_spec("watchfiles"):
-        return '--reload needs the extra sqlite-msg[reload]. Install its package with: pip install "watchfiles>=0.21"'
+        return '--reload needs the extra sqlite-msg[reload]. Install its package with: pip install "watchfiles>=1.3"'
     return None
 
 
@@ -81,7 +81,7 @@ def _import_root(module: str) -> Path:
     return Path.cwd()
 
 
-def _changes(folder: Path) -> Generator[list[str], None, None]:
+def _changes(folder: Path) -> Generator[list[str]]:
     """Yield the Python files that have changed, or an empty list, several times a second."""
     import watchfiles
 

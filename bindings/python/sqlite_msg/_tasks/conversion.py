@@ -22,7 +22,7 @@ try:
     from pydantic.fields import FieldInfo
 except ImportError as error:
     raise ImportError(
-        'pydantic=True needs the extra sqlite-msg[pydantic]. Install its package with: pip install "pydantic>=2.10"'
+        'pydantic=True needs the extra sqlite-msg[pydantic]. Install its package with: pip install "pydantic>=2.14"'
     ) from error
 
 _CONFIG = ConfigDict(ser_json_bytes="base64", val_json_bytes="base64", defer_build=True)
@@ -43,7 +43,7 @@ class Form:
             if annotation is not Parameter.empty and (hint := _evaluate(function, annotation)) not in (Any, object):
                 # pydantic takes no configuration for a dataclass or a model, but does for a tuple of one.
                 adapter = TypeAdapter[Any](tuple[hint], config=_CONFIG)  # type: ignore[valid-type]
-                adapter.rebuild(_types_namespace=_globals_of(function))  # Python 3.10 leaves list["Name"] to this.
+                adapter.rebuild(_types_namespace=_globals_of(function))  # This raises if the type cannot be used.
                 self.adapter = adapter
         except Exception as error:  # An annotation is an arbitrary expression.
             self.problem = f"{type(error).__name__}: {error}".partition("\n")[0].partition(". ")[0]

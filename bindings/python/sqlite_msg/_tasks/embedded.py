@@ -60,27 +60,27 @@ class EmbeddedWorker:
         finally:
             self._stop()
 
-    def _start(self, loop: asyncio.AbstractEventLoop | None) -> "Future[None]":
+    def _start(self, loop: asyncio.AbstractEventLoop | None) -> Future[None]:
         """Return a future that tells whether the worker could start, or will once the store is available."""
         started: Future[None] = Future()
         started.set_running_or_notify_cancel()
         self._in_thread(lambda: self._keep_working(loop, started))
         return started
 
-    def _stop(self) -> "Future[int]":
+    def _stop(self) -> Future[int]:
         self._stopped.set()
         if self._worker:
             self._worker.stop()
         assert self._ended
         return self._ended
 
-    def _in_thread(self, work: Callable[[], int]) -> "Future[int]":
+    def _in_thread(self, work: Callable[[], int]) -> Future[int]:
         if self._ended:
             raise RuntimeError("This worker has been started before. Call tasks.worker() for each `with`.")
         self._ended = call_in_thread(partial(copy_context().run, work), "sqlite-msg-worker")
         return self._ended
 
-    def _keep_working(self, loop: asyncio.AbstractEventLoop | None, started: "Future[None]") -> int:
+    def _keep_working(self, loop: asyncio.AbstractEventLoop | None, started: Future[None]) -> int:
         """Start the worker again after an error, as the supervisor would replace its process."""
 
         def note_start() -> None:

@@ -1,7 +1,7 @@
 """The parameters of a task's function, which a decorator may hide or supply."""
 
 import inspect
-import sys
+from annotationlib import Format
 from collections.abc import Callable
 from functools import lru_cache
 
@@ -13,15 +13,10 @@ class UnusableAnnotation(TypeError):
 def signature_of(function: Callable[..., object], follow_wrapped: bool = True, text: bool = True) -> inspect.Signature:
     """Return the signature, also if an annotation names what only a type checker imports.
 
-    text: whether Python 3.14 and later leave the annotations unevaluated.
+    text: whether to leave the annotations unevaluated.
     """
-    if sys.version_info >= (3, 14):
-        from annotationlib import Format
-
-        form = Format.STRING if text else Format.FORWARDREF
-        return inspect.signature(function, follow_wrapped=follow_wrapped, annotation_format=form)
-    else:
-        return inspect.signature(function, follow_wrapped=follow_wrapped)
+    form = Format.STRING if text else Format.FORWARDREF
+    return inspect.signature(function, follow_wrapped=follow_wrapped, annotation_format=form)
 
 
 def wrapper_of(function: Callable[..., object]) -> inspect.Signature | None:

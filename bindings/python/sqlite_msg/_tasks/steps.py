@@ -2,13 +2,11 @@
 
 import asyncio
 from collections.abc import Awaitable, Callable
-from typing import Any, TypeVar
+from typing import Any
 
 from .._work.attempt import Attempt
 from .._work.steps import OpenCompletion, Steps
 from .task import Task
-
-T = TypeVar("T")
 
 
 class TaskSteps(Steps):
@@ -31,6 +29,6 @@ class TaskSteps(Steps):
     def _progress_connection(self) -> None:
         """A task has no transaction on the worker's connection."""
 
-    def _in_thread(self, function: Callable[[], T]) -> Awaitable[T]:
+    def _in_thread[T](self, function: Callable[[], T]) -> Awaitable[T]:
         """A wait for the write lock must not block the loop, because a task on it may hold that lock."""
         return asyncio.to_thread(function)

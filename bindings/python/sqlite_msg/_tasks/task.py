@@ -9,7 +9,7 @@ from collections.abc import Awaitable, Callable, Iterable, Mapping
 from copy import copy
 from dataclasses import dataclass
 from functools import update_wrapper
-from typing import TYPE_CHECKING, Any, Generic, ParamSpec, TypeVar, cast
+from typing import TYPE_CHECKING, Any, cast
 
 from .._client.connection import query
 from .._client.hosts import AwaitableHost, Host, write_on, write_on_async
@@ -28,14 +28,11 @@ from .task_job import TaskJob
 if TYPE_CHECKING:
     from .conversion import Conversion
 
-P = ParamSpec("P")
-R = TypeVar("R")
-
 _ADVICE = "Or annotate the parameters, and give Tasks() or this task pydantic=True."
 _OTHER_OPTIONS = "name, schedule, pydantic, timeout_ms, backoff_ms and backoff_max_ms"
 
 
-class Task(Generic[P, R]):
+class Task[**P, R]:
     """A registered function. Calling it runs the function here, and enqueue() in a worker."""
 
     def __init__(
@@ -87,18 +84,18 @@ class Task(Generic[P, R]):
         """Do what enqueue() does on an AsyncSession, an AsyncConnection, or a connection of aiosqlite or Django."""
         return await write_on_async(db, lambda inner: self._check_and_enqueue(inner, args, kwargs))
 
-    def call(self, /, *args: P.args, **kwargs: P.kwargs) -> "Call":
+    def call(self, /, *args: P.args, **kwargs: P.kwargs) -> Call:
         """Describe a call for another task's after(), without enqueueing it."""
         return Call(self, json_copy(self._value_of(args, kwargs), f"the arguments of the task {self.name!r}", _ADVICE))
 
-    def using(self, **options: object) -> "Task[P, R]":
+    def using(self, **options: object) -> Task[P, R]:
         """Return this task with another timeout_ms or other options of a send."""
         task = copy(self)
         task._call_timeout_ms = checked_timeout(options.pop("timeout_ms", self._call_timeout_ms))
         task._options = self._options | options
         return task
 
-    def after(self, calls: Iterable["Call"]) -> "Task[P, R]":
+    def after(self, calls: Iterable[Call]) -> Task[P, R]:
         """Return this task such that enqueue() adds `calls` too, and its job waits for them."""
         task = copy(self)
         task._after = (*(self._after or ()), *([calls] if isinstance(calls, Call) else calls))

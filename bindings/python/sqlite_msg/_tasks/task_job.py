@@ -25,7 +25,7 @@ class TaskJob:
 
     _tasks: Database = field(repr=False)
     id: str
-    dependencies: tuple["TaskJob", ...] = field(default=(), repr=False, compare=False)
+    dependencies: tuple[TaskJob, ...] = field(default=(), repr=False, compare=False)
 
     def status(self) -> dict[str, Any] | None:
         """Return what msg_status says of the job, or None if it is unknown."""
@@ -59,7 +59,7 @@ class TaskJob:
         """Do what signal() does on an AsyncSession, an AsyncConnection, or a connection of aiosqlite or Django."""
         return await write_on_async(db, lambda inner: self.signal(inner, name, value))
 
-    def cancel(self, db: "Host | None" = None) -> bool:
+    def cancel(self, db: Host | None = None) -> bool:
         """Cancel the job, and return whether it was unfinished. On `db`, this needs a commit, like a DELETE."""
         if not is_id(self.id):
             return False

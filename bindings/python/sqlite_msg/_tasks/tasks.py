@@ -2,7 +2,7 @@
 
 from collections.abc import Callable, Sequence
 from contextlib import closing
-from typing import Any, ParamSpec, TypeVar, overload
+from typing import Any, overload
 
 from .._client.messages import Message
 from .._client.options import Duration
@@ -16,10 +16,6 @@ from .task import Task
 from .task_job import TaskJob
 from .worker import TaskWorker
 
-P = ParamSpec("P")
-R = TypeVar("R")
-F = TypeVar("F", bound=Callable[[Message], object])
-
 _MAX_TOPIC_BYTES = 255
 
 
@@ -32,10 +28,10 @@ class Tasks(Registry):
     """
 
     @overload
-    def task(self, function: Callable[P, R], /) -> Task[P, R]: ...
+    def task[**P, R](self, function: Callable[P, R], /) -> Task[P, R]: ...
 
     @overload
-    def task(
+    def task[**P, R](
         self,
         function: None = None,
         /,
@@ -65,7 +61,7 @@ class Tasks(Registry):
             max_attempts and the backoff as a policy, so that they hold for the jobs of every sender.
         """
 
-        def register(function: Callable[P, R]) -> Task[P, R]:
+        def register[**P, R](function: Callable[P, R]) -> Task[P, R]:
             task = Task(self, function, name, schedule, self._pydantic if pydantic is None else pydantic, options)
             if not self._register(task):
                 raise ValueError(f"A task named {task.name!r} exists. Give one of them a name=.")
@@ -73,7 +69,7 @@ class Tasks(Registry):
 
         return register if function is None else register(function)
 
-    def handler(
+    def handler[F: Callable[[Message], object]](
         self,
         topic: str,
         /,
@@ -88,7 +84,7 @@ class Tasks(Registry):
         retries = {"max_attempts": max_attempts, "backoff_ms": backoff_ms, "backoff_max_ms": backoff_max_ms}
         return self._receiving(Handler, topic, pydantic, {"timeout_ms": timeout_ms, **retries})
 
-    def responder(
+    def responder[F: Callable[[Message], object]](
         self, topic: str, /, *, timeout_ms: Duration | None = None, pydantic: bool | None = None
     ) -> Callable[[F], F]:
         """Register a function that answers the calls on `topic`. It takes a Message, and returns the answer.
@@ -97,7 +93,7 @@ class Tasks(Registry):
         """
         return self._receiving(Responder, topic, pydantic, {"timeout_ms": timeout_ms})
 
-    def subscriber(
+    def subscriber[F: Callable[[Message], object]](
         self,
         pattern: str | Sequence[str],
         /,
@@ -129,7 +125,7 @@ class Tasks(Registry):
 
         return register
 
-    def _receiving(
+    def _receiving[F: Callable[[Message], object]](
         self, kind: type[Receiver], topic: str, pydantic: bool | None, options: dict[str, object]
     ) -> Callable[[F], F]:
         if callable(topic):

@@ -14,7 +14,7 @@ from contextvars import Context, copy_context
 from dataclasses import dataclass, fields
 from datetime import date
 from functools import partial
-from typing import Any, Literal, NoReturn, ParamSpec, Protocol
+from typing import Any, Literal, NoReturn, Protocol
 
 from .._client import errors
 from .._client.background import running_loop
@@ -28,7 +28,6 @@ from .._client.results import LostResult, refuse_form_of_loss
 from .endings import DONE, Ending, NotStarted, Outcome, Snooze
 from .reasons import reason_of, timeout_error
 
-P = ParamSpec("P")
 Phase = Literal["claimed", "running", "returned", "settled"]
 
 _log = logging.getLogger("sqlite_msg")
@@ -49,7 +48,7 @@ class StepRunner(Protocol):
     def sleep(self, name: str, until: Duration | date) -> Any: ...
     def wait(self, name: str, timeout: Duration | date | None, timeout_ms: Duration | date | None) -> Any: ...
     def progress(self, value: object) -> None: ...
-    def open_completion(self) -> "Completer | None": ...
+    def open_completion(self) -> Completer | None: ...
     def require_none_running(self) -> None: ...
     async def finish_async(self, error: Exception) -> None: ...
     def close(self, error: BaseException | None) -> None: ...
@@ -88,10 +87,10 @@ class JobScope(Protocol):
 class JobWorker(Protocol):
     """What a job needs from BaseWorker in base.py, which imports this module."""
 
-    def _is_async_job(self, job: "Job") -> bool: ...
-    def _moved_deadline(self, job: "Job", deadline: float) -> None: ...
-    def _open_steps(self, attempt: "Attempt") -> StepRunner: ...
-    def _open_completion(self, attempt: "Attempt") -> Completer: ...
+    def _is_async_job(self, job: Job) -> bool: ...
+    def _moved_deadline(self, job: Job, deadline: float) -> None: ...
+    def _open_steps(self, attempt: Attempt) -> StepRunner: ...
+    def _open_completion(self, attempt: Attempt) -> Completer: ...
 
 
 class JobClaimer(Protocol):
@@ -112,7 +111,7 @@ class _Claimed(Content):
     """The slot keeps the attempt out of a job's fields and out of vars(job)."""
 
     __slots__ = ("_attempt",)
-    _attempt: "Attempt"
+    _attempt: Attempt
 
 
 @dataclass(frozen=True)
@@ -144,7 +143,7 @@ class Job(_Claimed):
         attempt: Attempt | None = getattr(self, "_attempt", None)
         return bool(attempt and attempt.claimer.is_stopped())
 
-    def complete(self, db: "Host | None" = None, /, result: object = None) -> None:
+    def complete(self, db: Host | None = None, /, result: object = None) -> None:
         """Make the job done in your own transaction on `db`, which you then commit. Its writes commit only once.
 
         In a step's function, this finishes that step instead. In a responder, `result` is the answer.
@@ -157,7 +156,7 @@ class Job(_Claimed):
         """Do what complete() does in the transaction of an AsyncSession, an AsyncConnection or aiosqlite."""
         await self._completion().complete_async(db, result)
 
-    def step(self, name: str, function: Callable[P, object], /, *args: P.args, **kwargs: P.kwargs) -> Any:
+    def step[**P](self, name: str, function: Callable[P, object], /, *args: P.args, **kwargs: P.kwargs) -> Any:
         """Return the stored result of this step. Without one, call `function`, and store what it returns.
 
         The result is bytes, or anything that JSON can hold. In an async handler, await this call.

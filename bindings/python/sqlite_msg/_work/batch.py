@@ -154,7 +154,7 @@ class Batch(Scope):
                 query(db, "ROLLBACK TO msg_job")
             query(db, "RELEASE msg_job")
         except sqlite3.Error as failure:
-            if errors.result_code(failure) != errors.ERROR:  # That code means that the savepoint is gone.
+            if errors.result_code(failure) != sqlite3.SQLITE_ERROR:  # That code means that the savepoint is gone.
                 rollback(db)
                 error = error or failure
             # The handler or SQLite has ended the transaction. What is open now is this job's alone.

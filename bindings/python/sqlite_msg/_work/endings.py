@@ -96,7 +96,8 @@ def ending_of(db: sqlite3.Connection, error: BaseException, is_final: bool, was_
         for cause in _driver_errors(error):
             if errors.engine_code(cause) == "FULL" and str(cause).endswith(" [WOULD_WAIT]"):
                 return Ending("snoozed", error, sql=snooze, arguments=(_FULL_DELAY_MS, None, None, None))
-            if (was_full and errors.result_code(cause) in (errors.FULL, errors.IOERR)) or _is_fault_of_queue(db, cause):
+            is_of_disk = errors.result_code(cause) in (sqlite3.SQLITE_FULL, sqlite3.SQLITE_IOERR)
+            if (was_full and is_of_disk) or _is_fault_of_queue(db, cause):
                 return Ending("released", error, stops_worker=True, sql=snooze, arguments=(0, None, None, None))
     sql = f"SELECT {'msg_reject' if is_final or isinstance(error, Reject) else 'msg_retry'}(?1, ?3, ?2, ?4)"
     return Ending("failed", error, sql=sql, arguments=(reason_of(error), detail_of(error)))
@@ -121,7 +122,7 @@ def _driver_errors(error: BaseException) -> Iterator[sqlite3.Error]:
 
 def is_damage(error: BaseException) -> bool:
     """Tell whether `error` or one of its causes reports a damaged file."""
-    return any(errors.result_code(each) in (errors.CORRUPT, errors.NOTADB) for each in _driver_errors(error))
+    return any(map(errors.is_damaged_file, _driver_errors(error)))
 
 
 def _delay_ms(snooze: Snooze) -> int:
@@ -136,9 +137,6 @@ def _delay_ms(snooze: Snooze) -> int:
 
 def _is_fault_of_queue(db: sqlite3.Connection, error: sqlite3.Error) -> bool:
     """Tell whether the queue's own file is as full, damaged or read-only as `error` says."""
-    code = errors.result_code(error)
-    if (extended := getattr(error, "sqlite_errorcode", None) or 0) & 0xFF == code:
-        code = extended
     with suppress(sqlite3.Error):  # In doubt, the fault is the job's.
-        return query(db, "SELECT msg_file_fault(?)", code) == [(1,)]
+        return query(db, "SELECT msg_file_fault(?)", errors.extended_code(error)) == [(1,)]
     return False

@@ -23,7 +23,7 @@ _threads: ContextVar[set[object]] = ContextVar("threads")
 
 
 class _Executor(ThreadPoolExecutor):
-    def submit(self, fn: Callable[..., Any], /, *args: Any, **kwargs: Any) -> "Future[Any]":
+    def submit(self, fn: Callable[..., Any], /, *args: Any, **kwargs: Any) -> Future[Any]:
         call = super().submit(fn, *args, **kwargs)
         threads = _threads.get(set())
         threads.add(call)
@@ -112,7 +112,7 @@ class HandlerLoop:
             if task.cancel():  # Ctrl-C has interrupted the loop.
                 loop.run_until_complete(asyncio.wait([task]))
 
-    def _submit(self, outcome: "Coroutine[Any, Any, Future[object]]") -> "Future[Future[object]]":
+    def _submit(self, outcome: Coroutine[Any, Any, Future[object]]) -> Future[Future[object]]:
         try:
             return asyncio.run_coroutine_threadsafe(outcome, self.get())
         except RuntimeError:  # The loop is closed.
@@ -120,7 +120,7 @@ class HandlerLoop:
             raise Snooze(0) from None
 
 
-def _result(running: "Future[Future[object]]") -> object:
+def _result(running: Future[Future[object]]) -> object:
     """A handler may have ended the application's loop itself, so only one that never began keeps its attempt."""
     if running.cancelled():
         raise Snooze(0)
@@ -168,7 +168,7 @@ async def with_steps(attempt: Attempt, awaitable: Awaitable[object]) -> object:
         raise
 
 
-async def outcome_of(job: Job, awaitable: Awaitable[object]) -> "Future[object]":
+async def outcome_of(job: Job, awaitable: Awaitable[object]) -> Future[object]:
     """Await a task. Its result or error comes back in a finished future, because a SystemExit would end the loop."""
     outcome = Future[object]()
     try:

@@ -31,8 +31,7 @@ def text_of(error: BaseException) -> str:
 
 
 def members_of(error: BaseException) -> tuple[BaseException, ...]:
-    is_group = any(kind.__name__ == "BaseExceptionGroup" for kind in type(error).__mro__)  # Python 3.10 has none.
-    return error.exceptions if is_group else ()  # type: ignore[attr-defined]
+    return error.exceptions if isinstance(error, BaseExceptionGroup) else ()
 
 
 def detail_of(error: BaseException) -> str | None:

@@ -20,11 +20,11 @@ from dataclasses import dataclass
 from datetime import date, timedelta
 from functools import partial
 from itertools import takewhile
-from typing import Any, NoReturn, TypeVar, cast
+from typing import Any, NoReturn, cast
 
 from .._client.background import POLL_S
 from .._client.connection import ask_engine, is_temporary, query, query_messages, require_server
-from .._client.errors import BUSY, driver_error, engine_code, is_json_too_deep, result_code
+from .._client.errors import driver_error, engine_code, is_json_too_deep, result_code
 from .._client.json_values import bind_exactly, json_copy
 from .._client.options import Duration, duration_ms, milliseconds, require_unit
 from .attempt import Attempt, is_write_cursor, refuse_awaitable
@@ -34,7 +34,6 @@ from .step_failures import FAILED, failure_of, record_of
 from .transaction import LOCKED_S, ImplicitTransactions, commit, has_open_cursor, is_same_file, rollback, run_blocking
 from .write_locks import BlockedStep
 
-T = TypeVar("T")
 OpenCompletion = Callable[[Attempt, RecordStep], Completion]
 
 _log = logging.getLogger("sqlite_msg")
@@ -66,7 +65,7 @@ class _TryAgain(Exception):
 
 @dataclass(eq=False)
 class _Step:
-    owner: "Steps"
+    owner: Steps
     name: str
     function: Callable[[], object]
     is_async: bool  # A coroutine has called it, so the function runs on an event loop.
@@ -543,7 +542,7 @@ class Steps:
                 self._attempt.decide(error, is_final=True)
             raise
 
-    async def _use_connection(self, step: _Step, operation: Callable[[_Step], T]) -> T:
+    async def _use_connection[T](self, step: _Step, operation: Callable[[_Step], T]) -> T:
         """Call `operation` where the connection may be used, and outlast a locked file or an outage."""
 
         def locked() -> T:
@@ -569,7 +568,7 @@ class Steps:
             is_first = False
             await step.pause(LOCKED_S)
 
-    async def _call_from_loop(self, function: Callable[[], T]) -> T:
+    async def _call_from_loop[T](self, function: Callable[[], T]) -> T:
         if (call := self._in_thread(function)) is None:
             await asyncio.sleep(0)  # The steps of one gather() all begin before a sleep among them ends the attempt.
             return function()
@@ -642,7 +641,7 @@ class Steps:
         """Return the handler's connection, unless using it here could wait."""
         return self._attempt.scope.opened
 
-    def _in_thread(self, function: Callable[[], T]) -> Awaitable[T] | None:
+    def _in_thread[T](self, function: Callable[[], T]) -> Awaitable[T] | None:
         """Call `function` outside the event loop, or return None if the loop's thread uses the connection."""
         return None
 
@@ -694,7 +693,7 @@ def _has_ended(run: Coroutine[Any, Any, Any]) -> bool:
 
 
 def _is_busy(error: BaseException | None) -> bool:
-    return (cause := driver_error(error)) is not None and result_code(cause) == BUSY
+    return (cause := driver_error(error)) is not None and result_code(cause) == sqlite3.SQLITE_BUSY
 
 
 def _check_name(kind: str, name: object, max_bytes: int) -> None:

@@ -7,11 +7,9 @@ import sqlite3
 import types
 from collections.abc import Callable, Coroutine, Generator
 from contextlib import suppress
-from typing import Any, TypeVar, cast
+from typing import Any, cast
 
-from .._client.connection import LEGACY_TRANSACTION_CONTROL, query
-
-T = TypeVar("T")
+from .._client.connection import query
 
 TAKE_WRITE_LOCK = "INSERT INTO main.msg_acks(id) SELECT NULL WHERE 0"
 LOCKED_S = 0.11  # SQLite's busy handler sleeps for up to 100 ms between its attempts.
@@ -65,7 +63,7 @@ class ImplicitTransactions:
         self._had_autocommit = getattr(db, "autocommit", None) is True
         self._had_no_level = db is not None and db.isolation_level is None
         if self._had_autocommit:
-            db.autocommit = LEGACY_TRANSACTION_CONTROL
+            db.autocommit = sqlite3.LEGACY_TRANSACTION_CONTROL
         if self._had_no_level:
             db.isolation_level = "DEFERRED"
 
@@ -81,7 +79,7 @@ class ImplicitTransactions:
 
 
 @types.coroutine
-def stepwise(coroutine: Coroutine[Any, Any, Any], run: Callable[..., Any]) -> Generator[Any, Any, None]:
+def stepwise(coroutine: Coroutine[Any, Any, Any], run: Callable[..., Any]) -> Generator[Any, Any]:
     """Await `coroutine`, and call each stretch between two of its suspensions through `run`, such as Context.run."""
     resume: Callable[[Any], Any] = coroutine.send
     value: Any = None
@@ -99,7 +97,7 @@ def stepwise(coroutine: Coroutine[Any, Any, Any], run: Callable[..., Any]) -> Ge
         coroutine.close()
 
 
-def run_blocking(coroutine: Coroutine[Any, Any, T]) -> T:
+def run_blocking[T](coroutine: Coroutine[Any, Any, T]) -> T:
     """Run a coroutine that never suspends, because it works for a caller without an event loop."""
     try:
         coroutine.send(None)

@@ -9,7 +9,6 @@ from queue import Empty
 from typing import Any, ClassVar
 from urllib.parse import unquote
 
-import billiard
 from celery import signals
 from celery.exceptions import WorkerLostError
 from celery.worker.request import Request
@@ -138,9 +137,7 @@ class _RequeuedIfLost(Request):
         self.task.reject_on_worker_lost = None  # Celery would also requeue a task that has called sys.exit.
         if self.task.acks_late and issubclass(exc_info.type, WorkerLostError):
             self._losses[self.id] += 1
-            # Before version 4.3, billiard reports a task's own exit as a lost process.
-            has_exited = billiard.VERSION < (4, 3) and "prematurely: exitcode 0" in exc_info.traceback
-            self.task.reject_on_worker_lost = not has_exited and self._losses[self.id] < _MAX_LOST_PROCESSES
+            self.task.reject_on_worker_lost = self._losses[self.id] < _MAX_LOST_PROCESSES
             if not self.task.reject_on_worker_lost:
                 del self._losses[self.id]
                 self.reject()  # The task becomes a dead letter, and Celery then records its failure.

@@ -9,7 +9,6 @@ import time
 import weakref
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass
-from typing import TypeVar
 from urllib.parse import quote
 
 from .._client.connection import Rows, load, query, query_messages
@@ -20,8 +19,6 @@ from ._bindings import RENEWALS_PER_LIFETIME, Binding, Bindings
 from ._errors import for_kombu
 
 _log = logging.getLogger("sqlite_msg")
-
-T = TypeVar("T")
 
 STORE_ERRORS = (sqlite3.Error, MemoryError)
 _TEMPORARY_BINDING_MS = 60_000
@@ -244,7 +241,7 @@ class Broker:
     def _query(self, sql: str, *parameters: object) -> Rows:
         return self._use(lambda db: query_messages(db, sql, *parameters))
 
-    def _use(self, function: Callable[[sqlite3.Connection], T]) -> T:
+    def _use[T](self, function: Callable[[sqlite3.Connection], T]) -> T:
         def connect_and_call() -> T:
             self._db = self._db or self._open()
             return function(self._db)
@@ -292,7 +289,7 @@ class Broker:
             finally:
                 self._lock.release()
 
-    def _wait_for(self, function: Callable[[], T]) -> T:
+    def _wait_for[T](self, function: Callable[[], T]) -> T:
         return _gevent.call_in_thread(function) if self._under_gevent else function()
 
     def _call_from_hook(self, function: Callable[[], None]) -> None:
@@ -303,7 +300,7 @@ class Broker:
             function()
 
 
-def _maintain_until(stop: threading.Event, pause_s: float, reference: "weakref.ref[Broker]") -> None:
+def _maintain_until(stop: threading.Event, pause_s: float, reference: weakref.ref[Broker]) -> None:
     """The reference is weak, so that the thread ends with a connection that was dropped without being closed."""
     while not stop.wait(pause_s) and (broker := reference()):
         try:
@@ -322,13 +319,13 @@ def _topic(queue: str) -> str:
     return "".join(quote(character, safe="") if character in "%*?[]/\\$" else character for character in queue)
 
 
-_brokers: "weakref.WeakSet[Broker]" = weakref.WeakSet()
+_brokers: weakref.WeakSet[Broker] = weakref.WeakSet()
 _forking: list[tuple[Broker, bool]] = []  # The flag tells whether the broker was connected.
 _interruptions: list[BaseException] = []
 _brokers_lock = threading.RLock()  # It guards these three collections.
 
 
-def _acquire_for_fork(lock: "threading.RLock") -> None:
+def _acquire_for_fork(lock: threading.RLock) -> None:
     """Python forks even if a hook raises, so a greenlet's timeout or kill has to wait until after the fork."""
     try:
         lock.acquire()

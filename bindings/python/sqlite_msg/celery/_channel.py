@@ -31,7 +31,7 @@ _PAUSE_AFTER_ERROR_S = 1.0
 _FAILED_ATTEMPT = "sqlite_msg_failed_attempt"
 
 # These channels of the process consume a worker's control commands.
-_command_consumers: "weakref.WeakSet[Channel]" = weakref.WeakSet()
+_command_consumers: weakref.WeakSet[Channel] = weakref.WeakSet()
 
 
 class _Paused(Empty):

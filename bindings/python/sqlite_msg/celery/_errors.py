@@ -5,9 +5,9 @@ import sqlite3
 from kombu.exceptions import EncodeError, OperationalError
 
 from .._client.connection import is_temporary
+from .._client.errors import engine_code, is_damaged_file, result_code
 
-# SQLite's own errors have no code of the extension, and Python 3.10 does not tell their number.
-_DISK_ERRORS = ("msg: IO:", "disk I/O error", "database or disk is full", "locking protocol")
+_DISK_ERRORS = (sqlite3.SQLITE_IOERR, sqlite3.SQLITE_FULL, sqlite3.SQLITE_PROTOCOL)
 
 
 class Unavailable(sqlite3.OperationalError, OperationalError):
@@ -27,9 +27,9 @@ def for_kombu(error: sqlite3.Error) -> sqlite3.Error:
     converted: sqlite3.Error
     if isinstance(error, sqlite3.DataError):
         converted = MessageTooLarge(*error.args)
-    elif str(error).startswith("msg: FULL:"):
+    elif engine_code(error) == "FULL":
         converted = QueueFull(*error.args)
-    elif is_temporary(error) or str(error).startswith(_DISK_ERRORS):
+    elif is_temporary(error) or engine_code(error) == "IO" or result_code(error) in _DISK_ERRORS:
         converted = Unavailable(*error.args)
     else:
         return error
@@ -38,4 +38,4 @@ def for_kombu(error: sqlite3.Error) -> sqlite3.Error:
 
 
 def is_corruption(error: Exception) -> bool:
-    return str(error).startswith(("msg: CORRUPT:", "database disk image is malformed", "file is not a database"))
+    return engine_code(error) == "CORRUPT" or (isinstance(error, sqlite3.Error) and is_damaged_file(error))

@@ -6,9 +6,7 @@ from functools import cache
 from importlib import import_module
 from itertools import islice
 from traceback import walk_stack
-from typing import Any, TypeVar
-
-T = TypeVar("T")
+from typing import Any
 
 _MAX_THREADS = 32
 _FORK_FRAMES = 8
@@ -36,7 +34,7 @@ def raise_later(interruption: BaseException) -> None:
     gevent.get_hub().loop.run_callback(gevent.getcurrent().throw, interruption)
 
 
-def call_in_thread(function: Callable[[], T]) -> T:
+def call_in_thread[T](function: Callable[[], T]) -> T:
     """Run a function in a native thread while the other greenlets go on.
 
     A timeout or a kill is raised only when the function has ended, because the caller's lock guards what it uses.

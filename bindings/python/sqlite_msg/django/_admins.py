@@ -19,7 +19,7 @@ class _FinalFailures(logging.Handler):
     _mailed = threading.local()  # Its `id` is that of the last job that has failed for good in this thread.
 
     def is_not_mailed_yet(self, record: logging.LogRecord) -> bool:
-        """Django 6 logs an error of its own, with the job's id and no traceback, when a task has failed."""
+        """Django logs an error of its own, with the job's id and no traceback, when a task has failed."""
         mailed_id = getattr(self._mailed, "id", None)
         return not (mailed_id and isinstance(record.args, tuple) and record.args[:1] == (mailed_id,))
 

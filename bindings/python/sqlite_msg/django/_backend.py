@@ -8,13 +8,17 @@ from asgiref.sync import sync_to_async
 from django.apps import apps
 from django.core import checks
 from django.db import DEFAULT_DB_ALIAS, connections
+from django.tasks import Task as DjangoTask
+from django.tasks import TaskResult
+from django.tasks.backends.base import BaseTaskBackend
+from django.tasks.exceptions import InvalidTask
+from django.tasks.signals import task_enqueued
 from django.utils import timezone
 
 from .._client.job_signals import signal
 from .._client.json_values import check_json
 from .._client.messages import enqueue
 from .._client.options import duration_ms, milliseconds
-from . import _api
 from ._database import not_sqlite, queue_connection
 from ._results import new_result, read_result
 from ._task import PREFIX, Task, find_task
@@ -23,7 +27,7 @@ _OPTIONS = ("database", "timeout_ms", "max_attempts")
 _DEFAULT_PRIORITY = 1000  # The queue hands out lower numbers first, and Django higher ones.
 
 
-class Backend(_api.BaseTaskBackend):
+class Backend(BaseTaskBackend):
     """Stores tasks in a SQLite database of the project, or in the MongoDB that MSG_TARGET names.
 
     Its OPTIONS are `database`, an alias in DATABASES, and the tasks' default `timeout_ms` and
@@ -40,23 +44,23 @@ class Backend(_api.BaseTaskBackend):
     def database(self) -> str:
         return str(self.options.get("database", DEFAULT_DB_ALIAS))
 
-    def enqueue(self, task: _api.Task, args: Sequence[Any], kwargs: Mapping[str, Any]) -> _api.TaskResult:
+    def enqueue(self, task: DjangoTask, args: Sequence[Any], kwargs: Mapping[str, Any]) -> TaskResult:
         """Add a job in the database's current transaction, or at once if there is none."""
         self.validate_task(task)
         try:
             find_task(task.module_path)
         except LookupError as error:
-            raise _api.InvalidTask(f"A worker could not find this task: {error}") from error
+            raise InvalidTask(f"A worker could not find this task: {error}") from error
         now = timezone.now()
         now = now.replace(microsecond=now.microsecond // 1000 * 1000)  # The later times are in milliseconds too.
         topic, value, options = self._job_of(task, args, kwargs, enqueued_at=now.isoformat())
         with queue_connection(self.database) as db:
             job_id = enqueue(db, topic, value, **options)
         result = new_result(task, job_id, json.loads(value), self.alias, now)
-        _api.task_enqueued.send(type(self), task_result=result)
+        task_enqueued.send(type(self), task_result=result)
         return result
 
-    def get_result(self, result_id: str) -> _api.TaskResult:
+    def get_result(self, result_id: str) -> TaskResult:
         with queue_connection(self.database) as db:
             return read_result(db, result_id)
 
@@ -89,7 +93,7 @@ class Backend(_api.BaseTaskBackend):
         return checks.Error(text, obj=f"TASKS[{self.alias!r}]", id=f"sqlite_msg.E00{number}")
 
     def _job_of(
-        self, task: _api.Task, args: Sequence[Any], kwargs: Mapping[str, Any], enqueued_at: str | None = None
+        self, task: DjangoTask, args: Sequence[Any], kwargs: Mapping[str, Any], enqueued_at: str | None = None
     ) -> tuple[str, str, dict[str, Any]]:
         """Return the topic, the value and the send options of a call."""
         check_json((args, kwargs), f"the arguments of the task {task.module_path!r}")
@@ -116,7 +120,7 @@ class Backend(_api.BaseTaskBackend):
         return PREFIX + task.queue_name, json.dumps(call), options
 
 
-def _key_of(task: _api.Task, key: object) -> object:
+def _key_of(task: DjangoTask, key: object) -> object:
     """All tasks of a queue share a topic, so only the task's path keeps their keys apart."""
     key = milliseconds("key", key)
     if isinstance(key, float) and key.is_integer() and abs(key) < 2**53:

@@ -3,11 +3,11 @@
 from typing import Any
 
 from django.db import connections, transaction
+from django.tasks import TaskResult
 
 from .._client.hosts import is_django
 from .._work.attempt import Attempt
 from .._work.completion import Completion, RecordStep
-from . import _api
 from ._database import in_transaction_of_task, queue_connection
 from ._private_names import atomic_depth
 from ._results import keep_return_value
@@ -22,7 +22,7 @@ class DjangoCompletion(Completion):
         record_step: RecordStep | None,
         alias: str,
         test_depths: dict[str, int],
-        task_result: _api.TaskResult | None,
+        task_result: TaskResult | None,
     ) -> None:
         super().__init__(attempt, record_step)
         self._alias, self._test_depth, self._task_result = alias, test_depths.get(alias, 0), task_result

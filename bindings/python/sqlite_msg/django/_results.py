@@ -5,16 +5,19 @@ import json
 import re
 import sqlite3
 from contextlib import suppress
-from datetime import datetime, timezone
+from datetime import UTC, datetime
 from typing import Any
 
 from django.conf import settings
+from django.tasks import Task, TaskResultStatus
+from django.tasks import TaskResult as DjangoTaskResult
+from django.tasks.base import TaskError
+from django.tasks.exceptions import InvalidTask, TaskResultDoesNotExist
 
 from .._client.connection import query, query_messages
 from .._client.json_values import json_copy
 from .._client.results import ResultLost, ResultTruncated, reason_of_loss, refuse_form_of_loss, status
 from .._work.attempt import Attempt
-from . import _api
 from ._private_names import return_value_of, set_return_value
 from ._task import PREFIX, find_task
 
@@ -24,7 +27,7 @@ Call = dict[str, Any]
 _STATUSES = {"claimed": "RUNNING", "done": "SUCCESSFUL", "dead": "FAILED", "cancelled": "FAILED"}
 
 
-class TaskResult(_api.TaskResult):
+class TaskResult(DjangoTaskResult):
     """A result that has the task's progress, and raises for a return value that was lost or cut."""
 
     __slots__ = ()
@@ -40,7 +43,7 @@ class TaskResult(_api.TaskResult):
     def progress(self) -> Any:
         """What the running task has last passed to current_job().progress(), or None."""
         # refresh() copies only Django's fields, and a running task has no return value yet.
-        return return_value_of(self) if self.status == _api.TaskResultStatus.RUNNING else None
+        return return_value_of(self) if self.status == TaskResultStatus.RUNNING else None
 
 
 def parse_call(value: object) -> Call:
@@ -52,7 +55,7 @@ def parse_call(value: object) -> Call:
     raise ValueError('The value of a task\'s job must be JSON like {"task": "app.tasks.name", "args": []}.')
 
 
-def keep_return_value(attempt: Attempt, result: _api.TaskResult | None, returned: object) -> object:
+def keep_return_value(attempt: Attempt, result: DjangoTaskResult | None, returned: object) -> object:
     """Give `result` a task's return value, and return the job's result. An integer beyond 64 bits becomes a blob."""
     try:
         value = json_copy(returned, "the result")
@@ -68,12 +71,12 @@ def _value_or_error(job_id: str, stored: object) -> object:
     return stored if reason is None else ResultLost(job_id, reason)
 
 
-def new_result(task: _api.Task, job_id: str, call: Call, backend: str, enqueued_at: datetime | None) -> _api.TaskResult:
+def new_result(task: Task, job_id: str, call: Call, backend: str, enqueued_at: datetime | None) -> TaskResult:
     """Return the result of a task that has not started."""
     return TaskResult(
         task=task,
         id=job_id,
-        status=_api.TaskResultStatus.READY,
+        status=TaskResultStatus.READY,
         enqueued_at=enqueued_at,
         started_at=None,
         last_attempted_at=None,
@@ -86,25 +89,25 @@ def new_result(task: _api.Task, job_id: str, call: Call, backend: str, enqueued_
     )
 
 
-def update(result: _api.TaskResult, **fields: object) -> None:
+def update(result: DjangoTaskResult, **fields: object) -> None:
     """A TaskResult is frozen, and Django's own backends change it in this way."""
     for name, value in fields.items():
         object.__setattr__(result, name, value)
 
 
-def read_result(db: sqlite3.Connection, job_id: str) -> _api.TaskResult:
+def read_result(db: sqlite3.Connection, job_id: str) -> TaskResult:
     """Return what the queue knows of a job, or raise TaskResultDoesNotExist."""
     if isinstance(job_id, str) and re.fullmatch("[0-9a-f]{24}", job_id):
         found = status(db, job_id)
         if found and found["topic"].startswith(PREFIX):
             try:
                 return result_of(db, found, parse_call(_read_value(db, found)))
-            except (LookupError, ValueError, _api.InvalidTask) as error:
-                raise _api.TaskResultDoesNotExist(f"{job_id}: {error}") from error
-    raise _api.TaskResultDoesNotExist(job_id)
+            except (LookupError, ValueError, InvalidTask) as error:
+                raise TaskResultDoesNotExist(f"{job_id}: {error}") from error
+    raise TaskResultDoesNotExist(job_id)
 
 
-def result_of(db: sqlite3.Connection, found: dict[str, Any], call: Call) -> _api.TaskResult:
+def result_of(db: sqlite3.Connection, found: dict[str, Any], call: Call) -> TaskResult:
     """Return the result of the job whose status is `found`."""
     task = find_task(call["task"]).using(
         priority=call.get("priority"),
@@ -123,7 +126,7 @@ def result_of(db: sqlite3.Connection, found: dict[str, Any], call: Call) -> _api
         value = found["progress"]
     update(
         result,
-        status=_api.TaskResultStatus(_STATUSES.get(found["state"], "READY")),
+        status=TaskResultStatus(_STATUSES.get(found["state"], "READY")),
         started_at=starts[0][1] if starts else None,
         last_attempted_at=starts[-1][1] if starts else None,
         finished_at=_time(found["finished_at"]),
@@ -158,10 +161,10 @@ def _read_runs(db: sqlite3.Connection, found: dict[str, Any]) -> list[tuple[Any,
     return runs if is_recorded else [*runs, latest]
 
 
-def _task_error(outcome: str, error: str | None, detail: str | None) -> _api.TaskError:
+def _task_error(outcome: str, error: str | None, detail: str | None) -> TaskError:
     """A run's error begins with the name of the exception's class, and the traceback has its module."""
     if outcome == "cancelled":
-        return _api.TaskError(exception_class_path="sqlite_msg.JobCancelled", traceback="The task was cancelled.")
+        return TaskError(exception_class_path="sqlite_msg.JobCancelled", traceback="The task was cancelled.")
     name = (error or "").removeprefix("expired: ").partition(":")[0]
     paths = re.findall(rf"^(?:  \| )?(\w[\w.<>]*\.{re.escape(name)}|{re.escape(name)})(?::|$)", detail or "", re.M)
     path = paths[-1] if paths else name
@@ -169,7 +172,7 @@ def _task_error(outcome: str, error: str | None, detail: str | None) -> _api.Tas
         path = f"builtins.{path}"
     elif not paths:
         path = "sqlite_msg.JobFailed"  # No exception ended the attempt: its worker died, for example.
-    return _api.TaskError(exception_class_path=path, traceback=detail or error or "")
+    return TaskError(exception_class_path=path, traceback=detail or error or "")
 
 
 def _parse_time(text: object) -> datetime | None:
@@ -177,4 +180,4 @@ def _parse_time(text: object) -> datetime | None:
 
 
 def _time(ms: int | None) -> datetime | None:
-    return None if ms is None else datetime.fromtimestamp(ms / 1000, timezone.utc if settings.USE_TZ else None)
+    return None if ms is None else datetime.fromtimestamp(ms / 1000, UTC if settings.USE_TZ else None)

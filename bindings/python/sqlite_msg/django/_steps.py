@@ -3,7 +3,7 @@
 import sqlite3
 from collections.abc import Awaitable, Callable, Iterator
 from contextlib import AbstractContextManager, contextmanager, nullcontext
-from typing import TypeVar, cast
+from typing import cast
 
 from asgiref.sync import sync_to_async
 from django.db import connections, transaction
@@ -11,8 +11,6 @@ from django.db import connections, transaction
 from .._work.attempt import Attempt
 from .._work.steps import OpenCompletion, Steps
 from ._database import in_transaction_of_task, queue_connection
-
-T = TypeVar("T")
 
 
 class DjangoSteps(Steps):
@@ -31,7 +29,7 @@ class DjangoSteps(Steps):
     def _progress_connection(self) -> sqlite3.Connection | None:
         return cast(sqlite3.Connection | None, connections[self._alias].connection)
 
-    def _in_thread(self, function: Callable[[], T]) -> Awaitable[T]:
+    def _in_thread[T](self, function: Callable[[], T]) -> Awaitable[T]:
         return cast(Awaitable[T], sync_to_async(function)())
 
     def _has_writes(self) -> bool:

@@ -4,24 +4,17 @@ import sys
 from collections.abc import Callable
 from dataclasses import dataclass, field, replace
 from importlib import import_module
-from typing import TYPE_CHECKING, Any, Concatenate, Generic, Literal, ParamSpec, TypeVar, overload
+from typing import TYPE_CHECKING, Any, Concatenate, Literal, overload
+
+from django.tasks import Task as DjangoTask
 
 from .._client.options import checked_duration
 from .._tasks.calls import refuse_unknown
-from . import _api
 
 if TYPE_CHECKING:
-    import typing_extensions
-
-    # With these defaults, an annotation may name Task without parameters.
-    P = typing_extensions.ParamSpec("P", default=...)
-    R = typing_extensions.TypeVar("R", default=Any)
-
-    class _Base(_api.Task[P, R]): ...
+    class _Base[**P, R](DjangoTask[P, R]): ...
 else:
-    P, R = ParamSpec("P"), TypeVar("R")
-
-    class _Base(_api.Task, Generic[P, R]):
+    class _Base[**P, R](DjangoTask):
         """Django's class has type parameters only in django-stubs."""
 
 PREFIX = "django."
@@ -29,11 +22,11 @@ PREFIX = "django."
 _DJANGO_OPTIONS = ("priority", "queue_name", "run_after", "backend")
 
 # These are the tasks that have a schedule, by their module path.
-scheduled: dict[str, "Task"] = {}
+scheduled: dict[str, Task] = {}
 
 
 @dataclass(frozen=True, kw_only=True)
-class Task(_Base[P, R]):
+class Task[**P = ..., R = Any](_Base[P, R]):
     """A task whose `options` are timeout_ms and the options of a send. Other backends ignore them."""
 
     options: dict[str, Any] = field(default_factory=dict, compare=False)
@@ -44,7 +37,7 @@ class Task(_Base[P, R]):
         if self.options.get("timeout_ms") is not None:
             checked_duration("timeout_ms", self.options["timeout_ms"], 1)
 
-    def using(self, **options: Any) -> "Task[P, R]":
+    def using(self, **options: Any) -> Task[P, R]:
         """Return this task with other options, which may be Django's or ours."""
         task: Any = super().using(**{name: options.pop(name, None) for name in _DJANGO_OPTIONS})
         changed: Task[P, R] = replace(task, options=self.options | options)
@@ -52,7 +45,7 @@ class Task(_Base[P, R]):
 
 
 @overload
-def task(
+def task[**P, R](
     function: Callable[P, R],
     *,
     priority: int = ...,
@@ -65,7 +58,7 @@ def task(
 
 
 @overload
-def task(
+def task[**P, R](
     function: Callable[Concatenate[Any, P], R],
     *,
     priority: int = ...,
@@ -78,7 +71,7 @@ def task(
 
 
 @overload
-def task(
+def task[**P, R](
     function: None = None,
     *,
     priority: int = ...,
@@ -91,7 +84,7 @@ def task(
 
 
 @overload
-def task(
+def task[**P, R](
     function: None = None,
     *,
     priority: int = ...,
@@ -123,9 +116,15 @@ def task(
     refuse_unknown((name for name in options if name != "timeout_ms"), PREFIX + queue_name, "timeout_ms and schedule")
 
     def define(function: Callable[..., Any]) -> Task:
-        fields: dict[str, Any] = {"priority": priority, "queue_name": queue_name, "backend": backend}
-        fields |= {"func": function, "takes_context": takes_context, "run_after": None}
-        defined: Task = Task(**fields, options=options, schedule=schedule)
+        defined: Task = Task(
+            func=function,
+            priority=priority,
+            queue_name=queue_name,
+            backend=backend,
+            takes_context=takes_context,
+            options=options,
+            schedule=schedule,
+        )
         if schedule is not None:
             scheduled[defined.module_path] = defined
         return defined
@@ -133,7 +132,7 @@ def task(
     return define if function is None else define(function)
 
 
-def find_task(path: str) -> _api.Task:
+def find_task(path: str) -> DjangoTask:
     """Return the Task at a module path. Raise LookupError for anything else, without calling it."""
     module_name, _, name = path.rpartition(".")
     # Importing a package's __main__ would run it as a program.
@@ -143,6 +142,6 @@ def find_task(path: str) -> _api.Task:
         found = getattr(import_module(module_name), name, None)
     except ImportError as error:
         raise LookupError(f"The module of the task {path!r} cannot be imported.") from error
-    if not isinstance(found, _api.Task):
+    if not isinstance(found, DjangoTask):
         raise LookupError(f"{path!r} is not a Task. Decorate a function of that name with @task.")
     return found

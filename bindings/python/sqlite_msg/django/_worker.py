@@ -16,6 +16,8 @@ from asgiref.sync import async_to_sync
 from django.conf import settings
 from django.core.exceptions import ImproperlyConfigured
 from django.db import close_old_connections, connections, reset_queries, transaction
+from django.tasks import TaskContext, TaskResult, TaskResultStatus, task_backends
+from django.tasks.signals import task_finished, task_started
 from django.utils import timezone
 from django.utils.module_loading import autodiscover_modules
 
@@ -31,7 +33,6 @@ from .._work.endings import Outcome
 from .._work.loops import HandlerLoop, outcome_of
 from .._work.scopes import Scope
 from .._work.state import RunState
-from . import _api
 from ._admins import configure_worker_logging
 from ._asgiref import awaiting_on
 from ._backend import Backend
@@ -67,7 +68,7 @@ class TaskWorker(SupervisedWorker):
         self._unknown = UnknownTasks()
         self._loop = HandlerLoop(in_thread=True)
         # These two have the running tasks, and the errors that those have raised themselves.
-        self._results: dict[Attempt, _api.TaskResult] = {}
+        self._results: dict[Attempt, TaskResult] = {}
         self._raised: dict[Attempt, BaseException] = {}
         self._test_depths: dict[str, int] = {}  # This counts the atomic blocks around drain(), for each alias.
         names = "|".join(map(re.escape, queues))
@@ -131,8 +132,8 @@ class TaskWorker(SupervisedWorker):
         except LookupError as error:
             self._unknown.refuse(call["task"], error)
         task = result.task
-        _api.task_started.send_robust(type(self._backend), task_result=result)
-        args = [_api.TaskContext(task_result=result)] * task.takes_context + result.args
+        task_started.send_robust(type(self._backend), task_result=result)
+        args = [TaskContext(task_result=result)] * task.takes_context + result.args
         running = _running.set(job)
         try:
             if inspect.iscoroutinefunction(task.func):
@@ -197,11 +198,11 @@ class TaskWorker(SupervisedWorker):
             return
         try:
             if outcome == "done":
-                update(result, status=_api.TaskResultStatus.SUCCESSFUL, finished_at=timezone.now())
+                update(result, status=TaskResultStatus.SUCCESSFUL, finished_at=timezone.now())
             else:
                 result.refresh()
             if result.is_finished:
-                _api.task_finished.send_robust(type(self._backend), task_result=result)
+                task_finished.send_robust(type(self._backend), task_result=result)
         except Exception as failure:
             _log.warning("The signal task_finished was not sent for job %s: %r", job.id, failure)
 
@@ -231,7 +232,7 @@ def _field(job: Job, name: str) -> Any:
 
 
 def our_backend(alias: str) -> Backend:
-    backend = _api.task_backends[alias]
+    backend = task_backends[alias]
     if not isinstance(backend, Backend):
         raise ImproperlyConfigured(f"The BACKEND of TASKS[{alias!r}] is not 'sqlite_msg.django.Backend'.")
     return backend

@@ -2,7 +2,7 @@
 
 import re
 from dataclasses import replace
-from datetime import datetime, timezone
+from datetime import UTC, datetime
 from urllib.parse import urlencode
 
 from flask import Blueprint, abort, redirect, render_template, request, url_for
@@ -151,7 +151,7 @@ def _required(name: str) -> str:
 
 
 def _fixed(ms: int | None) -> str | None:
-    return None if ms is None else datetime.fromtimestamp(max(ms, 0) / 1000, timezone.utc).isoformat()
+    return None if ms is None else datetime.fromtimestamp(max(ms, 0) / 1000, UTC).isoformat()
 
 
 def _back() -> str:

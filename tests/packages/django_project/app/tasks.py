@@ -12,14 +12,10 @@ import sqlite_msg.django
 from asgiref.sync import sync_to_async
 from django.core.cache import caches
 from django.db import close_old_connections, connection, connections, transaction
+from django.tasks import task
 from sqlite_msg.django import current_job
 
 from .models import Note
-
-try:
-    from django.tasks import task
-except ImportError:
-    from django_tasks import task
 
 
 class Refused(Exception):
