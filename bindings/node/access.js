@@ -204,4 +204,6 @@ class Access {
   }
 }
 
-module.exports = { Access, inTurns, POLL_MS };
+exports.Access = Access;
+exports.inTurns = inTurns;
+exports.POLL_MS = POLL_MS;

@@ -666,4 +666,5 @@ class Attempt {
   }
 }
 
-module.exports = { Attempt, nowMs };
+exports.Attempt = Attempt;
+exports.nowMs = nowMs;

@@ -251,17 +251,15 @@ function poolOf(db) {
   };
 }
 
-module.exports = {
-  Background,
-  errorOf,
-  finishBackgroundCalls,
-  poolOf,
-  settingsOf,
-  BUSY,
-  IDLE,
-  LEFT,
-  PHASE,
-  SERIAL,
-  TAKEN,
-  UNSENT,
-};
+exports.Background = Background;
+exports.errorOf = errorOf;
+exports.finishBackgroundCalls = finishBackgroundCalls;
+exports.poolOf = poolOf;
+exports.settingsOf = settingsOf;
+exports.BUSY = BUSY;
+exports.IDLE = IDLE;
+exports.LEFT = LEFT;
+exports.PHASE = PHASE;
+exports.SERIAL = SERIAL;
+exports.TAKEN = TAKEN;
+exports.UNSENT = UNSENT;

@@ -93,9 +93,8 @@ class Caller {
     /** @type {Map<string, OpenCall[]>} */
     const batches = new Map();
     for (const call of this.#unsent) {
-      const batch = batches.get(call.topic) ?? [];
+      const batch = batches.getOrInsert(call.topic, []);
       if (batch.length < MAX_BATCH) batch.push(call);
-      batches.set(call.topic, batch);
     }
     for (const batch of batches.values()) await this.#send(batch.filter((call) => this.#unsent.has(call)));
     for (const row of await this.#hub.receive(this.#unsent.size === 0)) {

@@ -140,4 +140,4 @@ class Claimer {
   }
 }
 
-module.exports = { Claimer };
+exports.Claimer = Claimer;

@@ -40,10 +40,8 @@ function load(db, target, settings) {
  */
 function query(db, sql, ...parameters) {
   const adapter = adapterOf(db);
-  const prepared = statements.get(db) ?? new Map();
-  statements.set(db, prepared);
-  if (!prepared.has(sql)) prepared.set(sql, adapter.prepare(sql));
-  const rows = prepared.get(sql)(parameters.map((p) => (Number.isSafeInteger(p) ? BigInt(Number(p)) : p)));
+  const run = statements.getOrInsertComputed(db, () => new Map()).getOrInsertComputed(sql, adapter.prepare);
+  const rows = run(parameters.map((p) => (Number.isSafeInteger(p) ? BigInt(Number(p)) : p)));
   for (const row of rows) {
     for (const [name, value] of Object.entries(row)) {
       if (typeof value === "bigint" && Number.isSafeInteger(Number(value))) row[name] = Number(value);

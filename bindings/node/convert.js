@@ -16,7 +16,7 @@ function bind(value, subject = "the value of the message", mode = "plain") {
   if (value === undefined || Number.isNaN(value)) {
     throw new TypeError(`SQLite cannot hold ${subject}, which is ${value}. Use null for no value.`);
   }
-  if (mode === "plain" && typeof value === "string" && !(/** @type {any} */ (value).isWellFormed())) {
+  if (mode === "plain" && typeof value === "string" && !value.isWellFormed()) {
     throw new TypeError(`SQLite cannot hold ${subject}, which has half of a surrogate pair. Put it in an array.`);
   }
   const isScalar = value === null || ["string", "number", "bigint"].includes(typeof value);
@@ -39,7 +39,7 @@ function bind(value, subject = "the value of the message", mode = "plain") {
 function bindResult(value, subject) {
   const needsJson = typeof value === "bigint"
     ? Number.isSafeInteger(Number(value)) || BigInt.asIntN(64, value) !== value
-    : typeof value === "string" && !(/** @type {any} */ (value).isWellFormed());
+    : typeof value === "string" && !value.isWellFormed();
   return needsJson ? ["json(?)", toJson(value, subject, "tagged")] : bind(value ?? null, subject, "tagged");
 }
 

@@ -1,7 +1,6 @@
 // Describing whatever a handler has thrown, for the store and for the log.
 "use strict";
 const { inspect } = require("node:util");
-const { isNativeError } = require("node:util/types");
 
 const REASON_LENGTH = 2000;
 const DETAIL_LENGTH = 1_000_000;
@@ -15,7 +14,7 @@ function describe(error, length = REASON_LENGTH, withStack = false) {
   let text = "The handler threw a value that cannot be shown.";
   try {
     // An error's other properties are left out, because they often hold a request's credentials.
-    const isError = error instanceof Error || isNativeError(error);
+    const isError = error instanceof Error || Error.isError(error);
     text = isError || typeof error === "string" ? String(error) : inspect(error, { depth: 0 });
     if (withStack && isError) {
       const stack = String(error.stack ?? "");

@@ -69,4 +69,10 @@ function checkCallbackResult(value) {
   throw new TypeError(`The commit callback returned a promise. ${CALLBACK_ADVICE}`);
 }
 
-module.exports = { checkCallback, checkCallbackResult, checkHandler, isPromise, NamedSnooze, Reject, Snooze };
+exports.checkCallback = checkCallback;
+exports.checkCallbackResult = checkCallbackResult;
+exports.checkHandler = checkHandler;
+exports.isPromise = isPromise;
+exports.NamedSnooze = NamedSnooze;
+exports.Reject = Reject;
+exports.Snooze = Snooze;

@@ -185,4 +185,5 @@ class Hub {
   }
 }
 
-module.exports = { Hub, onAbort };
+exports.Hub = Hub;
+exports.onAbort = onAbort;

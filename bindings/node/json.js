@@ -1,7 +1,6 @@
 // Writing and reading JSON such that no value changes silently.
 "use strict";
-const { randomUUID } = require("node:crypto");
-const { isBoxedPrimitive, isDate, isNativeError, isTypedArray, isUint8Array } = require("node:util/types");
+const { isBoxedPrimitive, isDate, isTypedArray, isUint8Array } = require("node:util/types");
 /**
  * What may be written besides plain JSON and the integers that need a bigint:
  * - "plain": Nothing.
@@ -26,7 +25,6 @@ const LIKE_TAG = /^(\$js)+(Date|Buffer|BigInt)$/;
 const QUICK_DEPTH = 100; // A value that is deeper may have a cycle.
 // With the digits spelled out, V8 skips ahead instead of trying each position.
 const MAY_HAVE_LONG_INTEGER = RegExp(`${"\\d".repeat(16)}(?<![."\\d]\\d{16})`);
-const TOKEN = /\\.|"|-?\d[\d.eE+-]*/g;
 
 /** @param {unknown} value */
 function kindOf(value) {
@@ -126,7 +124,7 @@ class Writer {
    */
   #writeObject(value, key) {
     const isInstance = !isPlain(value);
-    if (isInstance && (this.#isStrict || isNativeError(value))) this.#refuseType(value, key);
+    if (isInstance && (this.#isStrict || Error.isError(value))) this.#refuseType(value, key);
     if (isInstance && isBoxedPrimitive(value)) return this.write(value.valueOf(), key, false);
     if (this.#ancestors.includes(value)) this.#refuse(key, "contains itself. Remove the cycle.");
     this.#ancestors.push(value);
@@ -186,24 +184,21 @@ function toJson(value, subject, mode) {
 }
 
 /**
+ * @param {string} _key
+ * @param {unknown} value
+ * @param {{source?: string}} [context]
+ */
+function keepDigits(_key, value, { source = "" } = {}) {
+  return typeof value === "number" && !Number.isSafeInteger(value) && /^-?\d+$/.test(source) ? BigInt(source) : value;
+}
+
+/**
  * Does what JSON.parse does, but an integer beyond 2^53 becomes a bigint.
  * @param {string} json
  * @returns {any}
  */
 function parseJson(json) {
-  const parsed = JSON.parse(json);
-  if (!MAY_HAVE_LONG_INTEGER.test(json)) return parsed;
-  // Node.js 20 does not show a reviver the digits of a number, so they pass the parser as marked text.
-  const mark = randomUUID();
-  let isInText = false;
-  const marked = json.replace(TOKEN, (token) => {
-    if (token === '"') isInText = !isInText;
-    return isInText || !/^-?\d+$/.test(token) || Number.isSafeInteger(Number(token)) ? token : `"${mark}${token}"`;
-  });
-  if (marked.length === json.length) return parsed;
-  return JSON.parse(marked, (_, value) => {
-    return typeof value === "string" && value.startsWith(mark) ? BigInt(value.slice(mark.length)) : value;
-  });
+  return MAY_HAVE_LONG_INTEGER.test(json) ? JSON.parse(json, keepDigits) : JSON.parse(json);
 }
 
 /**

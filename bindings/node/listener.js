@@ -49,8 +49,7 @@ class Router {
 
   /** @param {Inbox} inbox */
   add(inbox) {
-    const inboxes = this.#inboxes.get(inbox.pattern) ?? new Set();
-    this.#inboxes.set(inbox.pattern, inboxes.add(inbox));
+    this.#inboxes.getOrInsert(inbox.pattern, new Set()).add(inbox);
     if (!this.subscribed.has(inbox.pattern)) this.#noteChange(inbox.pattern);
   }
 
@@ -264,7 +263,7 @@ async function listen(db, pattern, options) {
       return inbox.missed;
     },
     [Symbol.asyncIterator]: () => listener,
-    ...(Symbol.asyncDispose && { [Symbol.asyncDispose]: async () => close() }),
+    [Symbol.asyncDispose]: async () => close(),
   };
   forgotten.register(listener, inbox);
   return listener;

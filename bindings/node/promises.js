@@ -206,4 +206,4 @@ class StepPromises {
   }
 }
 
-module.exports = { StepPromises };
+exports.StepPromises = StepPromises;

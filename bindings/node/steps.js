@@ -590,4 +590,4 @@ class Steps {
   }
 }
 
-module.exports = { Steps };
+exports.Steps = Steps;

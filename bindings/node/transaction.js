@@ -236,4 +236,4 @@ class Transaction {
   }
 }
 
-module.exports = { Transaction };
+exports.Transaction = Transaction;

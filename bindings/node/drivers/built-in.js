@@ -9,9 +9,10 @@ const EMPTY_BLOB = new Uint8Array(new ArrayBuffer(1), 0, 0);
 /**
  * Loads a module of the runtime in a way that bundlers do not try to resolve.
  * @param {string} name
+ * @returns {any}
  */
 function builtIn(name) {
-  return /** @type {any} */ (process).getBuiltinModule(name);
+  return process.getBuiltinModule(name);
 }
 
 /**

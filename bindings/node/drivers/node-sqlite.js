@@ -5,19 +5,6 @@ const { adaptBuiltIn, all, builtIn } = require("./built-in.js");
 const NAME = "node:sqlite";
 
 /**
- * Before Node.js 22.15, only an error shows that a connection is closed.
- * @param {any} db
- */
-function canExecute(db) {
-  try {
-    db.exec("");
-    return true;
-  } catch {
-    return false;
-  }
-}
-
-/**
  * @param {any} db
  * @param {string} path
  */
@@ -41,10 +28,9 @@ module.exports = {
     const prepare = (sql) => {
       const statement = db.prepare(sql);
       statement.setReadBigInts(true);
-      statement.setReturnArrays?.(false);
+      statement.setReturnArrays(false);
       return statement;
     };
-    const isOpen = () => db.isOpen ?? canExecute(db);
     return {
       ...adaptBuiltIn(db, NAME),
       loadExtension: (path) => loadExtension(db, path),
@@ -61,9 +47,8 @@ module.exports = {
         };
       },
       isRefusal: () => false,
-      isOpen,
-      // Node.js 22.16 has added isTransaction.
-      inTransaction: () => isOpen() && db.isTransaction,
+      isOpen: () => db.isOpen,
+      inTransaction: () => db.isOpen && db.isTransaction,
     };
   },
 };
