@@ -7,24 +7,17 @@ MSG_CACHE=${MSG_CACHE:-${XDG_CACHE_HOME:-$HOME/.cache}/sqlite-msg}
 # shellcheck source=tests/ci/debian.sh
 . tests/ci/debian.sh
 library=$1 name=$2 folder=$3
-better_sqlite3=12
+better_sqlite3=13
+# Agenda's backend does not accept version 8 of mongodb.
 agenda=(agenda@6.2.6 @agendajs/mongo-backend@4.0.3 mongodb@7.10.1)
 
-if ! command -v npm >/dev/null || ! node -e 'process.exit(+(parseInt(process.versions.node) < 20))'; then
-  echo "The benchmarks of Node.js are left out, because they need npm and Node.js 20 or newer." >&2
+if ! command -v npm >/dev/null || ! node -e 'process.exit(+(parseInt(process.versions.node) < 26))'; then
+  echo "The benchmarks of Node.js are left out, because they need npm and Node.js 26 or newer." >&2
   exit 0
 fi
 
-# The tests compile their better-sqlite3 without optimization, so the benchmarks need their own.
-install_driver() {
-  env -u CFLAGS -u CXXFLAGS JOBS=max npm_config_build_from_source=true \
-    npm_config_nodedir="$(node -p 'path.resolve(process.execPath, "../..")')" \
-    npm install --no-audit --no-fund --prefix . "better-sqlite3@$better_sqlite3"
-  node -e 'require("better-sqlite3")(":memory:")'
-}
-driver=$MSG_CACHE/bench-better-sqlite3-$better_sqlite3-abi$(node -p process.versions.modules)
-[[ -e $driver/.complete ]] || echo "Compiling better-sqlite3 in $driver. This takes a few minutes." >&2
-cached "$driver" install_driver >/dev/null
+driver=$MSG_CACHE/bench-better-sqlite3-$better_sqlite3
+cached "$driver" npm install --no-audit --no-fund --prefix . "better-sqlite3@$better_sqlite3" >/dev/null
 
 package=$folder/node_modules/sqlite-msg
 mkdir -p "$package"

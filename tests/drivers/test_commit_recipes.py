@@ -121,7 +121,7 @@ class JavaScript(Recipe):
     def check_script(self, runtime: str, script: str) -> None:
         (self.folder / "package.json").write_text('{"type": "module"}')
         (self.folder / "main.mjs").write_text(script + JAVASCRIPT)
-        self.check(runtime, "main.mjs", NODE_NO_WARNINGS="1")
+        self.check(runtime, "main.mjs")
 
     def check_driver(self, runtime: str, opening: str, transaction: str) -> None:
         work = """() => {

@@ -41,7 +41,7 @@ def block(library):
 class Tasks(Case):
     def test_the_types(self):
         files = [shutil.copy(path, self.folder) for path in SOURCE.glob("tests/drivers/*_types.ts")]
-        flags = "--strict --exactOptionalPropertyTypes --noEmit --skipLibCheck --target es2022 --module nodenext"
+        flags = "--strict --exactOptionalPropertyTypes --noEmit --skipLibCheck --target es2026 --module nodenext"
         self.assertEqual(self.run_program("tsc", *flags.split(), *files), "")
 
     def test_the_example_with_a_schema(self):
