@@ -37,8 +37,9 @@ with sa.create_engine("sqlite:///shop.db").connect() as connection:
 ALEMBIC_IMPORT = """
 import sys
 import alembic
+from sqlite_msg_alembic import plugin
 
-print("sqlite_msg" in sys.modules, "sqlite_msg_alembic" in sys.modules)
+print("sqlite_msg" in sys.modules, list(plugin) == [plugin])
 """
 DRIZZLE_SCHEMA = """
 import { integer, sqliteTable } from "drizzle-orm/sqlite-core";
@@ -152,7 +153,7 @@ class AlembicPlugin(Case):
         self.alembic("downgrade", "base")
         self.assertEqual(column(db, "SELECT value FROM msg_claim('mail')"), ["welcome"])
 
-    def test_the_entry_point_does_not_import_the_package(self):
+    def test_the_entry_point_is_iterable_for_older_versions_and_does_not_import_the_package(self):
         self.assertEqual(self.python("-c", ALEMBIC_IMPORT), "False True\n")
 
 

@@ -5,6 +5,8 @@ which is slow to import and needs the module sqlite3.
 """
 
 import logging
+from collections.abc import Iterator
+from types import ModuleType
 
 # Importing Alembic loads this module, so these imports have to be lazy.
 lazy from alembic.autogenerate.api import AutogenContext
@@ -56,7 +58,19 @@ def remove_operations(
     return PriorityDispatchResult.CONTINUE
 
 
-def setup(plugin: Plugin) -> None:
-    plugin.add_autogenerate_comparator(
-        remove_operations, "schema", "sqlite_msg", qualifier="sqlite", priority=DispatchPriority.LAST
-    )
+class PluginModule(ModuleType):
+    """Alembic 1.18.0 to 1.20.0 iterate over the entry point, and later versions expect it to be a module.
+
+    The package does not depend on Alembic, so pip cannot rule out the former, which would fail on every start.
+    """
+
+    def __iter__(self) -> Iterator[ModuleType]:
+        yield self
+
+    def setup(self, plugin: Plugin) -> None:
+        plugin.add_autogenerate_comparator(
+            remove_operations, "schema", "sqlite_msg", qualifier="sqlite", priority=DispatchPriority.LAST
+        )
+
+
+plugin = PluginModule(__name__)
