@@ -6,7 +6,7 @@
 
 #include "bench/bench.h"
 
-enum { MESSAGES = 100000, BATCH = 1000, NODES_MAX = 10 };
+constexpr int MESSAGES = 100000, BATCH = 1000, NODES_MAX = 10;
 
 typedef struct node {
   sqlite3 *db;

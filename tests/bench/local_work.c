@@ -5,14 +5,8 @@
 #include "bench/bare.h"
 #include "bench/bench.h"
 
-enum {
-  ROUNDS = 9,
-  BATCH = 100,
-  SINGLES = 400,
-  JOBS = 4000,
-  MANY_JOBS = 1000000,
-  WARM_JOBS = 100000
-};
+constexpr int ROUNDS = 9, BATCH = 100, SINGLES = 400, JOBS = 4000, MANY_JOBS = 1000000,
+              WARM_JOBS = 100000;
 
 #define HANDLER "INSERT INTO done VALUES (:id, :value)"
 

@@ -6,7 +6,7 @@
 
 #include "bench/mongo.h"
 
-enum { CONSUMERS = 50, IDLE_S = 5 };
+constexpr int CONSUMERS = 50, IDLE_S = 5;
 
 typedef struct consumer {
   sqlite3 *db;

@@ -5,7 +5,7 @@
 
 #include "bench/mongo.h"
 
-enum { HUNDREDS = 20, COUNT = 100, SINGLES = 200 };
+constexpr int HUNDREDS = 20, COUNT = 100, SINGLES = 200;
 
 /* ---- claim 100 + ack ---- */
 

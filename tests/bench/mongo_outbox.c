@@ -9,7 +9,7 @@
 
 #include "bench/mongo.h"
 
-enum { COMMITS = 100, ROUNDS = 7, THREADS = 16, PROCESSES = 8 };
+constexpr int COMMITS = 100, ROUNDS = 7, THREADS = 16, PROCESSES = 8;
 
 #define DIRECT  "{\"outbox\": false}"
 #define OFFLINE "{\"offline\": true}"

@@ -10,7 +10,7 @@
 
 #include "bench/mongo.h"
 
-enum { CALLERS = 128, ANSWERERS = 16, FIRST_RATE = 100, STEPS = 6 };
+constexpr int CALLERS = 128, ANSWERERS = 16, FIRST_RATE = 100, STEPS = 6;
 
 static sqlite3 *open_node(const char *layout, const char *name) {
   char database[40], options[80];

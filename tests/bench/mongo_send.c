@@ -6,7 +6,7 @@
 
 #include "bench/mongo.h"
 
-enum { BULK = 10000, BATCH = 1000, THREADS = 16, SINGLES = 100 };
+constexpr int BULK = 10000, BATCH = 1000, THREADS = 16, SINGLES = 100;
 
 /* ---- one INSERT, end to end ---- */
 

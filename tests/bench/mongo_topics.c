@@ -7,7 +7,7 @@
 
 #include "bench/mongo.h"
 
-enum { TOPICS = 1000, THREADS = 4 };
+constexpr int TOPICS = 1000, THREADS = 4;
 
 /* KiB of this process. */
 static double resident(void) {

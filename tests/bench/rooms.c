@@ -3,7 +3,7 @@
 
 #include "bench/bench.h"
 
-enum { ROOMS = 1000, AWAITS = 64, ROUNDS = 7 };
+constexpr int ROOMS = 1000, AWAITS = 64, ROUNDS = 7;
 
 #define NUMBERS "WITH RECURSIVE n(i) AS (VALUES(0) UNION ALL SELECT i + 1 FROM n LIMIT %d) "
 

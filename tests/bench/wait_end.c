@@ -4,7 +4,7 @@
 
 #include "bench/bench.h"
 
-enum { ROUNDS = 30, TIMEOUT_MS = 130 };
+constexpr int ROUNDS = 30, TIMEOUT_MS = 130;
 
 #define SHARED_NODE "{\"sender_id\": \"shared\"}"
 

@@ -80,6 +80,7 @@ msg_descriptors msg_file_count_descriptors(const char *path, const char *suffix)
   size_t path_size = strlen(path), suffix_size = strlen(suffix);
   for (const struct dirent *entry; (entry = readdir(folder)) != NULL;) {
     char target[PATH_MAX];
+    /* NOLINTNEXTLINE(clang-analyzer-unix.StdCLibraryFunctions): The folder is open. */
     ssize_t size = readlinkat(dirfd(folder), entry->d_name, target, sizeof target - 1);
     target[size > 0 ? size : 0] = '\0';
     if (strncmp(target, path, path_size) != 0 ||

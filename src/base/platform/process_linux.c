@@ -31,6 +31,7 @@ static bool parse_stat(const char *line, struct stat_line *out) {
   const char *p = strrchr(line, ')');
   if (!p)
     return false;
+  /* NOLINTNEXTLINE(bugprone-unchecked-string-to-number-conversion): The kernel writes these. */
   return sscanf(
              p + 1,
              " %c %*d %*d %*d %*d %*d %*u %*u %*u %*u %*u %*u %*u %*d %*d %*d %*d %ld %*d %" SCNu64,
@@ -49,6 +50,7 @@ static void read_namespace(char out[24]) {
   uint64_t number;
   ssize_t n = readlink("/proc/self/ns/pid", link, sizeof link - 1);
   link[n > 0 ? n : 0] = '\0';
+  /* NOLINTNEXTLINE(bugprone-unchecked-string-to-number-conversion): The kernel writes this. */
   if (sscanf(link, "pid:[%" SCNu64 "]", &number) == 1)
     snprintf(out, 24, "%" PRIu64, number);
   else

@@ -66,7 +66,7 @@ static int prepare(sqlite3 *db, const char *schema, const char *sql, sqlite3_stm
 /* Takes `sql`, made by sqlite3_mprintf; NULL: memory is out. */
 static int explain(sqlite3 *db, const char *schema, char *sql, struct program *p, msg_err *err) {
   sqlite3_stmt *stmt = NULL;
-  *p = (struct program){false};
+  *p = (struct program){};
   int rc = prepare(db, schema, sql, &stmt, p, err), step = SQLITE_DONE;
   while (rc == MSG_OK && stmt && (step = sqlite3_step(stmt)) == SQLITE_ROW) {
     const char *opcode = (const char *)sqlite3_column_text(stmt, 1);
