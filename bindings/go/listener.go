@@ -88,8 +88,8 @@ func (l *Listener) receive(ctx context.Context) error {
 }
 
 func isTemporary(err error) bool {
-	var cause sqlite3.Error
-	return errors.As(err, &cause) && (cause.Code == sqlite3.ErrBusy || cause.Code == sqlite3.ErrLocked ||
+	cause, ok := errors.AsType[sqlite3.Error](err)
+	return ok && (cause.Code == sqlite3.ErrBusy || cause.Code == sqlite3.ErrLocked ||
 		strings.HasPrefix(cause.Error(), "msg: UNAVAILABLE:"))
 }
 

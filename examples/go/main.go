@@ -106,9 +106,8 @@ func keepRunning(ctx context.Context, db *sqlitemsg.DB, part func(context.Contex
 func serve(db *sqlitemsg.DB) {
 	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
 	var workers sync.WaitGroup
-	workers.Add(2)
-	go func() { defer workers.Done(); keepRunning(ctx, db, bill) }()
-	go func() { defer workers.Done(); keepRunning(ctx, db, quote) }()
+	workers.Go(func() { keepRunning(ctx, db, bill) })
+	workers.Go(func() { keepRunning(ctx, db, quote) })
 	keepRunning(ctx, db, watch)
 	stop()
 	workers.Wait()

@@ -1,6 +1,6 @@
 module intake
 
-go 1.26.8
+go 1.27
 
 require modernc.org/sqlite v1.64.0
 

@@ -1,5 +1,5 @@
 module orders
 
-go 1.21
+go 1.27
 
-require github.com/mattn/go-sqlite3 v1.14.32
+require github.com/mattn/go-sqlite3 v1.14.58

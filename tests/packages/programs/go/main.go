@@ -81,7 +81,7 @@ func main() {
 
 	const workers = 4
 	results := make(chan error)
-	for i := 0; i < workers; i++ {
+	for range workers {
 		go func() {
 			var err error
 			for err == nil {
@@ -90,7 +90,7 @@ func main() {
 			results <- err
 		}()
 	}
-	for i := 0; i < workers; i++ {
+	for range workers {
 		if err := <-results; !errors.Is(err, sql.ErrNoRows) {
 			log.Fatal(err)
 		}
