@@ -45,7 +45,7 @@ fn main() -> Result<(), Box<dyn Error>> {
     }
     build
         .includes([&src, root])
-        .std("c11")
+        .std("c23")
         .define("_GNU_SOURCE", None)
         .define("SQLITE_CORE", None)
         .define("MSG_VERSION", concat!('"', env!("CARGO_PKG_VERSION"), '"'))

@@ -140,4 +140,4 @@ def rust(folder):
 @once
 def rust_oldest(folder):
     """The oldest rusqlite, on the system's SQLite and without MongoDB, built from the copies of `cargo vendor`."""
-    build_rust(folder, 'rusqlite = "0.32"\nsqlite-msg = { git = "file:///path/to/sqlite-msg" }\n', vendored=True)
+    build_rust(folder, 'rusqlite = "0.43"\nsqlite-msg = { git = "file:///path/to/sqlite-msg" }\n', vendored=True)

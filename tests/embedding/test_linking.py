@@ -53,7 +53,7 @@ class Linking(Case):
         crate = self.folder / archive.stem
         (crate / "Cargo.lock").unlink(missing_ok=True)
         manifest = (crate / "Cargo.toml").read_text()
-        self.assertIn('">=0.32"', manifest)
+        self.assertIn('">=0.43"', manifest)
         (crate / "Cargo.toml").write_text(manifest.replace('">=', '"'))
         self.assertRegex(run("cargo", "test", "--test=bus", cwd=crate, MSG_TARGET="local"), r"ok\. [1-9]\d* passed")
 

@@ -20,7 +20,7 @@ pub use worker::{HandlerResult, Worker};
 use rusqlite::{auto_extension, ffi};
 use std::ffi::{c_char, c_int};
 
-extern "C" {
+unsafe extern "C" {
     fn sqlite3_msg_init(
         db: *mut ffi::sqlite3,
         error: *mut *mut c_char,

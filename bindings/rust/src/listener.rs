@@ -1,5 +1,5 @@
-use crate::message::{Message, COLUMNS};
 use crate::StopHandle;
+use crate::message::{COLUMNS, Message};
 use rusqlite::{Connection, Error, ErrorCode, Result};
 use std::collections::VecDeque;
 use std::time::Duration;

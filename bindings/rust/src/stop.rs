@@ -1,6 +1,6 @@
 use rusqlite::{Connection, Result};
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 /// Stops a worker or a listener from any thread.
 #[derive(Clone, Debug)]

@@ -1,13 +1,13 @@
+use crate::StopHandle;
 use crate::claim::Scope;
 use crate::ending::Ending;
 use crate::message::{Message, PARAMETERS};
-use crate::StopHandle;
 use rusqlite::functions::{Context, FunctionFlags};
 use rusqlite::types::{Null, Value};
-use rusqlite::{params, Connection, Result, ToSql};
+use rusqlite::{Connection, Result, ToSql, params};
 use std::cell::RefCell;
 use std::error::Error;
-use std::panic::{catch_unwind, AssertUnwindSafe};
+use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
@@ -164,7 +164,9 @@ fn millis(duration: Option<Duration>) -> Option<i64> {
 }
 
 fn log_failure(topic: &str, id: &str, reason: &str, attempt: u32, claim: &str) {
-    log::error!("The handler of '{topic}' failed for message {id}: {reason:.4000} (attempt {attempt}{claim})");
+    log::error!(
+        "The handler of '{topic}' failed for message {id}: {reason:.4000} (attempt {attempt}{claim})"
+    );
 }
 
 fn handle<T>(

@@ -152,7 +152,7 @@ fn the_connection_keeps_its_hooks_after_a_rejection_and_a_snooze() {
     enqueue(&db, &[0, 1, 2]);
     let (mut hooked, (sender, tables)) = (connect(&folder), mpsc::channel());
     let hook = move |_: Action, _: &str, table: &str, _| sender.send(table.to_owned()).unwrap();
-    let _ = hooked.update_hook(Some(hook)); // Only newer versions of rusqlite return a Result.
+    hooked.update_hook(Some(hook)).unwrap();
     let worker = Worker::new(hooked).unwrap().commit(RECORD).max(3);
     let ended = worker.work("t", |job| match job.get::<u8>()? {
         0 => Err(Reject("never".into()).into()),
@@ -240,10 +240,12 @@ fn each_failed_attempt_is_logged_once() {
         Err("late".into())
     });
     assert_eq!(ended, Ok(()));
-    assert!(LOGGED
-        .take()
-        .concat()
-        .ends_with("late (attempt 1, claim timed_out)"));
+    assert!(
+        LOGGED
+            .take()
+            .concat()
+            .ends_with("late (attempt 1, claim timed_out)")
+    );
 }
 
 #[test]
