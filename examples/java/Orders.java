@@ -1,5 +1,5 @@
 // Place orders and ship them with sqlite-jdbc.
-// Run: java -cp sqlite-jdbc.jar Orders.java PATH/TO/msg.so
+// Run: java --enable-native-access=ALL-UNNAMED -cp sqlite-jdbc.jar Orders.java PATH/TO/msg.so
 import java.sql.Connection;
 import java.sql.SQLException;
 import org.sqlite.SQLiteConfig;

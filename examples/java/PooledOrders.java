@@ -1,7 +1,7 @@
 // Place orders through a HikariCP pool. Each order commits together with its event for MongoDB.
 // Put the jars of sqlite-jdbc, HikariCP, slf4j-api and an slf4j provider into lib, and the server's
 // address into MSG_TARGET.
-// Run: java -cp 'lib/*' PooledOrders.java PATH/TO/msg.so tea milk
+// Run: java --enable-native-access=ALL-UNNAMED -cp 'lib/*' PooledOrders.java PATH/TO/msg.so tea milk
 import com.zaxxer.hikari.HikariConfig;
 import com.zaxxer.hikari.HikariDataSource;
 import java.sql.Connection;

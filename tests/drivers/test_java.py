@@ -21,7 +21,7 @@ class Java(Case):
         classes = cls.enterClassContext(tempfile.TemporaryDirectory())
         sources = [*EXAMPLES.glob("java/*.java"), SOURCE / "tests/drivers/PoolDriver.java"]
         subprocess.run(["javac", "-Xlint:all", "-Werror", "-cp", JARS, "-d", classes, *sources], check=True)
-        cls.java = ["java", "-XX:TieredStopAtLevel=1", "-cp", f"{classes}:{JARS}"]
+        cls.java = ["java", "--enable-native-access=ALL-UNNAMED", "-XX:TieredStopAtLevel=1", "-cp", f"{classes}:{JARS}"]
 
     def setUp(self):
         super().setUp()
