@@ -5,7 +5,10 @@
 #include <stdio.h>
 #include <string.h>
 
-constexpr int BATCH = 500, QUIET = 9, HIGH_WATER = 500, SECONDS = 4;
+constexpr int BATCH = 500;
+constexpr int QUIET = 9;
+constexpr int HIGH_WATER = 500;
+constexpr int SECONDS = 4;
 
 static void insert_jobs(sqlite3 *db, int count) {
   char *sql =

@@ -6,7 +6,9 @@
 
 #include "bench/bench.h"
 
-constexpr int MESSAGES = 100000, BATCH = 1000, NODES_MAX = 10;
+constexpr int MESSAGES = 100000;
+constexpr int BATCH = 1000;
+constexpr int NODES_MAX = 10;
 
 typedef struct node {
   sqlite3 *db;

@@ -2,7 +2,10 @@
  * and leases, but no global ids, priorities, expiry, groups or dead letters. */
 #include "bench/bench.h"
 
-constexpr int ROUNDS = 9, SINGLES = 1000, BATCHES = 50, BATCH = 100;
+constexpr int ROUNDS = 9;
+constexpr int SINGLES = 1000;
+constexpr int BATCHES = 50;
+constexpr int BATCH = 100;
 
 static const char SCHEMA[] =
     "CREATE TABLE jobs(id INTEGER PRIMARY KEY, topic TEXT NOT NULL, value,"

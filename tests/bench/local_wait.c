@@ -9,7 +9,10 @@
 
 #include "bench/bench.h"
 
-constexpr int WAKES = 200, IDLE_S = 10, IDLE_RUNS = 3, IDLE_WAITERS = 50;
+constexpr int WAKES = 200;
+constexpr int IDLE_S = 10;
+constexpr int IDLE_RUNS = 3;
+constexpr int IDLE_WAITERS = 50;
 
 /* ---- wake: the sender puts its monotonic time into the message ---- */
 int bench_role_waiter(int argc, char **argv) {

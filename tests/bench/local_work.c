@@ -5,8 +5,12 @@
 #include "bench/bare.h"
 #include "bench/bench.h"
 
-constexpr int ROUNDS = 9, BATCH = 100, SINGLES = 400, JOBS = 4000, MANY_JOBS = 1000000,
-              WARM_JOBS = 100000;
+constexpr int ROUNDS = 9;
+constexpr int BATCH = 100;
+constexpr int SINGLES = 400;
+constexpr int JOBS = 4000;
+constexpr int MANY_JOBS = 1000000;
+constexpr int WARM_JOBS = 100000;
 
 #define HANDLER "INSERT INTO done VALUES (:id, :value)"
 

@@ -6,7 +6,8 @@
 
 #include "bench/mongo.h"
 
-constexpr int CONSUMERS = 50, IDLE_S = 5;
+constexpr int CONSUMERS = 50;
+constexpr int IDLE_S = 5;
 
 typedef struct consumer {
   sqlite3 *db;

@@ -5,7 +5,9 @@
 
 #include "bench/mongo.h"
 
-constexpr int HUNDREDS = 20, COUNT = 100, SINGLES = 200;
+constexpr int HUNDREDS = 20;
+constexpr int COUNT = 100;
+constexpr int SINGLES = 200;
 
 /* ---- claim 100 + ack ---- */
 

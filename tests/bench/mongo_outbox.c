@@ -9,7 +9,10 @@
 
 #include "bench/mongo.h"
 
-constexpr int COMMITS = 100, ROUNDS = 7, THREADS = 16, PROCESSES = 8;
+constexpr int COMMITS = 100;
+constexpr int ROUNDS = 7;
+constexpr int THREADS = 16;
+constexpr int PROCESSES = 8;
 
 #define DIRECT  "{\"outbox\": false}"
 #define OFFLINE "{\"offline\": true}"

@@ -10,7 +10,10 @@
 
 #include "bench/mongo.h"
 
-constexpr int CALLERS = 128, ANSWERERS = 16, FIRST_RATE = 100, STEPS = 6;
+constexpr int CALLERS = 128;
+constexpr int ANSWERERS = 16;
+constexpr int FIRST_RATE = 100;
+constexpr int STEPS = 6;
 
 static sqlite3 *open_node(const char *layout, const char *name) {
   char database[40], options[80];

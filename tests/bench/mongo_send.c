@@ -6,7 +6,10 @@
 
 #include "bench/mongo.h"
 
-constexpr int BULK = 10000, BATCH = 1000, THREADS = 16, SINGLES = 100;
+constexpr int BULK = 10000;
+constexpr int BATCH = 1000;
+constexpr int THREADS = 16;
+constexpr int SINGLES = 100;
 
 /* ---- one INSERT, end to end ---- */
 

@@ -7,7 +7,8 @@
 
 #include "bench/mongo.h"
 
-constexpr int TOPICS = 1000, THREADS = 4;
+constexpr int TOPICS = 1000;
+constexpr int THREADS = 4;
 
 /* KiB of this process. */
 static double resident(void) {

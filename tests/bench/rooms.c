@@ -3,7 +3,9 @@
 
 #include "bench/bench.h"
 
-constexpr int ROOMS = 1000, AWAITS = 64, ROUNDS = 7;
+constexpr int ROOMS = 1000;
+constexpr int AWAITS = 64;
+constexpr int ROUNDS = 7;
 
 #define NUMBERS "WITH RECURSIVE n(i) AS (VALUES(0) UNION ALL SELECT i + 1 FROM n LIMIT %d) "
 

@@ -1,7 +1,11 @@
 /* tenants.c - the cost of fair_groups with few and many tenants, and a job behind a backlog. */
 #include "bench/flow.h"
 
-constexpr int JOBS = 20000, BACKLOG = 100000, BATCH = 500, TURNS = 30, ROUNDS = 9;
+constexpr int JOBS = 20000;
+constexpr int BACKLOG = 100000;
+constexpr int BATCH = 500;
+constexpr int TURNS = 30;
+constexpr int ROUNDS = 9;
 
 static sqlite3 *fill(sqlite3 *db, int jobs, int tenants, bool fair) {
   if (fair)

@@ -4,7 +4,8 @@
 
 #include "bench/bench.h"
 
-constexpr int ROUNDS = 30, TIMEOUT_MS = 130;
+constexpr int ROUNDS = 30;
+constexpr int TIMEOUT_MS = 130;
 
 #define SHARED_NODE "{\"sender_id\": \"shared\"}"
 

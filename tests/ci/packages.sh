@@ -17,7 +17,6 @@ frameworks=('django~=6.1' gunicorn 'sqlalchemy~=2.1' 'alembic~=1.21' 'celery~=5.
 better_sqlite3=13
 pnpm=12
 no_node="Node.js 26 or newer is missing, or npm could not install better-sqlite3."
-quietly=$PWD/tests/ci/quietly.sh
 suite=tests/packages
 build=$(realpath -m "${MSG_BUILD:-build}")
 library=$build/tests/msg.so # The tests control the clock of this build.

@@ -50,7 +50,8 @@ class Local(Case):
 
     @needs("dist")
     def test_java(self):
-        self.check("java", "-cp", f"{WORK}/bin:{WORK}/bin/sqlite-jdbc.jar", "Orders", EXTENSION)
+        class_path = f"{WORK}/bin:{WORK}/bin/sqlite-jdbc.jar"
+        self.check("java", "--enable-native-access=ALL-UNNAMED", "-cp", class_path, "Orders", EXTENSION)
 
     @needs("dist")
     def test_rust(self):

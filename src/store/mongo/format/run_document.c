@@ -63,9 +63,10 @@ int msg_mongo_run_read(const bson_t *doc, msg_mongo_run *out, msg_err *err) {
                                  .finished_ms = msg_mongo_get_int(doc, "finished_at", 0)}};
   msg_run *run = &out->run;
   const char *id = msg_mongo_get_text(doc, "_id"), *slash = id ? strchr(id, '/') : NULL;
+  if (!slash || slash - id != MSG_OID_HEX)
+    return MSG_CORRUPT;
   char hex[MSG_OID_HEX + 1] = "";
-  if (slash && slash - id == MSG_OID_HEX)
-    memcpy(hex, id, MSG_OID_HEX);
+  memcpy(hex, id, MSG_OID_HEX);
   if (!msg_oid_parse(hex, &run->id) || !run->topic || run->outcome == MSG_OUTCOME_NONE)
     return MSG_CORRUPT;
   run->key = slash + 1;
