@@ -184,6 +184,12 @@ class SeveralQueues(FileCase):
         db.con.set_progress_handler(lambda: steps.append(1), 1000)
         commit(db, SEND)
         self.assertEqual((steps, len(self.find())), ([], 3))
+        db.rows("DELETE FROM msg_store_outbox WHERE destination <> 'other'")
+        db.rows("UPDATE sqlite_stat1 SET stat = '1 1' WHERE tbl = 'msg_store_outbox'")
+        db.rows("ANALYZE sqlite_schema")  # These are the statistics of an outbox that was almost empty.
+        steps.clear()
+        commit(db, SEND)
+        self.assertEqual((steps, len(self.find())), ([], 4))
 
     def test_an_authorizer_may_forbid_the_index(self):
         db = self.db()

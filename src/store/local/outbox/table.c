@@ -12,14 +12,30 @@
 #include "store/local/outbox/changes.h"
 #include "store/local/outbox/sync.h"
 
-#define TABLE "@.msg_store_outbox"
-#define ROWS  "SELECT seq, writer, batch, created_at FROM " TABLE " WHERE destination = ?"
-#define ROW   "seq = ?2 AND batch = ?3 AND destination = ?"
+#define TABLE  "@.msg_store_outbox"
+#define FIELDS "SELECT seq, writer, batch, created_at FROM " TABLE
+/* After an ANALYZE that saw few rows or only one destination, SQLite would choose to scan. */
+#define ROWS FIELDS " INDEXED BY msg_store_outbox_destination WHERE destination = ?"
+#define SCAN FIELDS " WHERE destination = ?"
+#define ROW  "seq = ?2 AND batch = ?3 AND destination = ?"
 
 /* This byte of a database header is 2 in WAL mode. */
 #define WRITE_VERSION_OFFSET 18
 
-enum statement { CREATE, INDEX, LOCK, PROBE, OLDEST, NEWEST, BODY, INSERT, REMOVE, STATEMENTS };
+enum statement {
+  CREATE,
+  INDEX,
+  LOCK,
+  PROBE,
+  OLDEST,
+  NEWEST,
+  SCAN_OLDEST,
+  SCAN_NEWEST,
+  BODY,
+  INSERT,
+  REMOVE,
+  STATEMENTS
+};
 
 const char msg_local_outbox_sql[] =
     "CREATE TABLE IF NOT EXISTS " TABLE "(seq INTEGER PRIMARY KEY,"
@@ -38,6 +54,8 @@ static const char *const SQL[STATEMENTS] = {
     [PROBE] = "SELECT 1 FROM " TABLE " WHERE 0",
     [OLDEST] = ROWS "1",
     [NEWEST] = ROWS "1",
+    [SCAN_OLDEST] = SCAN "1",
+    [SCAN_NEWEST] = SCAN "1",
     [BODY] = "SELECT body FROM " TABLE " WHERE seq = ?2",
     [INSERT] = "INSERT INTO " TABLE "(destination, writer, batch, created_at, body)"
                " VALUES (?1, ?2, ?3, ?4, ?5)",
@@ -51,6 +69,8 @@ static const struct {
 } REST[STATEMENTS] = {
     [OLDEST] = {" UNION ALL " ROWS, " ORDER BY seq"},
     [NEWEST] = {" UNION ALL " ROWS, " ORDER BY seq DESC"},
+    [SCAN_OLDEST] = {" UNION ALL " SCAN, " ORDER BY seq"},
+    [SCAN_NEWEST] = {" UNION ALL " SCAN, " ORDER BY seq DESC"},
     [REMOVE] = {" OR " ROW, ""},
 };
 
@@ -193,6 +213,9 @@ static int compile(const msg_outbox_table *t, enum statement which, sqlite3_stmt
     code = sqlite3_bind_text(*out, FIRST_ALIAS + i, t->aliases.at[i], -1, SQLITE_STATIC);
   msg_str_clear(&sql);
   msg_free(quoted);
+  /* The index is missing if an authorizer forbids it, or if an earlier release wrote the file. */
+  if (code == SQLITE_ERROR && (which == OLDEST || which == NEWEST))
+    return compile(t, which == OLDEST ? SCAN_OLDEST : SCAN_NEWEST, out);
   return code;
 }
 
