@@ -84,7 +84,7 @@ plant circle src/engine/node/planted_one.c 'void msg_planted_one(int n) {' '  ms
 plant circle src/engine/node/planted_two.c 'int *msg_planted_two(int n)' '{' '  msg_planted_three(n);' '}'
 plant circle src/engine/node/planted_three.c 'void msg_planted_three(int n) { msg_planted_one(n); }'
 plant header src/model/planted_alone.h '#ifndef A' '#define A' 'size_t planted(void);' '#endif'
-plant header src/model/planted_twice.h 'struct planted { int x; };'
+plant header src/model/planted_twice.h 'static inline int planted(void) { return 1; }'
 plant place src/stray/planted.c 'int x;'
 plant test tests/unit/planted.c 'int main(void) { return 0; }'
 plant test tests/odd/test_planted.sh 'exit 0'
