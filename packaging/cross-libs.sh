@@ -13,11 +13,11 @@ toolchain=$root/cmake/toolchains/$target.cmake
 release=trixie # Debian 13 gets security updates, and its libmongoc needs no ICU.
 export PKG_CONFIG_LIBDIR=/nonexistent PKG_CONFIG_PATH=
 
-# cmake_install SOURCE FLAG...
+# cmake_install SOURCE FLAG...: some sources ask for the behaviour of a version that CMake 4 no longer imitates.
 cmake_install() {
   cmake -S "$1" -B work/build -G Ninja --toolchain "$toolchain" --install-prefix "$PWD" -DCMAKE_INSTALL_LIBDIR=lib \
     -DCMAKE_BUILD_TYPE=Release -DCMAKE_{C,CXX}_FLAGS_RELEASE='-O2 -DNDEBUG' -DCMAKE_POSITION_INDEPENDENT_CODE=ON \
-    -DCMAKE_C_VISIBILITY_PRESET=hidden -DBUILD_SHARED_LIBS=OFF "${@:2}"
+    -DCMAKE_C_VISIBILITY_PRESET=hidden -DBUILD_SHARED_LIBS=OFF -DCMAKE_POLICY_VERSION_MINIMUM=3.5 "${@:2}"
   cmake --build work/build --target install
 }
 

@@ -12,7 +12,7 @@ flags=(-DMSG_MONGODB=OFF)
 # CMake remembers the libraries that it has found, so a build starts again when they change.
 grep -qsF "$prefixes" "$2/CMakeCache.txt" || rm -f "$2/CMakeCache.txt"
 export PKG_CONFIG_LIBDIR=/nonexistent PKG_CONFIG_PATH=
-cmake -S "$root" -B "$2" -G Ninja --log-level=NOTICE --no-warn-unused-cli \
+cmake -S "$root" -B "$2" -G Ninja --log-level=NOTICE -Wno-unused-cli \
   --toolchain "$root/cmake/toolchains/$1.cmake" -DCMAKE_PREFIX_PATH="$prefixes" \
   "${flags[@]}" -DMSG_TESTS=OFF "${@:3}" >/dev/null
 cmake --build "$2" --target msg
