@@ -132,11 +132,9 @@ static const struct allowed {
     {"SELECT topic, sender, count(*)", "USE TEMP B-TREE FOR GROUP BY"},
     /* The backlog of a subscription with a match is counted by testing each of its messages. */
     {" GROUP BY seq", "USE TEMP B-TREE FOR GROUP BY"},
-    /* The outbox is read from one end in key order. */
-    {"SELECT seq, writer, batch, created_at FROM", "SCAN main.msg_store_outbox"},
+    /* An outbox without its index is read from one end in key order. */
+    {"msg_store_outbox NOT INDEXED", "SCAN main.msg_store_outbox"},
     {"msg_store_outbox WHERE 0", "SCAN main.msg_store_outbox"},
-    /* These stores lack the outbox's index, as the files of early releases do. */
-    {"SELECT 1 FROM main.msg_store_outbox WHERE destination", "SCAN main.msg_store_outbox"},
     /* The script that creates the triggers for sets first removes stale rows, once per file. */
     {"DELETE FROM main.msg_store_dependency AS d", "SCAN d"},
     /* The first undecided set will do, and msg_sets groups the jobs that it has found by index. */

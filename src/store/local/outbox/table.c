@@ -16,7 +16,7 @@
 #define FIELDS "SELECT seq, writer, batch, created_at FROM " TABLE
 /* After an ANALYZE that saw few rows or only one destination, SQLite would choose to scan. */
 #define ROWS FIELDS " INDEXED BY msg_store_outbox_destination WHERE destination = ?"
-#define SCAN FIELDS " WHERE destination = ?"
+#define SCAN FIELDS " NOT INDEXED WHERE destination = ?"
 #define ROW  "seq = ?2 AND batch = ?3 AND destination = ?"
 
 /* This byte of a database header is 2 in WAL mode. */

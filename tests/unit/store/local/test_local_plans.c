@@ -7,6 +7,7 @@
 
 #include "base/mem.h"
 #include "store/local/db/schema.h"
+#include "store/local/outbox/table.h"
 #include "support/cmocka_compat.h"
 #include "support/local_plans.h"
 
@@ -73,6 +74,7 @@ static void every_statement_goes_one_way(void **state) {
     if (index)
       local_plans_add_table(index);
   }
+  local_plans_add_table(msg_local_outbox_index_sql);
   for (size_t i = 0, len; i < n; i += len + 1) {
     const char *text = bytes + i;
     len = strlen(text);
