@@ -284,6 +284,7 @@ static void another_schema_change_is_survived(void **state) {
 
 static void nothing_commits_once_the_wal_index_is_deleted(void **state) {
   (void)state;
+  not_on_windows("An open file cannot be deleted there.");
   const char *path = host_path();
   sqlite3 *db = host_open(path);
   host_run(db, "PRAGMA journal_mode = wal; SELECT msg_enqueue('work', 1), msg_enqueue('work', 2);"
