@@ -1,5 +1,6 @@
 # The targets for Linux and macOS compile with zig, which brings the headers of their C libraries.
-execute_process(COMMAND ${CMAKE_CURRENT_LIST_DIR}/../../packaging/zig.sh 0.17.1
+# Version 0.17 describes the libraries of macOS with an architecture that LLD 22 does not know.
+execute_process(COMMAND ${CMAKE_CURRENT_LIST_DIR}/../../packaging/zig.sh 0.16.0
   OUTPUT_VARIABLE zig OUTPUT_STRIP_TRAILING_WHITESPACE COMMAND_ERROR_IS_FATAL ANY)
 set(CMAKE_C_COMPILER ${zig}/clang)
 set(CMAKE_CXX_COMPILER ${zig}/clang++)
