@@ -134,7 +134,10 @@ static const struct allowed {
     {" GROUP BY seq", "USE TEMP B-TREE FOR GROUP BY"},
     /* An outbox without its index is read from one end in key order. */
     {"msg_store_outbox NOT INDEXED", "SCAN main.msg_store_outbox"},
+    /* These statements only take a lock or find the table, and read no row. */
     {"msg_store_outbox WHERE 0", "SCAN main.msg_store_outbox"},
+    {"msg_store_outbox WHERE 0",
+     "SCAN main.msg_store_outbox USING INDEX msg_store_outbox_destination"},
     /* The script that creates the triggers for sets first removes stale rows, once per file. */
     {"DELETE FROM main.msg_store_dependency AS d", "SCAN d"},
     /* The first undecided set will do, and msg_sets groups the jobs that it has found by index. */
