@@ -13,12 +13,12 @@ toolchain=$root/cmake/toolchains/$target.cmake
 release=trixie # Debian 13 gets security updates, and its libmongoc needs no ICU.
 export PKG_CONFIG_LIBDIR=/nonexistent PKG_CONFIG_PATH=
 
-# cmake_install SOURCE FLAG...: some sources ask for the behaviour of a version that CMake 4 no longer imitates.
+# cmake_install SOURCE FLAG...: this uses Debian's CMake, because version 4.4 rejects utf8proc and libmongoc.
 cmake_install() {
-  cmake -S "$1" -B work/build -G Ninja --toolchain "$toolchain" --install-prefix "$PWD" -DCMAKE_INSTALL_LIBDIR=lib \
-    -DCMAKE_BUILD_TYPE=Release -DCMAKE_{C,CXX}_FLAGS_RELEASE='-O2 -DNDEBUG' -DCMAKE_POSITION_INDEPENDENT_CODE=ON \
-    -DCMAKE_C_VISIBILITY_PRESET=hidden -DBUILD_SHARED_LIBS=OFF -DCMAKE_POLICY_VERSION_MINIMUM=3.5 "${@:2}"
-  cmake --build work/build --target install
+  /usr/bin/cmake -S "$1" -B work/build -G Ninja --toolchain "$toolchain" --install-prefix "$PWD" \
+    -DCMAKE_INSTALL_LIBDIR=lib -DCMAKE_BUILD_TYPE=Release -DCMAKE_{C,CXX}_FLAGS_RELEASE='-O2 -DNDEBUG' \
+    -DCMAKE_POSITION_INDEPENDENT_CODE=ON -DCMAKE_C_VISIBILITY_PRESET=hidden -DBUILD_SHARED_LIBS=OFF "${@:2}"
+  /usr/bin/cmake --build work/build --target install
 }
 
 # with_toolchain COMMAND...: runs a command with the toolchain in CC, CFLAGS, AR and RANLIB.

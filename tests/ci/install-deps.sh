@@ -116,6 +116,7 @@ check_lint() {
   check_node
 }
 check_sources() { # This is what it takes to build from Debian's source packages.
+  need cmake test -x /usr/bin/cmake
   need dpkg-dev command -v dpkg-source
   need tcl command -v tclsh
   need debian-archive-keyring archives_known
