@@ -162,5 +162,6 @@ class PrebuiltNpmPackage(Case):
 
     def test_another_processor_gets_the_command_that_compiles(self) -> None:
         self.install_with_pnpm()
-        disguise = 'Object.defineProperty(process, "arch", { value: "riscv64" })'
+        # The driver also chooses its library by the processor, so it loads first.
+        disguise = 'require("better-sqlite3")(":memory:"); Object.defineProperty(process, "arch", { value: "riscv64" })'
         self.assert_the_error_names_a_command_that_works(disguise, "no prebuilt library for linux-riscv64.")
