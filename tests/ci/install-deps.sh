@@ -116,7 +116,7 @@ check_lint() {
   check_node
 }
 check_sources() { # This is what it takes to build from Debian's source packages.
-  need cmake test -x /usr/bin/cmake
+  need cmake test -x /usr/bin/cmake # packaging/cross-libs.sh needs this older one beside CMake 4.4.
   need dpkg-dev command -v dpkg-source
   need tcl command -v tclsh
   need debian-archive-keyring archives_known

@@ -24,7 +24,7 @@ wine winecfg -v win10 2>/dev/null
 python() { timeout 900 wine "$@" </dev/null 2>&1 | tr -d '\r'; }
 
 rm -rf "$app"
-# The module venv needs the function CopyFile2, which Wine 8 lacks.
+# The virtual environment is made by hand, because the module venv needs CopyFile2, which Wine 8 lacks.
 mkdir -p "$app/venv/Lib/site-packages"
 install -D "$tools/conda/Lib/venv/scripts/nt/venvlauncher.exe" "$app/venv/Scripts/python.exe"
 echo "home = Z:${tools//\//\\}\\conda" >"$app/venv/pyvenv.cfg"
