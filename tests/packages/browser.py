@@ -9,7 +9,7 @@ from installed import MONGODB, PATIENCE_S, until
 from selenium import webdriver
 from selenium.webdriver.common.by import By
 from selenium.webdriver.common.keys import Keys
-from web_support import WebCase, markup
+from web_support import PAGES, WebCase, markup
 
 SHOP = """
 import json, os, sqlite_msg
@@ -31,6 +31,9 @@ WATCH = """{
     window.setTimeout = (then) => (window.waits++, setTimeout(then, 200));
 }"""
 
+TOO_WIDE = """return [...document.querySelectorAll('html, .card, .scroll, .tile')]
+    .filter(e => e.scrollWidth > e.clientWidth).map(e => `${e.className} ${e.scrollWidth} > ${e.clientWidth}`)"""
+
 
 class Local(WebCase):
     @classmethod
@@ -40,7 +43,10 @@ class Local(WebCase):
 
     def setUp(self):
         super().setUp()
-        self.server, self.address = self.serve("--write")
+        self.server, printed = self.serve("--write")
+        self.browser.get(printed)
+        self.address = self.browser.current_url
+        self.assertEqual(self.address, printed.partition("?")[0])
         self.addCleanup(self.browser.get, "about:blank")
         self.browser.get_log("browser")
         self.leave_the_rows()
@@ -136,10 +142,7 @@ class Local(WebCase):
                     self.let_updates_pass()
                 self.assertEqual([field for field in fields if not self.shows(markup(field))], [])
                 self.assertIsNone(self.script("return document.getElementById('injected')"))
-                too_wide = (
-                    "[...document.querySelectorAll('html, .card, .scroll')].filter(e => e.scrollWidth > e.clientWidth)"
-                )
-                self.assertEqual(self.script(f"return {too_wide}.map(e => e.className)"), [])
+                self.assertEqual(self.script(TOO_WIDE), [])
                 loaded = self.script("return performance.getEntriesByType('resource').map(entry => entry.name)")
                 self.assertEqual([name for name in loaded if not name.startswith(self.address)], [])
         self.assertEqual(self.browser.get_log("browser"), [])
@@ -237,12 +240,56 @@ class Local(WebCase):
         self.server.terminate()
         self.server.wait(PATIENCE_S)
         until(lambda: self.shows("server cannot be reached"))
-        self.serve("--write", port=urlsplit(self.address).port)
+        _, printed = self.serve("--write", port=urlsplit(self.address).port)
+        until(lambda: self.shows("has been restarted"))
+        self.script("fetch(arguments[0])", printed)  # This stands for another tab.
         until(lambda: not self.shows("keeps trying"))
         moved = self.file.rename(self.folder / "moved.db")
-        until(lambda: self.shows("No such file"))
+        until(lambda: self.shows("The queue cannot be reached") and self.shows("No such file"))
         moved.rename(self.file)
         until(lambda: not self.shows("keeps trying"))
+
+    def test_the_page_that_follows_an_outage_has_its_own_title_and_a_confirmation_stays_still(self):
+        self.dead_letter("t", "boom")
+        moved = self.file.rename(self.folder / "moved.db")
+        self.open("confirm/cancel")
+        self.assertEqual(self.browser.title, "The queue cannot be reached · sqlite-msg")
+        moved.rename(self.file)
+        until(lambda: self.browser.title == "Cancel jobs · sqlite-msg" and self.shows("Cancel 1 job?"))
+        self.assertIsNone(self.script("return document.getElementById('live')"))
+
+    def test_a_notice_outlasts_the_updates_but_not_a_reload(self):
+        sqlite_msg.enqueue(self.db, "t", 1)
+        self.open()
+        self.control("Pause").click()
+        until(lambda: self.shows("The topic 't' was paused."))
+        self.leave_the_rows()
+        self.let_updates_pass()
+        self.assertTrue(self.shows("was paused"))
+        self.browser.refresh()
+        self.assertFalse(self.shows("was paused"))
+
+    def test_pages_fit_a_laptop_and_a_phone_with_large_text(self):
+        id, token = self.job_with_steps({"charge": 1})
+        self.db.execute("SELECT msg_snooze(?, '3d', ?, NULL, 'approval')", [id, token]).fetchall()
+        dead = self.dead_letter("orders.charge", "ValueError: The card was declined.", [1])
+        sqlite_msg.schedule(self.db, "daily-sales", "30 6 * * *", "reports.sales", {"format": "pdf"})
+        sqlite_msg.enqueue(self.db, "photos.resize.thumbnails.for.the.catalogue", 1)
+        worker = self.node(sender_id="catalogue-worker-7f9c6d5b8-x2x9z")
+        worker.execute("SELECT id FROM msg_claim('/^(photos|reports)[.]/', 1, '1h')").fetchall()
+        pages = *PAGES, "jobs?state=dead", "topic?topic=orders.charge&state=dead", f"jobs/{id}", f"edit?id={dead}"
+        self.addCleanup(self.browser.execute_cdp_cmd, "Emulation.clearDeviceMetricsOverride", {})
+        for width, text_size in (1280, "100%"), (360, "200%"):
+            screen = {"width": width, "height": 700, "deviceScaleFactor": 1, "mobile": False}
+            self.browser.execute_cdp_cmd("Emulation.setDeviceMetricsOverride", screen)
+            for page in *pages, "confirm/cancel", "dead?failed_since=1h":
+                with self.subTest(width=width, page=page):
+                    self.open(page)
+                    self.script("document.documentElement.style.fontSize = arguments[0]", text_size)
+                    if page == "workers":  # Its host has a name as long as that of a cloud machine.
+                        host = "document.querySelector('[data-label=Host] *').textContent = arguments[0]"
+                        self.script(host, "ip-172-31-20-117.eu-central-1.compute.internal")
+                    self.assertEqual(self.script(TOO_WIDE), [])
 
 
 class MongoDB(Local):

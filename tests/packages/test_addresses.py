@@ -1,17 +1,15 @@
 """The commands and the dashboard with a bare MongoDB address, and on a queue of another layout."""
 
-import re
 import sqlite3
 import subprocess
 import sys
 import time
-from urllib.request import ProxyHandler, build_opener
 
 import sqlite_msg
 from installed import MONGODB, PATIENCE_S, Case, column, needs
 from login_support import root_of_new_server
 from sqlite_msg._cli.command import _COMMANDS
-from web_support import PAGES
+from web_support import PAGES, printed_address, sign_in
 
 READING = ["status", "top", "jobs", "runs", "dead", "show", "schedules", "subscriptions", "workers", "doctor"]
 
@@ -33,14 +31,7 @@ class Commands(Case):
 
     def dashboard(self, *arguments):
         """Start the dashboard, and return a function that fetches one of its pages."""
-        process = self.start("web", *arguments, "--port=0")
-        address = re.search(r"http://\S+", process.stdout.readline() or process.stderr.read())[0]
-
-        def fetch(page):
-            with build_opener(ProxyHandler({})).open(address + page, timeout=PATIENCE_S) as response:
-                return response.read().decode()
-
-        return fetch
+        return sign_in(printed_address(self.start("web", *arguments, "--port=0")))
 
     def tail(self, db, *arguments):
         process = self.start("tail", *arguments, "news", "--count=1")

@@ -383,11 +383,6 @@ class Formatting(unittest.TestCase):
         self.assertEqual([admin.format_value(v, 5) for v in ("x" * 5, "x" * 6, b"\1" * 9)], ["xxxxx", "xxxx…", "x'01…"])
         self.assertEqual(admin.json_value([b"\0", "\udcff", 1e999]), [{"$binary": "AA=="}, "\ufffd", "inf"])
 
-    def test_only_the_connection_string_is_hidden(self):
-        for url in ("mongodb://me:it's,\"x@h1,h2/app?w=1", "MONGODB+srv://h", "mongodb://me:cut'off"):
-            for text in ('{"db":"%s","to":"a@b/c"}', "Error('%s')", r"at %s\nnext", "<b>%s</b>"):
-                self.assertEqual(admin.redact(text % url), text % "[connection string]")
-
     def test_times(self):
         self.assertEqual(admin.parse_time("2030-01-31T00:00Z"), 1_896_048_000_000)
         self.assertEqual(admin.format_time(admin.parse_time("2030-01-31 09:00")), "2030-01-31 09:00:00")

@@ -55,7 +55,7 @@ class Local(WebCase):
         self.assertIn("Nobody", self.command("top", "--count=1", terminal=True))
         self.assertIn(f"Warning: stalled topic: {topic}: {text}", self.command("doctor"))
         self.assertRegex(self.command("workers"), r"alive +\d+ +m\* +mail \(1\)")
-        client = create_app(self.file, self.target, **self.settings).test_client()
+        client = create_app(self.file, self.target, behind_login=True, **self.settings).test_client()
         for page, words in {"": [text], "topic": [text], "doctor": [text[:-1]], "workers": ["m*", id]}.items():
             body = client.get(f"/{page}", query_string={"topic": topic}).text
             self.assertNotIn("<img id=injected", body)
@@ -84,7 +84,7 @@ class Local(WebCase):
             writer.execute("BEGIN IMMEDIATE")
             self.assertRegex(self.command("doctor"), r"Warning: write lock: .* job\.complete\(\)")
             self.assertEqual(json.loads(self.command("status", "--json"))[0]["ready"], 3)
-            client = create_app(self.file, self.target, **self.settings).test_client()
+            client = create_app(self.file, self.target, behind_login=True, **self.settings).test_client()
             self.assertIn("commit before the slow work", client.get("/doctor").text)
         self.assertNotIn("write lock", self.command("doctor"))
 
@@ -98,15 +98,23 @@ class Local(WebCase):
 
     def test_the_chart_shows_the_jobs_that_still_wait(self):
         point = {"time": 0, "interval_ms": 1000, "oldest_age_ms": 60_000, "wait_p50_ms": 3, "wait_p99_ms": 3}
-        waits = charts([point], HOUR_MS, 0)[-1]
+        waits = charts([point], HOUR_MS, 0, {})[-1]
         self.assertEqual((waits.lines[0].latest, waits.y_labels[0]), ("1m", "1m"))
+
+    def test_a_percentile_is_shown_as_an_upper_bound(self):
+        for ms, shown in {0.2: "1ms", 1201: "1.3s", 39_001: "40s", 40_000: "40s", 3_600_001: "1h 1m"}.items():
+            point = {"time": 0, "interval_ms": 1000, "oldest_age_ms": 34_000, "wait_p50_ms": ms}
+            waits = charts([point], HOUR_MS, 0, {})[-1]
+            legend = {line.series.label: line.latest for line in waits.lines}
+            self.assertEqual(legend, {"Oldest waiting": "34s", "Median": f"≤ {shown}"})
+            self.assertIn(f"Median: ≤ {shown}", waits.tips[0][2])
 
     def test_readings_and_rates_do_not_break_each_others_lines(self):
         rates = [{"time": time, "interval_ms": 2000, "acked_per_s": 4, "wait_p50_ms": 3} for time in (0, 2000, 4000)]
         readings = [{"time": time, "interval_ms": 2000, "depth": 1, "oldest_age_ms": 9} for time in (1000, 3000)]
-        drawn = charts(sorted(rates + readings, key=lambda point: point["time"]), HOUR_MS, 4000)
+        drawn = charts(sorted(rates + readings, key=lambda point: point["time"]), HOUR_MS, 4000, {})
         lines = [(line.latest, line.stroke.count("M"), line.stroke.count(",")) for c in drawn for line in c.lines]
-        self.assertEqual(lines, [("1", 1, 2), ("4", 1, 3), ("9ms", 1, 2), ("3ms", 1, 3)])
+        self.assertEqual(lines, [("1", 1, 2), ("4", 1, 3), ("9ms", 1, 2), ("≤ 3ms", 1, 3)])
 
 
 class MongoDB(Local):

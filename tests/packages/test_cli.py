@@ -242,6 +242,15 @@ class Local(CommandCase):
         self.assertEqual(self.values("state = 'ready'"), ["a job"])
         self.assertEqual(column(self.db, "SELECT DISTINCT processed_by FROM msg_messages"), ["[]"])
 
+    def test_tail_and_watch_hide_passwords_and_leave_a_broadcast_to_its_listener(self):
+        column(self.db, "SELECT msg_listen('news.db')")
+        url, options = "postgresql://shop:hunter2@db/shop", '{"delete_after_processing": true, "ttl_ms": "1h"}'
+        for name in "tail", "watch":
+            process = self.follow(name)
+            self.call("send", "news.db", url, "--options", options)
+            self.assertIn(b"  postgresql://shop:***@db/shop\n", process.stdout.readline())
+            self.assertEqual(column(self.db, "SELECT value FROM msg_await('news.db', '2m')"), [url])
+
     def test_many_jobs_need_a_confirmation(self):
         self.add("mail", 12, dead=True)
         self.add("bill", 1, dead=True)

@@ -6,6 +6,7 @@ import sqlite3
 import sys
 from contextlib import redirect_stdout
 from unittest import mock
+from unittest.mock import ANY
 
 import sqlite_msg
 import test_import
@@ -134,7 +135,14 @@ class LocalToLocal(ExportCase):
         lines, notes = self.export()
         expected = "4 jobs, without history|signals of 2 jobs|claim of 1 job|1 job for a signal|1 job with wait_for"
         self.assertEqual([note for note in f"{expected}|last error of 1 job".split("|") if note not in notes], [])
-        copy, printed = self.copy(lines)
+        steps = {job["topic"]: job.get("steps") for job in map(json.loads, lines.splitlines())}
+        self.assertEqual(steps["claimed"], [{"name": "s", "result": 1, "result_type": "integer", "recorded_at": ANY}])
+        self.assertEqual(steps["retried"], [{"signal": "early", "value": 1, "value_type": "integer", "sent_at": ANY}])
+        self.assertEqual((steps["signal"], steps["waiter"]), (None, None))
+        copy, printed = self.copy(lines, status=1)
+        self.assertRegex(printed, "line 1, column 'steps': .*--ignore steps.*Nothing was enqueued")
+        self.assertEqual(self.everything(copy), [])
+        copy, printed = self.copy(lines, "--ignore", "steps")
         states = dict(copy.execute("SELECT topic, state FROM msg_jobs"))
         self.assertEqual(states, {"claimed": "ready", "signal": "delayed", "retried": "delayed", "waiter": "ready"})
         self.assertEqual("JSON of 1 job is not UTF-8" in printed, self.target == "local" != self.destination)
@@ -200,6 +208,15 @@ class Command(ExportCase):
         lines, notes = self.export()
         self.assertRegex(notes, "(?s)1 job is malformed.*'unknown error' to 1 job")
         self.assertEqual(self.imported(lines, columns="value, state, reason"), [("[Inf]", "dead", "unknown error")])
+
+    def test_the_results_of_steps_keep_their_bytes(self):
+        sqlite_msg.enqueue(self.db, "t", 1)
+        [claim] = self.db.execute("SELECT id, token FROM msg_claim('t', 1, '1h')")
+        for name, result in enumerate(("x'00ff'", "CAST(x'61ff' AS TEXT)", "9e999", "json('[1.10]')")):
+            self.db.execute(f"INSERT INTO msg_steps(id, token, name, result) VALUES (?, ?, 's{name}', {result})", claim)
+        results = [(step["result_type"], step["result"]) for step in json.loads(self.export()[0])["steps"]]
+        binary = [("blob", {"$binary": "AP8="}), ("text", {"$binary": "Yf8="})]
+        self.assertEqual(results, [*binary, ("real", "inf"), ("json", "[1.10]")])
 
     def test_a_listing_points_to_export(self):
         sqlite_msg.enqueue(self.db, "t", 1)

@@ -6,6 +6,8 @@ import io
 import json
 import os
 import signal
+import time
+import unittest
 from datetime import datetime
 from unittest import mock
 
@@ -111,15 +113,38 @@ class Reading(ImportCase):
             ("20990131T090005+0100", "01-31 08:00:05"),
         ):
             with self.subTest(text):
-                found = self.imported(f"topic;value;deliverAt\nt;v;{text}", *options, columns="deliver_at")
+                content = f"topic;value;deliverAt\nt;v;{text}"
+                found = self.imported(content, "--timezone=UTC", *options, columns="deliver_at")
                 self.assertEqual(found, [(datetime.fromisoformat(f"2099-{expected}Z").timestamp() * 1000,)])
+
+    @unittest.skipUnless(hasattr(time, "tzset"), "Windows has no TZ.")
+    def test_a_time_without_an_offset_needs_a_zone_where_local_time_is_not_utc(self):
+        def due(fields, *options):
+            content = json.dumps({"topic": "t", "value": 1, **fields})
+            return self.imported(content, *options, columns="strftime('%H', deliver_at / 1000, 'unixepoch')")[0][0]
+
+        self.addCleanup(time.tzset)
+        self.environment["TZ"] = "GMT0BST,M3.5.0/1,M10.5.0"
+        self.enterContext(mock.patch.dict(os.environ, self.environment))
+        time.tzset()
+        summer, copy = {"deliver_at": "2099-07-01 09:00"}, {"value_type": "integer", "timestamp": 1000}
+        for fields in summer, {"deliver_at": "01.07.2099"}, copy | summer:
+            content = json.dumps({"topic": "t", "value": 1, **fields})
+            self.assertRegex(self.refused(content), "column deliver_at: .* has no offset.*--timezone")
+        self.assertEqual([due(summer, "--timezone", zone) for zone in ("UTC", "Asia/Tokyo")], ["09", "00"])
+        for text in "2099-01-31 09:00", "2099-07-01T09:00Z", "2099-07-01 10:00+01:00", 4086579600000:
+            self.assertEqual([due({"deliver_at": text}), due({"options": {"deliver_at": text}})], ["09", "09"])
+        content = json.dumps({"topic": "t", "value": 1, "options": summer})
+        for options in [], ["--timezone", "Asia/Tokyo"]:
+            self.assertIn("ambiguous in options", self.refused(content, *options))
+        self.assertEqual(due({"options": summer}, "--timezone", "UTC"), "09")
 
     def test_a_compact_time_in_json_and_in_flags(self):
         job = {"topic": "t", "value": 1}
-        time = {"deliver_at": 209901310900}
-        self.assertIn("line 1, column options: deliver_at", self.refused(json.dumps(job | {"options": time})))
-        self.assertIn("ambiguous", self.call("enqueue", "t", "v", "--options", json.dumps(time), status=2))
-        self.imported(json.dumps(job | time))
+        compact = {"deliver_at": 209901310900}
+        self.assertIn("line 1, column options: deliver_at", self.refused(json.dumps(job | {"options": compact})))
+        self.assertIn("ambiguous", self.call("enqueue", "t", "v", "--options", json.dumps(compact), status=2))
+        self.imported(json.dumps(job | compact))
         self.call("enqueue", "t", "v", "--at", "209901310900")
         found = column(self.db, "SELECT datetime(deliver_at / 1000, 'unixepoch') FROM msg_jobs")
         self.assertEqual(found, ["2099-01-31 09:00:00"] * 2)

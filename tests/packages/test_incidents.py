@@ -29,7 +29,7 @@ def hidden_fields(page, mark):
     return [(name, html.unescape(value)) for name, value in re.findall(r'"hidden" name="(\w+)" value="([^"]*)"', body)]
 
 
-class Local(Dashboard):
+class Operator(Dashboard):
     def command(self, name, *words, status=0, answer=None):
         """Return stdout and stderr. `answer` is called for a question, and makes standard input a terminal."""
         queue = [f"--queue={queue}" for queue in self.settings.values()]
@@ -64,6 +64,8 @@ class Local(Dashboard):
             column(self.db, "SELECT msg_reject(?, ?, ?)", *claim)
         return [id for id, _, _ in claims]
 
+
+class Local(Operator):
     def test_a_failure_after_an_action_says_what_was_changed(self):
         ids = self.dead_letters("t", ["a", "b"])
         with patch("sqlite_msg._admin.effects.pausing_policies", side_effect=admin.AdminError("The store is down.")):
@@ -121,7 +123,10 @@ class Local(Dashboard):
 
     def test_failures_are_chosen_by_their_time_and_backoff_only_on_request(self):
         self.assertIn("History is off", self.said("retry", "--failed-since=1h", status=1))
-        self.assertIn("History is off", self.get("/dead?failed_since=1h", 400))
+        for name in "dead", "jobs":
+            page = self.get(f"/{name}?failed_since=1h&search=boom&topic=t", 400)
+            self.assertRegex(page, '(?s)name="search" value="boom".*<option value="1h" selected>.*History is off')
+            self.assertEqual(hidden_fields(page, 'role="search"'), [("topic", "t")])
         self.db.execute("INSERT INTO msg_policies(topic, keep_ms) VALUES ('t*', '1d')")
         unrecorded, old = self.dead_letter("other", "boom"), self.dead_letter("t", "boom")
         recent = sqlite_msg.enqueue(self.db, "t", "sent before the deployment")
@@ -155,7 +160,9 @@ class Local(Dashboard):
         for shown in self.said("jobs"), self.said("show", alike[0]), self.get("/jobs"), self.get(f"/jobs/{alike[0]}"):
             self.assertIn("send_mail('welcome', to='a@example.com')", html.unescape(shown))
         self.assertNotIn(other_task, self.get(link(self.get("/jobs"), "shop.tasks.send_mail")))
-        self.assertIn("Retry 3 jobs?", self.get(link(self.get("/dead"), "Retry…")))
+        question = text(self.get(link(self.get("/dead"), "Retry…")))
+        self.assertRegex(question, "Retry 3 jobs[?].*Task ?shop.tasks.send_mail Error ?KeyError: … ")
+        self.assertNotIn(groups[0]["key"], question)
         self.assertEqual(self.said("retry", "--error-group", groups[0]["key"]), "Retried 3 jobs.\n")
         self.command("cancel", "--task=send_mail", "--state=dead")
         self.assertEqual(self.states(*alike, other_kind, other_task), ["ready"] * 3 + [None, "dead"])

@@ -25,7 +25,7 @@ class Inspecting(WebCase):
     def setUp(self):
         super().setUp()
         self.enterContext(patch("sqlite_msg._admin.listings.SEARCH_S", PATIENCE_S))
-        self.client = create_app(self.file, self.target, **self.settings).test_client()
+        self.client = create_app(self.file, self.target, behind_login=True, **self.settings).test_client()
 
     def subscribe(self, *rows):
         self.db.execute("BEGIN")

@@ -55,7 +55,7 @@ class ForgottenTarget(Case):
         admin.Database(self.file, "local").close()
         with mock.patch.dict(os.environ, MSG_TARGET="local"):
             admin.Database(self.file).close()
-        response = create_app(self.file, "").test_client().get("/")
+        response = create_app(self.file, "", behind_login=True).test_client().get("/")
         self.assertEqual((response.status_code, "no target" in response.text), (503, True))
 
     def test_a_file_that_also_has_a_local_queue_needs_the_target_local(self):

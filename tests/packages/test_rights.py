@@ -35,7 +35,7 @@ class NarrowRole(Case):
         for arguments in ["status"], ["dead"], ["jobs", "--search=welcome"]:
             self.assertIn("mail", self.command(*arguments))
         self.assertIn("AUTH", self.command("runs", fails=True))
-        client = create_app(self.folder / "shop.db", self.target).test_client()
+        client = create_app(self.folder / "shop.db", self.target, behind_login=True).test_client()
         for page in {*PAGES, "topic?topic=mail", "metrics"} - {"runs", "schedules", "subscriptions"}:
             self.assertEqual(client.get(f"/{page}").status_code, 200, page)
         self.assertRegex(client.get(f"/jobs/{job}").text, "(?s)may not read the steps.*welcome")

@@ -4,10 +4,10 @@ import re
 import sys
 import unittest
 from unittest import mock
-from urllib.request import ProxyHandler, build_opener
 
 import sqlite_msg
-from installed import MONGODB, PATIENCE_S, SOURCE, WORK, needs
+from installed import MONGODB, SOURCE, WORK, needs
+from web_support import printed_address, sign_in
 
 sys.path.append(str(SOURCE / "tests/sql"))
 import test_readme
@@ -23,13 +23,8 @@ class Tutorial(test_readme.Page):
             return
         [(_, command, _)] = test_readme.steps(body)
         command = command.replace("venv/bin/sqlite-msg", f"{sys.executable} -m sqlite_msg")
-        greeting = self.start(line, "3", f"{command} --port 0").stdout.readline()
-        address = re.search(r"http://\S+", greeting)[0]
-        opener = build_opener(ProxyHandler({}))
-        self.dashboard = {}
-        for page in ("runs?outcome=dead", "schedules"):
-            with opener.open(address + page, timeout=PATIENCE_S) as response:
-                self.dashboard[page] = response.read().decode()
+        fetch = sign_in(printed_address(self.start(line, "3", f"{command} --port 0")))
+        self.dashboard = {page: fetch(page) for page in ("runs?outcome=dead", "schedules")}
 
 
 @needs("mongodb")

@@ -1,6 +1,5 @@
 """The dashboard as a WSGI application and as a command. browser.py tests it in Chromium."""
 
-import base64
 import html
 import json
 import os
@@ -11,13 +10,12 @@ import sqlite3
 import sys
 from contextlib import closing
 from unittest.mock import patch
-from urllib.error import HTTPError
-from urllib.request import ProxyHandler, Request, build_opener
 
 import sqlite_msg
 from installed import MONGODB, PATIENCE_S, SOURCE, column, until
+from sqlite_msg import _admin as admin
 from sqlite_msg.web import create_app
-from web_support import PAGES, WebCase, markup
+from web_support import PAGES, WebCase, markup, printed_address, sign_in
 from werkzeug.middleware.proxy_fix import ProxyFix
 
 RECIPES = re.findall(r"```python\n(.*?)```", (SOURCE / "docs/operations/cli.md").read_text("utf-8"), re.DOTALL)
@@ -46,7 +44,7 @@ class Dashboard(WebCase):
         self.enterContext(patch("sqlite_msg._admin.listings.SEARCH_S", PATIENCE_S))
 
     def app(self, **options):
-        return create_app(self.file, self.target, **self.settings, **options)
+        return create_app(self.file, self.target, behind_login=True, **self.settings, **options)
 
     def get(self, address, status=200):
         response = self.client.get(address)
@@ -65,6 +63,7 @@ class Local(Dashboard):
         version = column(self.db, "PRAGMA data_version")
         pages = {name: text(self.get(f"/{name}")) for name in PAGES}
         self.assertIn("SELECT msg_monitor(1000)", pages[""])
+        self.assertNotIn("The queue cannot be reached", pages["outbox"])
         self.assertIn("INSERT INTO msg_policies(topic, keep_ms)", pages["runs"])
         self.assertIn("not in the queue", self.get(f"/jobs/{'0' * 24}", 404))
         self.assertEqual(column(self.db, "PRAGMA data_version"), version)
@@ -142,7 +141,10 @@ class Local(Dashboard):
         self.assertRegex(text(waiting), r"Waits for the signal.* Until ?20")
         self.assertIn('<input name="value" required autocomplete="off">', waiting)
         address, fields = form(waiting, "Send signal")
-        self.assertIn("not JSON", self.client.post(address, data={**fields, "value": ""}).text)
+        refused = self.client.post(address, data={**fields, "value": '"yes'})
+        self.assertEqual(refused.status_code, 400)
+        self.assertRegex(refused.text, '(?s)is not JSON.*<input name="value" [^>]*value="&#34;yes"')
+        self.assertEqual(form(refused.text, "Send signal")[0], address)
         self.assertIn(f"Waits for {name}", text(listing := self.get("/jobs")))
         page = self.press(waiting, "Send signal", value="false")
         self.assertIn("The signal was sent.", page)
@@ -221,17 +223,6 @@ class Local(Dashboard):
         self.press(self.get("/topic?topic=mail.new"), "Resume mail.*")
         self.assertEqual(column(self.db, "SELECT topic FROM msg_policies WHERE paused"), [])
 
-    def test_running_a_schedule_now(self):
-        sqlite_msg.schedule(self.db, markup("name"), "@every 1000h", "report", "sales")
-        self.press(self.get("/schedules"), "Run now")
-        self.assertEqual(until(lambda: column(self.db, "SELECT value FROM msg_claim('report')")), ["sales"])
-
-    def test_pausing_and_resuming_a_schedule(self):
-        sqlite_msg.schedule(self.db, markup("name"), "@every 1000h", "report", "sales")
-        for label, paused in ("Pause", 1), ("Run now", 1), ("Resume", 0):
-            self.press(self.get("/schedules"), label)
-            self.assertEqual(column(self.db, "SELECT paused FROM msg_schedules"), [paused])
-
     def test_lists_are_paged(self):
         self.keep_history()
         rows = "SELECT 'item' || (1000 + key) AS name FROM json_each(?)", str([0] * 60)
@@ -261,6 +252,25 @@ class Local(Dashboard):
             self.assertRegex(page, r"(?s)Done: (?!0\n)\d.*Median: .*newest attempts in the history")
             self.assertNotRegex(page, "No samples|Sent: |slowest topic")
         self.assertIn("No samples", self.get("/topic?topic=other"))
+
+    def test_the_legend_has_the_current_counts_instead_of_the_last_peak(self):
+        sqlite_msg.enqueue(self.db, "t", 1)
+        peak = {"time": admin.now_ms(), "interval_ms": 36_000, "depth": 501, "dead": 7, "oldest_age_ms": 7_200_000}
+        with patch.object(admin, "samples", lambda *_, **__: [peak] * 100):
+            for address in "/", "/topic?topic=t":
+                page = self.get(address)
+                self.assertRegex(page, r"(?s)Unfinished <b>1<.*Dead <b>0<.*Oldest waiting <b>(?!2h)")
+                self.assertIn("Unfinished: 501", page)
+
+    def test_a_list_explains_the_ready_messages_that_are_no_jobs(self):
+        self.keep_history()
+        self.db.execute("INSERT INTO msg_policies(topic, max_attempts) VALUES ('label', 2)")
+        for words in "1 broadcast or direct message, which is", "2 broadcasts or direct messages, which are":
+            sqlite_msg.send(self.db, "label", 1, recipient="printer", ttl_ms="1h")
+            page = text(self.get("/topic?topic=label&state=ready"))
+            self.assertIn(f"policy is label. The counts include {words} not listed.", page)
+            self.assertIn(f"No ready jobs The counts above include {words} not listed. Jobs", page)
+        self.assertRegex(text(self.get("/jobs?state=ready")), "No ready jobs The counts .* direct messages")
 
     def test_charts_with_and_without_samples(self):
         sqlite_msg.enqueue_many(self.db, "t", [1, 2, 3])
@@ -322,29 +332,17 @@ class Guards(Dashboard):
     def test_an_action_never_leads_out_of_the_dashboard(self):
         for back in ("//other.example", "https://other.example/", "/\\other.example", "/jobs?%0aX:1", "javascript:1"):
             response = self.client.post(f"/retry?id={self.id}&back={back}", data=self.fields)
-            self.assertRegex(response.location, r"^/\?did=retry")
+            self.assertEqual(response.location, "/")
 
     def test_the_host_header_is_checked(self):
         named = self.app(hosts=["Shop.example"]).test_client()
-        for host in ("localhost:8000", "127.0.0.1", "[::1]:8000", "shop.example:8443"):
+        for host in ("localhost:8000", "127.0.0.1", "[::1]:8000", "192.0.2.1", "shop.example:8443"):
             self.assertEqual(named.get("/lanes", headers={"Host": host}).status_code, 200, host)
-        for host in ("other.example", "localhost.other.example", "127.0.0.1.example", "192.0.2.1", "a@localhost", ""):
+        for host in ("other.example", "localhost.other.example", "127.0.0.1.example", "a@localhost", ""):
             for address in ("/", "/metrics", "/static/dashboard.css"):
                 response = named.get(address, headers={"Host": host})
                 self.assertEqual(response.status_code, 400, host)
                 self.assertNotIn("shop.db", response.text)
-
-    def test_other_machines_need_the_password_for_everything(self):
-        remote = {"environ_base": {"REMOTE_ADDR": "192.0.2.7"}}
-        self.assertEqual(self.client.get("/metrics", **remote).status_code, 403)
-        guarded = self.app(write=True, password="sésame:1").test_client()
-        for address in ("/", "/metrics", "/static/dashboard.js", "/unknown"):
-            for auth in (None, ("ann", ""), ("ann", "sésame"), ("sésame:1", "")):
-                response = guarded.get(address, auth=auth)
-                self.assertEqual((response.status_code, response.www_authenticate.type), (401, "basic"))
-        response = guarded.get("/metrics", auth=("ann", "sésame:1"), headers={"Host": "192.0.2.1"}, **remote)
-        self.assertEqual(response.status_code, 200)
-        self.assertRaises(ValueError, self.app, password="")
 
     def test_every_response_forbids_frames_and_inline_scripts(self):
         for address in ("/", "/unknown", "/jobs?state=x", "/metrics"):
@@ -359,17 +357,11 @@ class Guards(Dashboard):
             self.assertIn('id="error"', self.get(f"/{address}", 400))
         for address in ("jobs?until=1800000000", "runs?until=1800000000"):
             self.assertIn("looks like seconds", self.get(f"/{address}", 400))
-        for address in (
-            f"workers?page={10**30}",
-            "?page=-1",
-            "sets?after=%ff",
-            "topic?topic=*",
-            "?did=retry&count=1e999",
-        ):
+        for address in (f"workers?page={10**30}", "?page=-1", "sets?after=%ff", "topic?topic=*"):
             self.get(f"/{address}")
 
     def test_a_missing_file_is_not_created(self):
-        response = create_app(self.folder / "missing.db").test_client().get("/")
+        response = create_app(self.folder / "missing.db", behind_login=True).test_client().get("/")
         self.assertEqual((response.status_code, "No such file" in response.text), (503, True))
         self.assertFalse((self.folder / "missing.db").exists())
 
@@ -381,13 +373,16 @@ class Guards(Dashboard):
                 sqlite_msg.load(db, target, offline=True)
                 with db:
                     sqlite_msg.enqueue(db, markup("topic"), markup("value"))
-            self.client = create_app(self.file, target, write_timeout_ms=200).test_client()
+            self.client = create_app(self.file, target, behind_login=True, write_timeout_ms=200).test_client()
             pages = self.get("/", 503), self.get("/metrics", 503), self.get("/outbox")
             metrics = self.get("/metrics?offline=1")
         self.assertIn('msg_store_up{queue="msg"} 0', metrics)
         self.assertIn('msg_outbox_entries{queue="msg",state="waiting"} 1', metrics)
         self.assertNotRegex("".join(pages), "hunter2|mongodb://|<img id=")
         self.assertIn(markup("value"), text(pages[2]))
+        for page in pages[0], pages[2]:
+            self.assertIn("The queue cannot be reached. Its server does not answer", page)
+            self.assertNotRegex(page, "127.0.0.1|UNAVAILABLE|Service Unavailable")
 
     def test_no_page_holds_back_a_checkpoint(self):
         self.db.execute("PRAGMA busy_timeout = 0")
@@ -427,34 +422,21 @@ class Mounted(Dashboard):
 
 
 class Command(WebCase):
-    def fetch(self, address, **headers):
-        with build_opener(ProxyHandler({})).open(Request(address, headers=headers), timeout=PATIENCE_S) as response:
-            return response.read().decode()
-
     def test_it_serves_read_only_on_loopback_until_ctrl_c(self):
         self.dead_letter("t", "boom")
         process, address = self.serve()
-        self.assertRegex(address, r"^http://127\.0\.0\.1:\d+/$")
-        self.assertRegex(self.fetch(address + "dead"), "(?s)Read-only.*boom")
+        self.assertRegex(address, r"^http://127\.0\.0\.1:\d+/\?token=[0-9a-f]{48}$")
+        fetch = sign_in(address)
+        self.assertRegex(fetch("dead"), "(?s)Read-only.*boom")
         for name in ("dashboard.css", "dashboard.js", "icon.svg"):
-            self.assertTrue(self.fetch(f"{address}static/{name}"))
+            self.assertTrue(fetch(f"static/{name}"))
         process.send_signal(signal.SIGINT)
         self.assertEqual(process.wait(PATIENCE_S), 0)
-
-    def test_a_password_from_a_file_with_a_prefix_and_a_name(self):
-        (self.folder / "password").write_text("sesame\n")
-        _, address = self.serve("--password-file=password", "--prefix=queue/", "--allow-host=shop.example")
-        with self.assertRaisesRegex(HTTPError, "401") as refusal:
-            self.fetch(address + "metrics")
-        refusal.exception.close()
-        page = self.fetch(address, Host="shop.example", Authorization=f"Basic {base64.b64encode(b':sesame').decode()}")
-        self.assertEqual(link(page, "Jobs"), "/queue/jobs")
 
     def test_mistakes_are_one_line(self):
         with socket.create_server(("127.0.0.1", 0)) as taken:
             for arguments, environment, expected in (
-                (["shop.db", "--host=0.0.0.0"], {}, "needs a password"),
-                (["shop.db", "--host=0.0.0.0"], {"MSG_WEB_PASSWORD": ""}, "password is empty"),
+                (["shop.db"], {"MSG_WEB_PASSWORD": ""}, "password is empty"),
                 (["missing.db"], {}, "No such file"),
                 (["shop.db"], {}, "Cannot listen"),
             ):
@@ -465,7 +447,7 @@ class Command(WebCase):
         temporary = self.folder / "tmp"
         temporary.mkdir()
         process = self.start(SOURCE / "examples/python/dashboard_demo.py", "--port=0", TMPDIR=temporary)
-        address = re.search(r"http://\S+", process.stdout.readline())[0]
-        until(lambda: "charged" in self.fetch(address + "runs?state=done&topic=orders.charge"))
+        fetch = sign_in(printed_address(process))
+        until(lambda: "charged" in fetch("runs?state=done&topic=orders.charge"))
         process.send_signal(signal.SIGINT)
         self.assertEqual((process.wait(PATIENCE_S), list(temporary.iterdir())), (0, []))

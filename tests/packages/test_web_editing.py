@@ -9,6 +9,7 @@ import test_web
 from installed import MONGODB, column
 from sqlite_msg._admin import editing
 from test_web import form, link, text
+from web_support import markup
 
 EDIT, SAVE = "Edit and retry…", "Save and retry"
 
@@ -46,10 +47,33 @@ class Local(test_web.Dashboard):
         self.assertIn("line 2 column 1", self.refusal(page, '["mongodb://host/db </textarea>",\nx]'))
         for value in ("", "[NaN]", "[2]\0x", "{a: 1}", "[" * 5000 + "]" * 5000):
             self.assertIn("not saved", self.refusal(page, value))
+        for value in ('["' + "é" * 25_000 + '"]', '["' + "<" * 600_000 + '"]'):
+            self.assertIn("Shorten it to 50,000", self.refusal(page, value))
         moved = self.file.rename(self.folder / "moved.db")
         self.assertIn("No such file", self.refusal(page, "[2]", 503))
         moved.rename(self.file)
         self.assertEqual(self.stored(), [("[1]", 1, "dead")])
+
+    def test_the_editor_lists_the_steps_with_statements_that_delete_them(self):
+        id, token = self.job_with_steps({"reserve": 1, markup("charge"): 2})
+        column(self.db, "SELECT msg_reject(?, 'boom', ?)", id, token)
+        self.db.execute("UPDATE msg_jobs SET value = '[1]'")
+        page = self.editor(id)
+        self.assertNotIn("<img id=", page)
+        for shown in text(page), self.refusal(page, "no JSON"):
+            self.assertIn("These steps will not run again", shown)
+        newest, _ = re.findall("(DELETE FROM .*?)</code>", page)
+        self.db.execute(html.unescape(newest))
+        self.assertEqual(column(self.db, "SELECT name FROM msg_steps"), ["reserve"])
+        self.assertIn("1 job was queued", self.press(page, SAVE, value="[2]"))
+        self.assertNotIn("steps", self.editor(self.dead_letter("t", "boom", [1])))
+
+    def test_a_job_that_has_died_again_with_the_same_value_is_saved(self):
+        page = self.editor(self.dead_letter("t", "boom", [1]))
+        self.db.execute("UPDATE msg_jobs SET state = 'ready'")
+        self.assertEqual(column(self.db, "SELECT msg_reject(id, 'again', token) FROM msg_claim('t')"), [1])
+        self.press(page, SAVE, value="[2]")
+        self.assertEqual(self.stored(), [("[2]", 1, "ready")])
 
     def test_the_change_of_somebody_else_is_kept(self):
         id = self.dead_letter("t", "boom", [1])
@@ -70,7 +94,8 @@ class Local(test_web.Dashboard):
         self.assertEqual(self.stored(), [("[4]", 1, "ready")])
 
     def test_only_a_value_that_is_shown_whole_is_offered(self):
-        for value in (["é" * 25_001], ["mongodb://ann:hunter2@db.example/app"], '["\u202e"]', "text", b"[]", 7, None):
+        urls = [[f"{scheme}://ann:hunter2@db.example/app"] for scheme in ("mongodb", "redis")]
+        for value in (["é" * 25_001], '["\u202e"]', "text", b"[]", 7, None, *urls):
             id = self.dead_letter("t", "boom", value)
             for page in (self.get(f"/jobs/{id}"), self.get(f"/edit?id={id}", 400)):
                 self.assertIn("only in SQL", page)

@@ -13,6 +13,7 @@ from web_support import WebCase
 class Proxy(WebCase):
     def get(self, address, path, host="shop.example"):
         headers = {"Host": host, "X-Forwarded-Proto": "https", "X-Forwarded-Host": "localhost"}
+        headers["Cookie"] = f"sqlite_msg_{urlsplit(address).port}={address.partition('=')[2]}"
         with closing(HTTPConnection(urlsplit(address).netloc, timeout=PATIENCE_S)) as connection:
             connection.request("GET", path, headers=headers)
             response = connection.getresponse()
@@ -26,7 +27,8 @@ class Proxy(WebCase):
                 _, address = self.serve("--write", "--prefix=/queue", "--allow-host=shop.example", *flags)
                 self.assertEqual(self.get(address, "/queue?a=1").headers["Location"], "/queue/?a=1")
                 self.assertEqual(self.get(address, "/queue/confirm//retry").headers["Location"], "/queue/confirm/retry")
-                self.assertEqual("; Secure" in self.get(address, "/queue/jobs").headers["Set-Cookie"], secure)
+                for page in "/queue/jobs", f"/queue/?{urlsplit(address).query}":
+                    self.assertEqual("; Secure" in self.get(address, page).headers["Set-Cookie"], secure)
                 self.assertEqual(self.get(address, "/queue/", "other.example").status, 400)
 
     def test_a_proxy_is_named_by_its_address(self):
@@ -38,7 +40,7 @@ class Local(WebCase):
     def test_a_bad_pattern_is_no_outage(self):
         self.keep_history()
         self.dead_letter("t", "boom")
-        client = create_app(self.file, self.target, **self.settings).test_client()
+        client = create_app(self.file, self.target, behind_login=True, **self.settings).test_client()
         for page in ("jobs", "runs"):
             for pattern in ("/(/", "x*" * 30_000):
                 response = client.get(f"/{page}?pattern={pattern}")

@@ -44,14 +44,16 @@ def main(check):
     address, token = re.search(r'(?s)action="(/queue/retry[^"]*)".*?value="(\w+)"', response.text).groups()
     address = html.unescape(address)
     check.assertEqual(client.post(address, {"csrf_token": "0" * 64}).status_code, 403)
-    check.assertRegex(client.post(address, {"csrf_token": token})["Location"], r"^/queue/jobs\?state=dead&.*count=1")
+    check.assertEqual(client.post(address, {"csrf_token": token})["Location"], "/queue/jobs?state=dead")
+    check.assertEqual(["1 job was queued" in client.get("/queue/jobs").text for _ in range(2)], [True, False])
 
     asynchronous = AsyncClient(enforce_csrf_checks=True)
     asynchronous.cookies = client.cookies
     settings.USE_X_FORWARDED_HOST = True  # This client cannot change its Host header.
     proxied = {"X-Forwarded-Host": "shop.example.com"}
     response = asyncio.run(asynchronous.post(address, {"csrf_token": token}, headers=proxied))
-    check.assertRegex(response["Location"], "^/queue/jobs.*count=0")
+    check.assertEqual(response["Location"], "/queue/jobs?state=dead")
+    check.assertIn("No job was queued", asyncio.run(asynchronous.get("/queue/jobs", headers=proxied)).text)
 
 
 main(unittest.TestCase())

@@ -4,6 +4,7 @@ import os
 import re
 import subprocess
 import sys
+from urllib.request import HTTPCookieProcessor, ProxyHandler, build_opener
 
 import sqlite_msg
 from installed import PATIENCE_S, Case, column
@@ -14,6 +15,23 @@ PAGES = ["", *"jobs runs dead sets schedules subscriptions workers locks lanes o
 def markup(field):
     """Return text that would leave an element or an attribute, and that means something in an address."""
     return f"""{field}"'></title></pre><img id=injected src=x> ../a&b=%41#+{{{{7}}}}"""
+
+
+def printed_address(process):
+    return re.search(r"http://\S+", process.stdout.readline() or process.stderr.read())[0]
+
+
+def sign_in(address):
+    """Open the address that the command has printed, and return a function that fetches a page with its cookie."""
+    opener = build_opener(ProxyHandler({}), HTTPCookieProcessor())
+    site, _, token = address.partition("?")
+
+    def fetch(page):
+        with opener.open(site + page, timeout=PATIENCE_S) as response:
+            return response.read().decode()
+
+    fetch(f"static/icon.svg?{token}")
+    return fetch
 
 
 class WebCase(Case):
@@ -104,7 +122,7 @@ class WebCase(Case):
         return process
 
     def serve(self, *flags, port=0, **environment):
-        """Start `sqlite-msg web`, and return its process and address."""
+        """Start `sqlite-msg web`, and return its process and the address that it prints."""
         queue = [f"--queue={name}" for name in self.settings.values()]
         process = self.start("-m", "sqlite_msg", "web", "shop.db", f"--port={port}", *queue, *flags, **environment)
-        return process, re.search(r"http://\S+", process.stdout.readline())[0]
+        return process, printed_address(process)

@@ -6,10 +6,9 @@ milliseconds since 1970. Whatever the operator can put right is an AdminError wi
 
 from .actions import Action, Selection, apply, pause_schedule, run_schedule, select, signal
 from .copies import COPY_COLUMNS, job_copies
-from .database import AdminError, Database, Row, redact
+from .database import AdminError, Database, Row
 from .editing import edit_and_retry, editable, why_not_editable
 from .effects import (
-    NOTES,
     apply_with_notes,
     history_gap,
     jobs_started,
@@ -30,6 +29,7 @@ from .formatting import (
     parse_duration,
     parse_time,
     printable,
+    quoted,
 )
 from .listings import (
     DeadLetters,
@@ -62,13 +62,13 @@ from .overview import (
     topics,
     workers,
 )
-from .pausing import pause, policies, resume, to_pause, to_resume
+from .pausing import overlapping_pauses, pause, policies, resume, to_pause, to_resume
+from .redaction import redact
 from .scanning import Page
 
 __all__ = [
     "COPY_COLUMNS",
     "HISTORY_HINT",
-    "NOTES",
     "OUTCOMES",
     "STATES",
     "Action",
@@ -108,12 +108,14 @@ __all__ = [
     "notes_before",
     "now_ms",
     "outbox",
+    "overlapping_pauses",
     "parse_duration",
     "parse_time",
     "pause",
     "pause_schedule",
     "policies",
     "printable",
+    "quoted",
     "rates",
     "redact",
     "resume",

@@ -7,11 +7,13 @@ from collections.abc import Callable, Sequence, Set
 from contextlib import nullcontext, suppress
 from dataclasses import dataclass, replace
 from graphlib import CycleError, TopologicalSorter
+from itertools import groupby, islice
 from typing import Literal, NamedTuple
 
-from .database import AdminError, Database
+from .database import AdminError, Database, Row
 from .filters import Filter, job_id, job_states
-from .formatting import now_ms
+from .formatting import quoted
+from .listings import wait_of
 from .scanning import read_page, scan_jobs
 
 # Batches grow until one holds the write lock for about this long.
@@ -38,10 +40,22 @@ class Selection:
     states: Sequence[str]  # If there are any, a job that has left them is not changed.
     jobs: list[SelectedJob]
     confirmed: Set[str] | None
+    waiting: list[str]  # A retry leaves out these jobs, because they would only sleep or wait for their signal again.
+    revived: list[str]  # These jobs are left out, because they were shown as dead and are no longer dead.
+
+    @property
+    def dead(self) -> set[str]:
+        return {job.id for job in self.jobs if job.state == "dead"}
 
 
 def select(
-    db: Database, action: Action, which: Filter, *, limit: int | None = None, confirmed: Set[str] | None = None
+    db: Database,
+    action: Action,
+    which: Filter,
+    *,
+    limit: int | None = None,
+    confirmed: Set[str] | None = None,
+    shown_dead: Set[str] = frozenset(),
 ) -> Selection:
     """Choose at most `limit` jobs. With the ids that an operator has `confirmed`, later matches are left out.
 
@@ -50,7 +64,7 @@ def select(
     if which.error == "" and which.state != "dead":
         raise AdminError("An empty error would match healthy jobs too, so it needs --state dead. Nothing was changed.")
     if action == "retry" and which.state not in (None, "dead", "delayed"):
-        raise AdminError(f"Only dead and delayed jobs can be retried, not {which.state[:80]!r} ones.")
+        raise AdminError(f"Only dead and delayed jobs can be retried, not {quoted(which.state)} ones.")
     if action == "retry" and which.ids is None:
         which = replace(which, state=which.state or "dead")
     states = job_states(which) or (["dead", "delayed"] if action == "retry" else [])
@@ -65,51 +79,64 @@ def select(
         ]
         if (after := page.next) is None:
             break
-    return Selection(action, which, states, jobs[:limit], confirmed)
+    revived = [job.id for job in jobs if job.state != "dead" and job.id in shown_dead]
+    waiting = []
+    if action == "retry" and which.ids is not None:  # A status for each job of a large selection would take too long.
+        waiting = [job.id for job in jobs if job.state == "delayed" and wait_of(db, job.id)]
+    left_out = {*revived, *waiting}
+    jobs = [job for job in jobs[:limit] if job.id not in left_out]
+    return Selection(action, which, states, jobs, confirmed, waiting, revived)
 
 
 def apply(db: Database, selection: Selection, progress: Progress | None = None) -> int:
     """Change the jobs that still have a chosen state, and return how many. `progress` gets each batch's count.
 
-    The write lock stays free for half of the time.
+    A job that was selected as a dead letter is changed only while it is dead. The write lock stays free for half of
+    the time.
     """
-    statement, ids, states = "UPDATE msg_jobs SET state = 'ready'", _members_first(selection.jobs), selection.states
-    if selection.action == "cancel":
-        statement, ids = "DELETE FROM msg_jobs", ids[::-1]
-    sql = f"{statement} WHERE id IN (SELECT value FROM json_each(?))"
-    if states:
-        sql += f" AND state IN ({', '.join('?' * len(states))})"
-    total, done, size, took_s = 0, 0, FIRST_BATCH, 0.0
-    while done < len(ids):
-        time.sleep(took_s)
-        started = time.monotonic()
-        try:
-            batch = json.dumps(ids[done : done + size])
-            changed = db.change(sql, batch, *states)
-            _require_delivery(db, batch)
-        except AdminError as error:
-            raise AdminError(f"{error} ({total:,} jobs were changed before that.)") if total else error from None
-        took_s = time.monotonic() - started
-        total, done = total + changed, done + size
-        size = min(2 * size, LARGEST_BATCH) if took_s < BATCH_S else max(size // 2, FIRST_BATCH)
-        if progress:
-            progress(changed)
+    jobs = _members_first(selection.jobs)[:: -1 if selection.action == "cancel" else 1]
+    total, size, took_s = 0, FIRST_BATCH, 0.0
+    for are_dead, run in groupby(jobs, lambda job: job.state == "dead"):
+        ids = (job.id for job in run)
+        while batch := list(islice(ids, size)):
+            time.sleep(took_s)
+            started = time.monotonic()
+            try:
+                changed = _change(db, selection.action, batch, ["dead"] if are_dead else selection.states)
+            except AdminError as error:
+                error.note_changed(total)
+                raise
+            took_s = time.monotonic() - started
+            total += changed
+            size = min(2 * size, LARGEST_BATCH) if took_s < BATCH_S else max(size // 2, FIRST_BATCH)
+            if progress:
+                progress(changed)
     return total
 
 
-def _require_delivery(db: Database, ids: str) -> None:
-    """Raise if the edits of these jobs have committed, but MongoDB has refused them or has not answered."""
-    sql = """SELECT count(*) FROM msg_pending
-        WHERE operation IN ('update', 'delete') AND id IN (SELECT value FROM json_each(?))"""
-    if waiting := db.value(sql, ids):
+def _change(db: Database, action: Action, ids: list[str], states: Sequence[str]) -> int:
+    statement = "DELETE FROM msg_jobs" if action == "cancel" else "UPDATE msg_jobs SET state = 'ready'"
+    is_chosen, batch = "id IN (SELECT value FROM json_each(?))", json.dumps(ids)
+    has_state = f"AND state IN ({', '.join('?' * len(states))})" if states else ""
+    changed = db.change(f"{statement} WHERE {is_chosen} {has_state}", batch, *states)
+    if db.is_local:
+        return changed
+    sql = f"SELECT state FROM msg_pending WHERE operation IN ('update', 'delete') AND {is_chosen}"
+    if pending := [row["state"] for row in db.rows(sql, batch)]:
+        is_refused = "refused" in pending
         raise AdminError(
-            f"{db.name}: MongoDB has not confirmed {waiting:,} of the changes. They stay in the file's outbox, and"
-            " take effect when it is delivered."
+            f"{db.name}: MongoDB has {'refused' if is_refused else 'not answered'} the request.",
+            "BACKEND" if is_refused else "UNAVAILABLE",
+            f"The server has not confirmed {len(pending):,} of the changes. They stay in the file's outbox, and take"
+            " effect when it is delivered.",
         )
+    if action == "cancel" and changed:  # MongoDB also counts a job that it skips, because that has just changed.
+        return min(changed, len(ids) - int(db.value(f"SELECT count(*) FROM msg_jobs WHERE {is_chosen}", batch)))
+    return changed
 
 
-def _members_first(jobs: list[SelectedJob]) -> list[str]:
-    """Return the ids oldest first, but a job that waits for a set after the members of that set.
+def _members_first(jobs: list[SelectedJob]) -> list[SelectedJob]:
+    """Return the dead letters and then the other jobs, oldest first, but a job that waits for a set after its members.
 
     A waiting job dies again if it is revived before its set's members, and dies or runs if they are cancelled first.
     """
@@ -120,22 +147,37 @@ def _members_first(jobs: list[SelectedJob]) -> list[str]:
     ranks = {}
     with suppress(CycleError):
         ranks = {name: rank for rank, name in enumerate(sets.static_order())}
-    return [job.id for job in sorted(jobs[::-1], key=lambda job: ranks.get(job.wait_for, 0) if job.wait_for else -1)]
+    return sorted(jobs[::-1], key=lambda job: (ranks.get(job.wait_for, 0) if job.wait_for else -1, job.state != "dead"))
 
 
-def run_schedule(db: Database, name: str) -> None:
-    """Make a schedule due, so that the next claim enqueues its job."""
-    _change_schedule(db, name, "next_at", now_ms())
+def run_schedule(db: Database, name: str) -> tuple[Row, bool]:
+    """Enqueue a schedule's job, and leave its ticks alone.
+
+    Return whether the schedule is `paused` and its `topic_is_paused`, and False if its key has prevented the job.
+    """
+    source = "FROM msg_schedules WHERE name = ?"
+    with db.transaction() if db.is_local else nullcontext():  # On MongoDB, a transaction could hide a duplicate.
+        rows = db.rows(f"SELECT paused, msg_policy(topic, 'paused') IS 1 AS topic_is_paused {source}", name)
+        if not rows:
+            raise _no_schedule(name)
+        if db.value(f"SELECT msg_duplicate_of(topic, options) {source}", name):
+            return rows[0], False
+        if not db.value(f"SELECT msg_enqueue(topic, value, options) {source}", name):
+            raise _no_schedule(name)
+    return rows[0], True
 
 
-def pause_schedule(db: Database, name: str, paused: bool) -> None:
-    """Pause a schedule, or resume it at its next regular tick."""
-    _change_schedule(db, name, "paused", paused)
+def pause_schedule(db: Database, name: str, paused: bool) -> bool:
+    """Pause a schedule, or resume it at its next regular tick. Return False if it had that state already."""
+    if db.change("UPDATE msg_schedules SET paused = ?1 WHERE name = ?2 AND paused IS NOT ?1", paused, name):
+        return True
+    if not db.value("SELECT 1 FROM msg_schedules WHERE name = ?", name):
+        raise _no_schedule(name)
+    return False
 
 
-def _change_schedule(db: Database, name: str, column: str, value: int) -> None:
-    if not db.change(f"UPDATE msg_schedules SET {column} = ? WHERE name = ?", value, name):
-        raise AdminError(f"There is no schedule named {name!r}.")
+def _no_schedule(name: str) -> AdminError:
+    return AdminError(f"There is no schedule named {quoted(name)}.")
 
 
 def signal(db: Database, id: str, name: str, value: str) -> Literal["sent", "repeated", "replaced"]:

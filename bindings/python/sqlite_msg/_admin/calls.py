@@ -5,6 +5,7 @@ import reprlib
 from contextlib import suppress
 
 from .database import Row
+from .formatting import quoted
 
 # This expression gives the name of the task in a row of msg_jobs or msg_runs, or NULL.
 TASK = """CASE WHEN topic GLOB 'tasks.?*' THEN substr(topic, 7)
@@ -20,8 +21,7 @@ _ARGUMENT_LENGTH = 60
 
 class _Arguments(reprlib.Repr):
     def repr_str(self, x: str, level: int) -> str:
-        """Cut the end. A connection string without its middle could no longer be recognized and hidden."""
-        return repr(x if len(x) <= _ARGUMENT_LENGTH else x[:_ARGUMENT_LENGTH] + "…")
+        return quoted(x, _ARGUMENT_LENGTH)
 
 
 def format_call(row: Row) -> str | None:

@@ -1,11 +1,13 @@
 """Reading jobs with all that an INSERT needs to copy them."""
 
+from collections import defaultdict
 from collections.abc import Generator
 from contextlib import closing
 
 from .calls import TASK
 from .database import Database, Row
 from .filters import Filter, job_terms, where
+from .listings import wait_of
 from .scanning import if_matching
 
 # An INSERT accepts these columns only for a copy of a job.
@@ -20,32 +22,45 @@ _OPTIONS = """priority, deliver_at, ttl_ms, max_attempts, key, "group", part_of,
 
 
 def job_copies(db: Database, which: Filter) -> Generator[tuple[Row, list[str]]]:
-    """Yield each job, oldest first, with a sentence in the form of NOTES for each thing that its copy would lack."""
+    """Yield each job, oldest first, with a form for sentence() for each thing that its copy would lack."""
     stored, scanned = job_terms(db, which)
     (condition, parameters), (matches, values) = where(stored), where(scanned)
-    has_steps = "id IN (SELECT id FROM msg_steps UNION SELECT id FROM msg_signals)"
-    if not db.optional_rows("steps", "SELECT id FROM msg_steps UNION ALL SELECT id FROM msg_signals LIMIT 1"):
-        has_steps = "0"
     # On MongoDB, seq does not order the jobs that several processes have sent within one second.
     sql = f"""SELECT {_VALUE_TYPE} AS value_type, id, topic, value, state, {_OPTIONS}, {", ".join(COPY_COLUMNS)},
-        {TASK} AS task, {IS_JSON} AS is_json, {has_steps} AS has_steps, {matches} AS matches
+        {TASK} AS task, {IS_JSON} AS is_json, {matches} AS matches
         FROM msg_jobs WHERE {condition} ORDER BY {"seq" if db.is_local else "timestamp, group_seq, id"}"""
+    steps = None
     with closing(db.stream(sql, *values, *parameters)) as rows:
         for row in rows:
             if if_matching({**row, "error": row["reason"]}, which):
+                if steps is None:  # While the query of the jobs is open, a file shows the steps of the same moment.
+                    steps = _steps_by_job(db)
+                row["steps"] = steps.pop(row["id"], None)
                 losses = _losses(db, row)
-                del row["task"], row["is_json"], row["has_steps"], row["matches"]
+                del row["task"], row["is_json"], row["matches"]
                 yield row, losses
+
+
+def _steps_by_job(db: Database) -> dict[str, list[Row]]:
+    """Return all steps and signals. One query for each job would cost MongoDB a round trip for each."""
+    found: dict[str, list[Row]] = defaultdict(list)
+    for sql in (
+        "SELECT id, name, result, result_type, recorded_at FROM msg_steps",
+        "SELECT id, name AS signal, value, value_type, sent_at FROM msg_signals",
+    ):
+        for row in db.optional_rows("steps", sql):
+            found[row.pop("id")].append(row)
+    return found
 
 
 def _losses(db: Database, job: Row) -> list[str]:
     state = job["state"]
     may_wait = state in ("delayed", "blocked") and job["deliver_at"] > job["timestamp"]
     losses = {
-        "The steps and signals of {jobs} are left out, so {they} will start from the beginning.": job["has_steps"],
+        "An import cannot restore the steps and signals of {jobs}, and needs --ignore steps.": job["steps"],
         "The claim of {jobs} is left out and counts as a lost attempt, so {they} may run twice.": state == "claimed",
         "The wait of {jobs} for a signal is left out. After the import, use retry to make {them} ready.": (
-            may_wait and db.value("SELECT json_extract(msg_status(?), '$.wait.signal')", job["id"])
+            may_wait and "signal" in (wait_of(db, job["id"]) or {})
         ),
         "After the import, {jobs} with wait_for will wait only for the members that are then in the queue.": (
             job["wait_for"]

@@ -10,18 +10,12 @@ from typing import Any
 from urllib.parse import quote
 
 from .._client.connection import is_temporary, load
+from .._client.errors import engine_code
+from .redaction import redact
 from .wal_files import would_lock_out_owner
 
 Row = dict[str, Any]
 
-_URL = re.compile(
-    r"""mongodb(\+srv)?://(?=\S)
-    (?!\.\.\.|…|\[user:password@\]|host(,host)?/database(?!\S))  # The extension's errors give these as advice.
-    (((?!",)[^\s/])*@)?  # A password may contain quotes.
-    ([^\s"'<>\\]|'\w)*  # The rest ends at a closing quote, a tag or an escape.
-    """,
-    re.IGNORECASE | re.VERBOSE,
-)
 _TABLES = {
     f"msg_{name}"
     for name in """jobs runs steps signals sets schedules subscriptions policies history rates named_locks pending
@@ -39,19 +33,23 @@ _LOCKED = (
 
 
 class AdminError(Exception):
-    """A failure that one line explains. The line never contains a connection string."""
+    """A failure that one line explains. The line never contains a password.
 
-    def __init__(self, message: str) -> None:
-        super().__init__(" ".join(redact(message).splitlines()))
+    code: the extension's code, such as UNAVAILABLE, or else SQLite's, such as BUSY. It is None for our own refusals.
+    outcome: what the action has changed although it failed.
+    """
 
+    def __init__(self, problem: str, code: str | None = None, outcome: str = "") -> None:
+        super().__init__()
+        self.problem, self.code, self.outcome = " ".join(redact(problem).splitlines()), code, outcome
 
-class ForbiddenError(AdminError):
-    """The user lacks a right that the statement needs."""
+    def __str__(self) -> str:
+        return f"{self.problem} {self.outcome}".rstrip()
 
-
-def redact(text: str) -> str:
-    """Replace the connection strings in a text."""
-    return _URL.sub("[connection string]", text)
+    def note_changed(self, jobs: int) -> None:
+        if jobs:
+            changed = "1 job was" if jobs == 1 else f"{jobs:,} jobs were"
+            self.outcome = f"{self.outcome} ({changed} changed before that.)".lstrip()
 
 
 class Database:
@@ -107,7 +105,7 @@ class Database:
             self.value("PRAGMA schema_version")
         except AdminError as error:
             if is_temporary(error):
-                raise AdminError(f"{error}: {_LOCKED}") from error.__context__
+                raise AdminError(f"{error}: {_LOCKED}", error.code) from error.__context__
             if "readonly database" not in str(error):
                 raise
             try:
@@ -152,8 +150,8 @@ class Database:
         try:
             yield
         except (sqlite3.Error, OverflowError) as error:
-            kind = ForbiddenError if str(error).startswith("msg: AUTH:") else AdminError
-            raise kind(f"{self.name}: {str(error).removeprefix('msg: ')}") from None
+            code = engine_code(error) or getattr(error, "sqlite_errorname", "SQLITE_ERROR").split("_")[1]
+            raise AdminError(f"{self.name}: {str(error).removeprefix('msg: ')}", code) from None
         except UnicodeError:
             raise AdminError("A name or value is not valid UTF-8.") from None
 
@@ -162,7 +160,9 @@ class Database:
         """End the body with a warning instead of an error if the user may not read `what`."""
         try:
             yield
-        except ForbiddenError:
+        except AdminError as error:
+            if error.code != "AUTH":
+                raise
             self._warn(f"This user may not read the {what}, so they are left out.")
 
     @contextmanager

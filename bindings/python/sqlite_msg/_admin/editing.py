@@ -5,12 +5,12 @@ import json
 
 from .actions import select
 from .copies import IS_JSON
-from .database import AdminError, Database, Row, redact
+from .database import AdminError, Database, Row
 from .effects import notes_after
 from .filters import Filter, job_id
-from .formatting import printable
+from .formatting import format_value
 
-MAX_BYTES = 50_000  # Such a value fits the dashboard's largest form, whatever its characters.
+MAX_BYTES = 50_000  # A page shows such a value whole.
 _CHANGED = "Somebody has changed, retried or removed this job meanwhile, so your value was not saved."
 
 
@@ -18,8 +18,8 @@ def why_not_editable(db: Database, value: object) -> str | None:
     """Return a sentence unless the value is JSON that a page can show whole and unchanged."""
     if isinstance(value, str) and len(value.encode(errors="replace")) > MAX_BYTES:
         return f"The value has more than {MAX_BYTES:,} bytes, so it can be edited only in SQL."
-    if isinstance(value, str) and printable(redact(value), multiline=True) != value:
-        return "The value has a connection string or a control character, so it can be edited only in SQL."
+    if isinstance(value, str) and format_value(value, multiline=True) != value:
+        return "The value has a password, a MongoDB URL or a control character, so it can be edited only in SQL."
     if not isinstance(value, str) or not db.value("SELECT json_valid(?)", value):
         return "The value is not JSON text, so it can be edited only in SQL."
     return None
@@ -46,8 +46,12 @@ def edit_and_retry(db: Database, id: str, digest: str, text: str) -> dict[str, i
     id, old = job_id(id), editable(db, id)
     if old["digest"] != digest:
         raise AdminError(_CHANGED)
-    selection = select(db, "retry", Filter(ids=[id]))
     new = "json(?)" if old["is_json"] else "?"
+    if (size := db.value(f"SELECT length(CAST({new} AS BLOB))", text)) > MAX_BYTES:
+        raise AdminError(
+            f"The value was not saved, because it has {size:,} bytes. Shorten it to {MAX_BYTES:,}, or change it in SQL."
+        )
+    selection = select(db, "retry", Filter(ids=[id]))
     sql = f"UPDATE msg_jobs SET value = {new}, state = 'ready' WHERE id = ? AND state = 'dead' AND value = ?"
     # MongoDB also counts a job that the write has skipped. A job that is gone may have run already.
     lacks_value = f"SELECT 1 FROM msg_jobs WHERE id = ? AND value IS NOT {new}"

@@ -13,13 +13,15 @@ from .formatting import now_ms
 from .pausing import pausing_policies
 from .scanning import read_page, scan_jobs
 
-# A note is one of these names with a number of jobs, so that the dashboard can pass it in an address.
-NOTES = {
+# A note is one of these names with a number of jobs.
+_NOTES = {
     "died": "{jobs} died again at once, because the set that {they} waited for has a dead member. "
     "Retry or cancel that member first.",
     "dependent": "{jobs} that waited for a retried job {are} still dead. Retry {them} too.",
     "failed": "{jobs} that waited for a cancelled job {are} dead. Retry {them} to go on without that job.",
     "changed": "{jobs} had finished or changed meanwhile.",
+    "waiting": "{jobs} {are} left out, because {they} would only sleep or wait for {their} signal again.",
+    "delayed": "A delayed job that sleeps or waits for a signal will only wait again.",
     "paused": "{jobs} will not run while {their} topic is paused.",
     "backoff": "{jobs} still in backoff {are} not included.",
     "unrecorded": "The history of {their} topic does not reach back far enough to tell when {jobs} failed, "
@@ -29,7 +31,7 @@ _LISTED = 5
 
 
 def sentences(notes: Mapping[str, int]) -> list[str]:
-    return [sentence(NOTES[name], count) for name, count in notes.items() if count > 0]
+    return [sentence(_NOTES[name], count) for name, count in notes.items() if count > 0]
 
 
 def sentence(form: str, count: int) -> str:
@@ -47,15 +49,18 @@ def apply_with_notes(
     try:
         notes = notes_after(db, selection, changed)
     except AdminError as error:
-        raise AdminError(f"{error} ({changed:,} jobs were changed before that.)") from None
-    return changed - notes["died"], notes | left_out
+        error.note_changed(changed)
+        raise
+    return changed - notes["died"], left_out | notes
 
 
 def notes_before(db: Database, selection: Selection) -> dict[str, int]:
-    """Count the jobs that an operator may expect in the selection, but that it leaves out."""
-    which, notes = selection.which, {}
+    """Count the jobs that an operator may expect in the selection, but that it leaves out or may not affect."""
+    which, notes = selection.which, {"changed": len(selection.revived), "waiting": len(selection.waiting)}
     if which.ids is not None:
-        return {}
+        return notes
+    if selection.action == "retry":
+        notes["delayed"] = sum(job.state == "delayed" for job in selection.jobs)
     if selection.states == ["dead"] and which.error != "" and (selection.action == "retry" or which.failed_since):
         notes["backoff"] = len(select(db, "retry", replace(which, state="delayed", include_backoff=True)).jobs)
     if topics := _topics_without_history(db, which):
@@ -83,7 +88,8 @@ def _topics_without_history(db: Database, which: Filter) -> list[str]:
 
 def notes_after(db: Database, selection: Selection, changed: int) -> dict[str, int]:
     """Count the jobs on which an action had no effect. Those that `died` are among the `changed`."""
-    notes = {"died": 0, "changed": len(selection.confirmed or selection.jobs) - changed}
+    expected = selection.confirmed or {*(job.id for job in selection.jobs), *selection.revived}
+    notes = {"died": 0, "changed": len(expected - set(selection.waiting)) - changed}
     # A job that has died for its set has no attempt, unlike one that a worker has run and rejected.
     sql = "SELECT id FROM msg_jobs WHERE wait_for = ? AND +state = 'dead' AND attempts = 0"
     if selection.action == "cancel":

@@ -8,6 +8,7 @@ from dataclasses import dataclass
 
 from .calls import SEARCHED_VALUE, TASK
 from .database import AdminError, Database
+from .formatting import quoted
 
 STATES = ("ready", "delayed", "claimed", "blocked", "dead")
 OUTCOMES = ("done", "failed", "lost", "dead", "cancelled")
@@ -62,7 +63,7 @@ def where(terms: Terms, operator: str = "AND") -> tuple[str, tuple[object, ...]]
 def job_id(text: str) -> str:
     if not re.fullmatch("[0-9a-fA-F]{24}", text.strip()):
         hint = " A search finds the whole id from this part." if id_part(text) else ""
-        raise AdminError(f"{text[:80]!r} is not the id of a job, which has 24 hexadecimal digits.{hint}")
+        raise AdminError(f"{quoted(text)} is not the id of a job, which has 24 hexadecimal digits.{hint}")
     return text.strip().lower()
 
 
@@ -187,5 +188,5 @@ def _search_terms(db: Database, text: str, error_column: str) -> Terms:
 
 def _one_of(name: str, value: str, allowed: Sequence[str]) -> str:
     if value not in allowed:
-        raise AdminError(f"The {name} must be one of {', '.join(allowed)}, not {value[:80]!r}.")
+        raise AdminError(f"The {name} must be one of {', '.join(allowed)}, not {quoted(value)}.")
     return value

@@ -9,6 +9,7 @@ from typing import Any
 
 from .._client.options import duration_ms
 from .database import AdminError
+from .redaction import redact, redacted_start
 
 _UNITS = (("d", 86_400_000), ("h", 3_600_000), ("m", 60_000), ("s", 1000))
 # These are the control characters, line separators, overrides of the text's direction, and undecoded bytes.
@@ -69,14 +70,21 @@ def printable(text: str, *, multiline: bool = False) -> str:
 
 
 def format_value(value: object, limit: int | None = None, *, multiline: bool = False) -> str:
-    """Return any SQL value as printable text, cut to `limit` characters. HTML still has to escape it."""
+    """Return any SQL value as printable text without passwords, cut to `limit` characters. HTML must escape it."""
     if value is None:
         return ""
     if isinstance(value, bytes):
         text = f"x'{value[:limit].hex()}'"
     else:
-        text = printable(str(value)[: None if limit is None else limit + 1], multiline=multiline)
+        text = redact(str(value)) if limit is None else redacted_start(str(value), limit + 1)
+        text = printable(text, multiline=multiline)
     return text if limit is None or len(text) <= limit else text[: limit - 1] + "…"
+
+
+def quoted(text: str, limit: int = 80) -> str:
+    """Return the start of a user's text in quotes, as a message repeats it."""
+    start = redacted_start(text, limit + 1)
+    return repr(start if len(start) <= limit else start[:limit] + "…")
 
 
 def json_value(value: object) -> Any:
@@ -99,7 +107,7 @@ def parse_duration(text: str) -> int:
             return duration_ms("duration", text)
     except ValueError:
         pass
-    raise AdminError(f"{text[:80]!r} is not a duration. Give one such as 30s, 15m, 2h or 1d.")
+    raise AdminError(f"{quoted(text)} is not a duration. Give one such as 30s, 15m, 2h or 1d.")
 
 
 def parse_time(text: str) -> int:
@@ -110,5 +118,5 @@ def parse_time(text: str) -> int:
         return now_ms() - parse_duration(text)
     except (AdminError, ValueError, OverflowError, OSError):
         raise AdminError(
-            f"{text[:80]!r} is not a time. Give a duration such as 15m or 1d, or a date such as 2030-01-31 09:00."
+            f"{quoted(text)} is not a time. Give a duration such as 15m or 1d, or a date such as 2030-01-31 09:00."
         ) from None

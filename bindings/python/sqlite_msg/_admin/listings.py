@@ -1,6 +1,7 @@
 """The lists that can be long: jobs, runs, both together, dead letters and sets."""
 
 import heapq
+import json
 import math
 import re
 import time
@@ -11,10 +12,11 @@ from itertools import repeat
 
 from .._client.results import status
 from .calls import TASK, format_call
-from .database import Database, Row, redact
+from .database import Database, Row
 from .error_groups import error_group, error_kind
 from .filters import EVERYTHING, Filter, id_part, job_id, job_states, whole_id
 from .formatting import now_ms
+from .redaction import redact
 from .scanning import JOB_COLUMNS, RUN_COLUMNS, Page, Scan, parse_position, read_page, scan_jobs, scan_runs, shortened
 
 SEARCH_S = 1.2  # This leaves time to start a command and to show its result within two seconds.
@@ -34,15 +36,25 @@ class DeadLetters:
 def jobs(
     db: Database, which: Filter = EVERYTHING, *, after: str | None = None, limit: int = 50, cut: int | None = None
 ) -> Page:
-    """Return unfinished and dead jobs, newest first, each with the `signal` that it waits for, or None.
+    """Return unfinished and dead jobs, newest first, each with its `wait` and that wait's `signal`, or None.
 
     `cut` shortens values and errors to that length.
     """
-    page = read_page(scan_jobs(db, which, after), limit, cut, SEARCH_S if which.search else None)
-    sql = "SELECT json_extract(msg_status(?), '$.wait.signal')"
+    return _with_waits(db, read_page(scan_jobs(db, which, after), limit, cut, SEARCH_S if which.search else None))
+
+
+def _with_waits(db: Database, page: Page) -> Page:
     for row in page.rows:
-        row["signal"] = db.value(sql, row["id"]) if row["state"] in ("delayed", "blocked") else None
+        if "state" in row:  # A run has none.
+            row["wait"] = wait_of(db, row["id"]) if row["state"] in ("delayed", "blocked") else None
+            row["signal"] = row["wait"] and row["wait"].get("signal")
     return page
+
+
+def wait_of(db: Database, id: str) -> Row | None:
+    """Return the `signal` or `sleep` for which a job is postponed, with the time `until` which it waits."""
+    wait: Row | None = json.loads(db.value("SELECT json_extract(msg_status(?), '$.wait')", id) or "null")
+    return wait
 
 
 def due_time(ms: int | None, signal: str | None) -> int | None:
@@ -71,6 +83,7 @@ def search(db: Database, which: Filter, *, after: str | None = None, limit: int 
     if which.ids is None and (ids := _ids_named(db, which)):
         which = replace(which, ids=ids)
     page = read_page(_scan_both(db, which, after), limit, cut, max(deadline - time.monotonic(), SEARCH_S / 2))
+    page = _with_waits(db, page)
     if event_id := whole_id(which.search):
         first = _jobs_of_event(db, which, event_id, cut) if after is None else []
         others = [row for row in page.rows if row.get("event_id") != event_id]

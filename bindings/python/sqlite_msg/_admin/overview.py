@@ -4,10 +4,11 @@ import json
 from collections import defaultdict
 
 from .backlog import backlogs
-from .database import Database, Row, redact
+from .database import Database, Row
 from .filters import is_pattern, where
 from .formatting import now_ms
 from .pausing import pausing_policies, policies, policy_of
+from .redaction import redact
 
 RATE_WINDOW_MS = 60_000
 _COUNTS = ("depth", "ready", "delayed", "claimed", "blocked", "dead", "broadcasts", "listeners")
@@ -166,4 +167,4 @@ def doctor(db: Database) -> list[Row]:
 
 def metrics(db: Database) -> str:
     """Return Prometheus's text format."""
-    return str(db.value("SELECT msg_metrics()"))
+    return redact(db.value("SELECT msg_metrics()"))

@@ -24,6 +24,15 @@ def pausing_policies(db: Database, topics: Collection[str]) -> dict[str, str]:
     return found | {name: name for name in paused if name in topics and not is_pattern(name)}
 
 
+def overlapping_pauses(db: Database, name: str) -> list[str]:
+    """Return the paused topics and patterns that stop some of the topics which `name` selects."""
+    paused = [row["topic"] for row in policies(db) if row["paused"]]
+    if not paused:
+        return []
+    selected = [name, *matching(db, name, paused + [row["topic"] for row in db.rows("SELECT topic FROM msg_topics")])]
+    return [each for each in paused if each in selected or matching(db, each, selected)]
+
+
 def to_pause(db: Database, topic: str) -> list[str]:
     """Return the topics and patterns that pause() would pause."""
     return _call(db, "msg_pause_topic", topic, commit=False)

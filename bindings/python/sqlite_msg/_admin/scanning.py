@@ -10,6 +10,7 @@ from .calls import TASK, format_call
 from .database import AdminError, Database, Row
 from .error_groups import error_group
 from .filters import OUTCOMES, Filter, Terms, job_terms, run_terms, where
+from .redaction import redacted_start
 
 SCAN_LIMIT = 10_000  # A page ends after this many rows that do not match, unless it has a time limit instead.
 SORT_LIMIT = 2000
@@ -99,8 +100,13 @@ def shortened(row: Row, length: int | None) -> Row:
     """Keep one character more than is shown, so that format_value() marks a text as cut."""
     if length is None:
         return row
-    names = [name for name in ("value", "call", "result", "error") if isinstance(row.get(name), str | bytes)]
-    return row | {name: row[name][: length + 1] for name in names}
+    short = dict(row)
+    for name in "value", "call", "result", "error":
+        if isinstance(cell := row.get(name), str):
+            short[name] = redacted_start(cell, length + 1)
+        elif isinstance(cell, bytes):
+            short[name] = cell[: length + 1]
+    return short
 
 
 def parse_position(after: str | None, form: str) -> re.Match[str] | None:

@@ -60,10 +60,10 @@ def _change_jobs(arguments: argparse.Namespace, action: admin.Action, past: str,
             print(output.as_json({past.lower(): done}) if arguments.json else summary, flush=True)
         ids = {id.strip().lower() for id in arguments.ids}
         said = admin.sentences(notes)
-        if missing := sorted(ids.difference(job.id for job in selection.jobs)):
+        if missing := sorted(ids.difference((job.id for job in selection.jobs), selection.waiting, selection.revived)):
             said.append(f"No {kind} job matches {output.counted(len(missing), 'id')}.")
             said.append(admin.why_empty(db, admin.Filter(ids=missing)))
-        elif not selection.jobs:
+        elif not (ids or selection.jobs or selection.revived):
             said.insert(0, admin.why_empty(db, selection.which))
     if said:
         output.note(" ".join(said) + (" Add --include-backoff for those in backoff." if notes.get("backoff") else ""))
@@ -82,7 +82,8 @@ def _confirmed(db: admin.Database, selection: admin.Selection, yes: bool) -> adm
     if yes or (len(selection.jobs) <= (0 if selection.which.search else _MANY) and not (started and _can_ask())):
         return selection
     _confirm(f"{selection.action.capitalize()} {output.counted(len(selection.jobs), 'job')}?")
-    return admin.select(db, selection.action, selection.which, confirmed={job.id for job in selection.jobs})
+    confirmed = {*(job.id for job in selection.jobs), *selection.waiting}
+    return admin.select(db, selection.action, selection.which, confirmed=confirmed, shown_dead=selection.dead)
 
 
 def add_signal_arguments(parser: argparse.ArgumentParser) -> None:
@@ -139,15 +140,14 @@ def _change_topics(
             if (verb == "Pause" or not changed) and (unknown := admin.unknown_topic(db, topic)):
                 said.append(unknown + (" The pause applies to jobs that arrive later." if changed else ""))
         if verb == "Resume":
-            paused_by = {row["topic"]: row["paused_by"] for row in admin.topics(db) if row["paused"]}
-            topics -= paused_by.keys()
-            if left := {paused_by[name] for topic in chosen for name in matching(db, topic, list(paused_by))}:
+            topics -= {row["topic"] for row in admin.topics(db) if row["paused"]}
+            if left := {name for topic in chosen for name in admin.overlapping_pauses(db, topic)}:
                 said.append(f"These pauses still hold: {', '.join(map(repr, sorted(left)))}.")
     if arguments.json:
         print(output.as_json({f"{verb.lower()}d": len(topics), "names": names}))
     else:
         which = f": {', '.join(names)}" if names else f". Nothing was left to {verb.lower()}."
-        print(output.safe_line(f"{verb}d {output.counted(len(topics), 'topic')}{which}"), flush=True)
+        print(admin.format_value(f"{verb}d {output.counted(len(topics), 'topic')}{which}"), flush=True)
     if said:
         output.note(" ".join(said))
     return 0

@@ -3,7 +3,9 @@
 import calendar
 import json
 import re
-from datetime import datetime, tzinfo
+from datetime import UTC, datetime, tzinfo
+
+from .._admin import quoted
 
 _NUMBER = re.compile(r"[-+]?[0-9.,]+(e[-+]?[0-9]+)?", re.IGNORECASE)
 _TIME = re.compile(
@@ -33,7 +35,7 @@ def number(text: str) -> str:
 def moment(text: str, zone: tzinfo | None, day_first: bool | None = None) -> int:
     """Return a date or time as milliseconds since 1970. `zone`, or local time, applies if the text has no offset."""
     if len(text) >= 100:
-        raise ValueError(f"{text[:60]!r}… is too long for a date. Write it as 2030-01-31 or 2030-01-31 08:00.")
+        raise ValueError(f"{quoted(text, 60)} is too long for a date. Write it as 2030-01-31 or 2030-01-31 08:00.")
     if re.fullmatch("0|[1-9][0-9]{12}", text):  # With fewer digits, milliseconds are before September 2001.
         return int(text)
     spelled = " ".join(text.split())
@@ -64,13 +66,25 @@ def moment(text: str, zone: tzinfo | None, day_first: bool | None = None) -> int
     return int(seconds) * 1000 + int((found["fraction"] or "").ljust(3, "0")[:3])
 
 
-def check_options(text: str) -> None:
-    """Refuse a compact time in the JSON options of a send, because the extension would read it as milliseconds."""
+def imported_moment(text: str, zone: tzinfo | None, day_first: bool | None) -> int:
+    """Do what moment() does. A file may come from any machine, so without `zone`, local time and UTC must agree."""
+    time = moment(text, zone or UTC, day_first)
+    if zone is None and time != moment(text, None, day_first):
+        raise ValueError(
+            f"{text!r} has no offset, so it may be local time or UTC. Say which with --timezone, as in"
+            " --timezone UTC or --timezone America/New_York."
+        )
+    return time
+
+
+def check_options(text: str, zone: tzinfo | None) -> None:
+    """Refuse a time in the JSON options of a send if the extension would not read it as a time in `zone`."""
     try:
         time = str(json.loads(text)["deliver_at"]).strip()
     except (ValueError, LookupError, TypeError, RecursionError):
         return  # The extension explains what is wrong with other options.
-    if re.fullmatch(r"(\d{12}|\d{14})(\.0)?", time):
+    is_compact = re.fullmatch(r"(\d{12}|\d{14})(\.0)?", time)  # The extension would take it for milliseconds.
+    if is_compact or (re.match(r"\d{4}-", time) and moment(time, UTC) != moment(time, zone)):
         raise ValueError(f'deliver_at {time} is ambiguous in options. Write a time such as "2030-01-31T08:00Z".')
 
 

@@ -11,7 +11,7 @@ import tempfile
 from collections import Counter
 from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager
-from datetime import UTC
+from datetime import UTC, tzinfo
 from functools import lru_cache, partial
 from typing import BinaryIO
 from zoneinfo import ZoneInfo
@@ -22,6 +22,7 @@ from .job_file import MAX_CELL, USE_EXPORT, BadRow, Json, decode, read_rows
 from .sending import all_or_nothing
 
 _NUMBERS = ("priority", "delay_ms", "ttl_ms", "max_attempts", "delete_after_processing_ms")
+_TIMES = ("deliver_at", "timestamp", "delete_at")
 _KEYWORDS = ("on_duplicate", "on_failure")
 _COLUMNS = (
     *("topic", "value", "deliver_at", "key", "group", "part_of", "wait_for", "id", "options", *_NUMBERS, *_KEYWORDS),
@@ -37,7 +38,7 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
     parser.add_argument("--topic", help="the topic of rows that have none")
     parser.add_argument("--ignore", action="append", default=[], metavar="COLUMN", help="skip this column")
     parser.add_argument("--encoding", type=_encoding, help="such as windows-1252 (default: UTF-8 or UTF-16)")
-    parser.add_argument("--timezone", type=_zone, default=UTC, help="such as Europe/Berlin (default: UTC)")
+    parser.add_argument("--timezone", type=_zone, help="that of times without an offset, such as Europe/Berlin or UTC")
     order = parser.add_mutually_exclusive_group()
     order.add_argument("--day-first", action="store_const", const=True, help="01/02/2030 is 1 February")
     order.add_argument("--month-first", action="store_const", const=False, dest="day_first", help="it is 2 January")
@@ -119,11 +120,16 @@ def _column(ignored: tuple[str, ...], heading: str) -> str | None:
         return None
     if letters in known:
         return known[letters]
+    if letters == "steps":
+        raise ValueError(
+            "An import cannot restore steps and signals, so the job would run its recorded steps again. Let it finish"
+            " in its old queue, or add --ignore steps to start it from the beginning."
+        )
     if exported := next((name for name in _EXPORTED if _letters(name) == letters), None):
         return exported
     near = difflib.get_close_matches(letters, known, 1)
     advice = f"Rename it to {known[near[0]]}" if near else "See --help for the columns. Rename it"
-    advice += f", or skip it with --ignore {heading.strip()[:60]!r}."
+    advice += f", or skip it with --ignore {admin.quoted(heading.strip(), 60)}."
     raise ValueError(f"The column is unknown. {advice} {USE_EXPORT if letters == 'seq' else ''}".rstrip())
 
 
@@ -141,13 +147,15 @@ def _job(line: int, row: dict[str, object], arguments: argparse.Namespace) -> di
             if isinstance(cell, int) and not -(2**63) <= cell < 2**63:
                 raise ValueError("The number does not fit 64 bits. Put it in quotes.")
             if name == "options" and isinstance(cell, str):
-                cells.check_options(cell)
-            if "timestamp" in row and (cell not in (None, "") or name == "msg"):  # A copy stays as it is.
+                cells.check_options(cell, arguments.timezone)
+            if name in _TIMES and isinstance(cell, str) and re.match(r"\s*\d{4}-", cell):  # A copy may be edited too.
+                job[name] = cells.imported_moment(cell.strip(), arguments.timezone, arguments.day_first)
+            elif "timestamp" in row and (cell not in (None, "") or name == "msg"):  # A copy stays as it is.
                 job[name] = typed_values.unwrapped(cell)
             elif name == "value" or isinstance(cell, Json):
                 job[name] = cell
             elif name == "deliver_at" and cell is not None and (text := str(cell).strip()):
-                job[name] = cells.moment(text, arguments.timezone, arguments.day_first)
+                job[name] = cells.imported_moment(text, arguments.timezone, arguments.day_first)
             elif isinstance(cell, str):
                 if text := cell.strip():
                     job[name] = cells.number(text) if name in _NUMBERS else text.lower() if name in _KEYWORDS else text
@@ -202,8 +210,8 @@ def _encoding(name: str) -> str:
     return name
 
 
-def _zone(name: str) -> ZoneInfo:
+def _zone(name: str) -> tzinfo:
     try:
-        return ZoneInfo(name)
+        return UTC if name.upper() == "UTC" else ZoneInfo(name)  # A machine may have no files of time zones.
     except (KeyError, ValueError, OSError):
         raise argparse.ArgumentTypeError(f"{name!r} is not a time zone such as Europe/Berlin") from None

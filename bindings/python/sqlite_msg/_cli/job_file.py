@@ -9,6 +9,8 @@ from collections.abc import Callable, Iterator
 from itertools import chain, islice
 from typing import BinaryIO, NoReturn, TextIO
 
+from .._admin import quoted
+
 # A row is the number of its first line, and its cells by the names that `Namer` gave to their columns.
 Row = tuple[int, dict[str, object]]
 # It returns the column that a heading means, or None to skip it. It raises ValueError for an unknown one.
@@ -96,7 +98,7 @@ def _names(line: int, headings: list[str], name_of: Namer) -> list[str | None]:
         try:
             name = name_of(heading) if heading.strip() else None
         except ValueError as error:
-            raise BadRow(line, repr(heading[:60]), error) from None
+            raise BadRow(line, quoted(heading, 60), error) from None
         if name and name in names:
             raise BadRow(line, name, "The column appears twice. Remove one of them.")
         names.append(name)
@@ -164,7 +166,7 @@ def _csv_rows(head: list[str], rest: Iterator[str], above: int, separator: str, 
         for index, cell in enumerate(cells):
             if cell.strip() and not (index < len(headings) and headings[index].strip()):
                 advice = f"Name the column, or put quotes around text that contains {separator!r}."
-                raise BadRow(line, index + 1, f"The header has no name for {cell[:60]!r}. {advice}")
+                raise BadRow(line, index + 1, f"The header has no name for {quoted(cell, 60)}. {advice}")
         named = zip(names, cells, strict=False)
         yield line, {name: cell if name == "value" else _unquoted(cell) for name, cell in named if name}
 

@@ -211,7 +211,7 @@ def _print_fields(row: admin.Row, names: str) -> None:
             value = f"{admin.format_time(value)} ({admin.format_ago(value)})"
         elif isinstance(value, dict | list):
             value = output.as_json(value)
-        text = textwrap.indent(output.text_of(value, multiline=True).expandtabs().rstrip("\n"), " " * 14)
+        text = textwrap.indent(admin.format_value(value, multiline=True).expandtabs().rstrip("\n"), " " * 14)
         print(f"{'lease_until' if name == 'until' else name:14}{text.removeprefix(' ' * 14)}")
 
 

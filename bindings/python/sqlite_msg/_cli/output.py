@@ -1,4 +1,4 @@
-"""Tables, JSON, notes and progress bars. Users' text is printed without markup and control characters."""
+"""Tables, JSON, notes and progress bars. Only JSON shows the passwords in users' text."""
 
 import argparse
 import json
@@ -26,19 +26,9 @@ def uses_rich() -> bool:
     return sys.stdout.isatty() and find_spec("rich") is not None
 
 
-def safe_line(text: str) -> str:
-    """Return the text without connection strings and control characters."""
-    return admin.printable(admin.redact(text))
-
-
 def note(text: str) -> None:
     """Print one line on stderr."""
-    print(f"sqlite-msg: {safe_line(text)}", file=sys.stderr)
-
-
-def text_of(value: object, *, multiline: bool = False) -> str:
-    """A job's value or error may contain a connection string, which only --json prints."""
-    return admin.redact(admin.format_value(value, multiline=multiline))
+    print(f"sqlite-msg: {admin.format_value(text)}", file=sys.stderr)
 
 
 def counted(count: int, noun: str) -> str:
@@ -73,7 +63,7 @@ def print_table(rows: Sequence[Cells], empty: str) -> None:
         Console().print(rich_table(rows), crop=False)
     else:
         lines = [[name.upper() for name in rows[0]]]
-        lines += [[text_of(cell) or "-" for cell in row.values()] for row in rows]
+        lines += [[admin.format_value(cell) or "-" for cell in row.values()] for row in rows]
         widths = [max(map(len, column)) for column in zip(*lines, strict=True)]
         for line in lines:
             print("  ".join(map(str.ljust, line, widths)).rstrip())
@@ -87,7 +77,7 @@ def rich_table(rows: Sequence[Cells]) -> Table:
     table = Table(box=None, pad_edge=False, collapse_padding=True, header_style="bold cyan")
     columns = []
     for name in rows[0]:
-        cells = [Text(text_of(row[name])) for row in rows]
+        cells = [Text(admin.format_value(row[name])) for row in rows]
         if not any(cells):
             continue
         width = max(len(name), *(cell.cell_len for cell in cells))

@@ -14,7 +14,6 @@ from itertools import islice
 from .. import _admin as admin
 from .._admin.filters import matching
 from .._client.connection import is_temporary
-from .._client.errors import engine_code
 from . import UsageError, open_queue, output, whole_number
 
 _BARS = 15
@@ -84,7 +83,7 @@ def _show_live(db: admin.Database, refreshes: Iterable[list[admin.Row]]) -> None
             table = output.rich_table(rows) if rows else _NO_TOPICS
             hint = [] if any(topic["samples"] for topic in topics) else [Text(_NO_SAMPLES, "dim")]
             notes = map(Text, _long_notes(topics))
-            live.update(Group(Text(admin.printable(title)), table, *notes, *hint), refresh=True)
+            live.update(Group(Text(admin.format_value(title)), table, *notes, *hint), refresh=True)
             if not live.console.is_interactive:
                 live.console.print(live.renderable)
 
@@ -136,7 +135,7 @@ def _sentences(topic: admin.Row) -> tuple[str, str]:
 
 def _long_notes(topics: list[admin.Row]) -> list[str]:
     """A terminal has no room for a sentence in a row, so these lines follow its table."""
-    return [admin.printable(f"{topic['topic']}: {text}") for topic in topics for text in _sentences(topic) if text]
+    return [admin.format_value(f"{topic['topic']}: {text}") for topic in topics for text in _sentences(topic) if text]
 
 
 def _seconds(text: str) -> float:
@@ -196,7 +195,7 @@ def _open_for_doctor(arguments: argparse.Namespace) -> admin.Database:
     try:
         return open_queue(arguments)
     except admin.AdminError as error:
-        if engine_code(error.__context__ or error) not in ("UNAVAILABLE", "AUTH") or not os.path.isfile(arguments.file):
+        if error.code not in ("UNAVAILABLE", "AUTH") or not os.path.isfile(arguments.file):
             raise
         output.note(str(error))
     return open_queue(arguments, offline=True)
@@ -214,5 +213,5 @@ def doctor(arguments: argparse.Namespace) -> int:
             output.print_table(facts, "")
             print("" if warnings else "\nThere are no warnings.")
         for row in warnings:
-            print(output.safe_line(f"Warning: {row['item']}: {row['value']}. Advice: {row['advice']}"))
+            print(admin.format_value(f"Warning: {row['item']}: {row['value']}. Advice: {row['advice']}"))
     return 1 if warnings else 0

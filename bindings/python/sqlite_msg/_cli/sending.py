@@ -7,6 +7,7 @@ import signal
 import sys
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
+from datetime import UTC
 
 from .. import _admin as admin
 from . import UsageError, cells, open_queue, output
@@ -88,7 +89,7 @@ def _local_time(text: str) -> int:
 
 def _options(text: str) -> object:
     try:
-        cells.check_options(text)
+        cells.check_options(text, UTC)
     except ValueError as error:
         raise argparse.ArgumentTypeError(str(error).rstrip(".")) from None
     with suppress(ValueError):

@@ -13,6 +13,8 @@ _TYPES = ("null", "integer", "real", "text", "json", "blob")
 
 def encode(value: object) -> object:
     """A blob, or a text that is not UTF-8, becomes {"$binary": base64}. An infinity becomes "inf" or "-inf"."""
+    if isinstance(value, list):
+        return [{name: encode(cell) for name, cell in step.items()} for step in value]
     if isinstance(value, str) and UNDECODABLE.search(value):
         value = value.encode(errors="surrogateescape")
     return admin.json_value(value)

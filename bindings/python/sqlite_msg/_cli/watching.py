@@ -29,7 +29,7 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
 def watch(arguments: argparse.Namespace) -> int:
     def line(row: admin.Row) -> str:
         cells = (admin.format_time(row["at"]), *(row[name] for name in "event kind topic id actor value".split()))
-        return "  ".join(output.text_of(cell) for cell in cells if cell is not None)
+        return "  ".join(admin.format_value(cell) for cell in cells if cell is not None)
 
     return _print_rows(arguments, _events, line)
 
@@ -65,7 +65,7 @@ def _broadcasts(db: admin.Database, pattern: str) -> Iterator[admin.Row]:
         while True:
             yield from _rows(db, _WATCHED_BROADCASTS, pattern, _WAIT_MS)
     except admin.AdminError as error:
-        if not str(error.__context__).startswith(("msg: UNSUPPORTED:", "msg: AUTH:")):
+        if error.code not in ("UNSUPPORTED", "AUTH"):
             raise
     known = {row["id"] for row in _rows(db, _STORED_BROADCASTS, pattern)}
     while True:

@@ -18,6 +18,7 @@ class Series:
     column: str
     label: str
     tone: str  # The CSS class that gives the line its colour.
+    is_upper_bound: bool = False
 
 
 @dataclass(frozen=True)
@@ -38,10 +39,11 @@ class Chart:
     tips: list[tuple[float, float, str]]  # The left edge, width and text of each point's tooltip.
 
 
-def charts(points: Sequence[admin.Row], span_ms: int, now: int) -> list[Chart]:
+def charts(points: Sequence[admin.Row], span_ms: int, now: int, current: admin.Row) -> list[Chart]:
     """Return the charts of depth, rates and waiting time. A short history fills the width.
 
-    Points from different sources may alternate, so a line skips those that lack its column.
+    Points from different sources may alternate, so a line skips those that lack its column. A point holds the
+    peak of its interval, so the legend takes a column from `current` if that has it.
     """
     age_ms = now - points[0]["time"]
     span_ms = min(span_ms, 2 * _time_step(max(age_ms, 60_000) / 2))
@@ -54,9 +56,9 @@ def charts(points: Sequence[admin.Row], span_ms: int, now: int) -> list[Chart]:
     ]
     # The percentiles cover only the jobs that were claimed, so alone they would hide those that still wait.
     waits = [
-        Series("oldest_age_ms", "Longest", "slowest"),
-        Series("wait_p50_ms", "Median", "median"),
-        Series("wait_p99_ms", "p99", "claimed"),
+        Series("oldest_age_ms", "Oldest waiting", "slowest"),
+        Series("wait_p50_ms", "Median", "median", is_upper_bound=True),
+        Series("wait_p99_ms", "p99", "claimed", is_upper_bound=True),
     ]
     points = [{**point, "oldest_age_ms": 0} if point.get("oldest_age_ms", 0) is None else point for point in points]
     x_labels = [f"{admin.format_duration(span_ms)} ago", admin.format_duration(span_ms / 2), "now"]
@@ -66,12 +68,19 @@ def charts(points: Sequence[admin.Row], span_ms: int, now: int) -> list[Chart]:
         series = [each for each in series if any(point.get(each.column) is not None for point in points)]
         half = step(max((point.get(each.column) or 0 for point in points for each in series), default=0) / 2)
         shown = [(x, point) for x, point in zip(xs, points, strict=True) if any(s.column in point for s in series)]
+
+        def spell(each: Series, value: float | None) -> str:
+            if value is None:
+                return "–"
+            return f"≤ {text(_rounded_up(value))}" if each.is_upper_bound else text(value)
+
         tips: list[tuple[float, float, str]] = []
         for i, (x, point) in enumerate(shown):
             left = shown[i - 1][0] if i else max(0, x - 1)
-            values = [f"{s.label}: {text(point[s.column])}" for s in series if point.get(s.column) is not None]
+            values = [f"{s.label}: {spell(s, point[s.column])}" for s in series if point.get(s.column) is not None]
             tips.append((left, round(max(0, x - left), 2), "\n".join([admin.format_time(point["time"]), *values])))
-        lines = [_line(each, points, xs, 2 * half, text, now) for each in series]
+        latest = {each: current.get(each.column, _newest(points, each.column, now)) for each in series}
+        lines = [_line(each, points, xs, 2 * half, spell(each, latest[each])) for each in series]
         return Chart(title, lines, [text(2 * half), text(half), "0"], x_labels, tips)
 
     return [
@@ -86,9 +95,19 @@ def is_current(point: admin.Row, now: int) -> bool:
     return bool(now - point["time"] <= max(60_000, 2 * (point["interval_ms"] or 0)))
 
 
-def _line(
-    series: Series, points: Sequence[admin.Row], xs: list[float], top: float, text: Callable[[float], str], now: int
-) -> Line:
+def _newest(points: Sequence[admin.Row], column: str, now: int) -> float | None:
+    last = next(point for point in reversed(points) if column in point)
+    return last[column] if is_current(last, now) else None
+
+
+def _rounded_up(ms: float) -> int:
+    """Round to the smallest unit that format_duration() shows, which would otherwise round down."""
+    units = ((1000, 1), (10_000, 100), (_HOUR_MS, 1000), (24 * _HOUR_MS, 60_000))
+    unit = next((unit for below, unit in units if ms < below), _HOUR_MS)
+    return math.ceil(ms / unit) * unit
+
+
+def _line(series: Series, points: Sequence[admin.Row], xs: list[float], top: float, latest: str) -> Line:
     """The line breaks where a value is missing, and where nothing was recorded for a while."""
     segments: list[list[tuple[float, float]]] = []
     previous = None
@@ -105,9 +124,7 @@ def _line(
         path = " ".join(f"{x},{y}" for x, y in segment)
         stroke += f"M{path}h0"  # The empty step makes a single point visible.
         area += f"M{path}V100H{segment[0][0]}Z"
-    last = own[-1][1]
-    latest = last[series.column] if is_current(last, now) else None
-    return Line(series, "–" if latest is None else text(latest), stroke, area, segments[-1][-1])
+    return Line(series, latest, stroke, area, segments[-1][-1])
 
 
 def _round_step(least: float) -> float:

@@ -5,10 +5,13 @@ import ipaddress
 import re
 import secrets
 from collections.abc import Iterable
+from urllib.parse import quote, urlencode
 
-from flask import Response, abort, g, request
+from flask import Response, abort, g, make_response, redirect, request
 from werkzeug.datastructures import WWWAuthenticate
 from werkzeug.exceptions import Unauthorized
+
+from ._request import set_cookie
 
 _COOKIE = "sqlite_msg_csrf"
 _HEADERS = {
@@ -21,22 +24,31 @@ _HEADERS = {
 
 
 class Guards:
-    """Checks each request before any page runs, and adds the security headers to each response."""
+    """Checks each request before any page runs, and adds the security headers to each response.
 
-    def __init__(self, write: bool, password: str | None, hosts: Iterable[str]) -> None:
+    Without a password, the application's own login guards the dashboard. With the name of a `token_cookie`, the
+    password is a generated token, which a browser gets from an address and then keeps in that cookie.
+    """
+
+    def __init__(self, write: bool, password: str | None, hosts: Iterable[str], token_cookie: str = "") -> None:
         if password == "":
             raise ValueError("The dashboard's password must not be empty.")
         if isinstance(hosts, str):
             raise TypeError(f"hosts must be a list of names, such as [{hosts!r}].")
         self.write = write
         self.password = password
+        self.token_cookie = token_cookie
         self.hosts = {_host_name(host) or host.lower() for host in hosts}
 
-    def check(self) -> None:
+    def check(self) -> Response | None:
         self._check_host()
-        self._check_client()
+        if self.password is not None:
+            if self.token_cookie and request.method == "GET" and _same(request.args.get("token", ""), self.password):
+                return self._sign_in(self.password)
+            self._check_login(self.password)
         if request.method not in ("GET", "HEAD", "OPTIONS"):
             self._check_change()
+        return None
 
     def finish(self, response: Response) -> Response:
         response.headers.update(_HEADERS)
@@ -44,27 +56,35 @@ class Guards:
         if response.location:  # Flask's own redirects name a scheme and a host, which a proxy may have changed.
             response.location = re.sub(r"^https?://[^/]*/+", "/", response.location)
         if "csrf_token" in g and g.csrf_token != request.cookies.get(_COOKIE):
-            path = request.script_root or "/"
-            response.set_cookie(
-                _COOKIE, g.csrf_token, path=path, secure=request.is_secure, httponly=True, samesite="Lax"
-            )
+            set_cookie(response, _COOKIE, g.csrf_token)
         return response
 
     def _check_host(self) -> None:
         """Refuse unknown names, because any web site can point its own name at this server's address."""
         name = _host_name(request.host)
-        if is_loopback(name) or name in self.hosts or (self.password and _ip_address(name)):
+        if name == "localhost" or name in self.hosts or _is_ip_address(name):
             return
         abort(400, "The dashboard does not answer to this host name. Add it with --allow-host, or to hosts=[...].")
 
-    def _check_client(self) -> None:
-        if self.password is not None:
-            given = request.authorization.password if request.authorization else None
-            if not _same(given or "", self.password):
-                challenge = WWWAuthenticate("basic", {"realm": "sqlite-msg", "charset": "UTF-8"})
-                raise Unauthorized("Sign in with any user name and the password.", www_authenticate=challenge)
-        elif not self.hosts and request.remote_addr and not is_loopback(request.remote_addr):
-            abort(403, "Other machines need a password. Behind your own login, name your site in hosts=[...].")
+    def _sign_in(self, token: str) -> Response:
+        """Move the token from the address into the cookie, so that no link or bookmark contains it."""
+        query = urlencode([pair for pair in request.args.items(multi=True) if pair[0] != "token"])
+        response = make_response(redirect(quote(request.script_root + request.path) + (query and f"?{query}"), 303))
+        set_cookie(response, self.token_cookie, token)
+        return response
+
+    def _check_login(self, password: str) -> None:
+        cookie = request.cookies.get(self.token_cookie) if self.token_cookie else None
+        basic = request.authorization.password if request.authorization else None
+        if _same(cookie or "", password) or _same(basic or "", password):
+            return
+        if cookie:  # A challenge would make each live update of an open page ask for a password.
+            abort(401, "The dashboard has been restarted. Open the address with the new token that it has printed.")
+        advice = "Sign in with any user name and the password."
+        if self.token_cookie:
+            advice = "Open the address that sqlite-msg web has printed, or give its token as the password."
+        challenge = WWWAuthenticate("basic", {"realm": "sqlite-msg", "charset": "UTF-8"})
+        raise Unauthorized(advice, www_authenticate=challenge)
 
     def _check_change(self) -> None:
         if not self.write:
@@ -92,16 +112,12 @@ def csrf_token() -> str:
     return str(g.csrf_token)
 
 
-def is_loopback(name: str) -> bool:
-    address = _ip_address(name)
-    return address.is_loopback if address else name == "localhost"
-
-
-def _ip_address(name: str) -> ipaddress.IPv4Address | ipaddress.IPv6Address | None:
+def _is_ip_address(name: str) -> bool:
     try:
-        return ipaddress.ip_address(name.removeprefix("::ffff:"))
+        ipaddress.ip_address(name)
     except ValueError:
-        return None
+        return False
+    return True
 
 
 def _host_name(host: str) -> str:

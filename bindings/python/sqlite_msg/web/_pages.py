@@ -8,8 +8,9 @@ from flask import Blueprint, Response, abort, redirect, render_template, request
 from flask.typing import ResponseReturnValue
 
 from .. import _admin as admin
+from . import _notices
 from ._charts import charts, is_current
-from ._request import PREVIEW, chosen, database, filter_arguments, here, site
+from ._request import PREVIEW, chosen, database, describe_outage, filter_arguments, here, site
 
 pages = Blueprint("pages", __name__)
 
@@ -70,15 +71,15 @@ def _search() -> ResponseReturnValue | None:
 
 
 @pages.get("/jobs/<string(length=24):id>")
-def job(id: str) -> tuple[str, int]:
+def job(id: str, **refused_signal: str) -> tuple[str, int]:
     found = admin.job(database(), id)
     attempts = _numbered(lambda _: found["runs"][::-1] if found else [])
     history_is_on = admin.history_is_on(database())
     signals = _numbered(lambda _: admin.signals(database(), id, cut=PREVIEW)[::-1], "page3")
-    parts = {"runs": attempts, "signals": signals, **_steps(id)}
+    parts = {"runs": attempts, "signals": signals, "refused_signal": refused_signal, **_steps(id)}
     why_not = admin.why_not_editable(database(), found["value"]) if found and found["state"] == "dead" else None
     page = render_template("job.html", id=id, job=found, history_is_on=history_is_on, why_not_editable=why_not, **parts)
-    return page, 200 if found or "did" in request.args else 404  # An action may just have removed the job.
+    return page, 200 if found or _notices.take() else 404  # An action may just have removed the job.
 
 
 @pages.get("/dead")
@@ -126,8 +127,12 @@ def lanes() -> str:
 
 @pages.get("/outbox")
 def outbox() -> str:
-    database(offline=True)  # This page matters most while the server is down.
-    return render_template("outbox.html", entries=_table(admin.outbox))
+    db, outage = database(offline=True), None  # This page matters most while the server is down.
+    try:
+        db.value("SELECT msg_ping()")
+    except admin.AdminError as error:
+        outage = describe_outage(error)
+    return render_template("outbox.html", entries=_table(admin.outbox), outage=outage)
 
 
 @pages.get("/doctor")
@@ -157,15 +162,15 @@ def _summary(topic: str | None, counts: admin.Row) -> dict[str, Any]:
     last = points[-1]["time"] if points else None
     sampling = bool(points) and is_current(points[-1], now)
     rates = [] if sampling else admin.rates(database(), topic, span_ms=now - last if last else SPANS[span])
+    reading = {name: counts[name] or 0 for name in ("depth", "dead", "oldest_age_ms")}
     if not sampling or len(points) == 1:
-        reading = {name: counts[name] for name in ("depth", "dead", "oldest_age_ms")}
         site().readings.append({**reading, "topic": topic, "time": now, "interval_ms": _READING_INTERVAL_MS})
         start = last or now - SPANS[span]
         readings = [each for each in site().readings.copy() if each["topic"] == topic and each["time"] > start]
         points += readings[:: -(len(readings) // _CHART_POINTS + 1)][::-1]
     return {
         "counts": counts,
-        "charts": charts(sorted(points + rates, key=lambda point: point["time"]), SPANS[span], now),
+        "charts": charts(sorted(points + rates, key=lambda point: point["time"]), SPANS[span], now, reading),
         "spans": SPANS,
         "span": span,
         "sampling": sampling,

@@ -1,4 +1,4 @@
-"""What the pages and the actions share: a request's connection, its filter, and links."""
+"""What the pages and the actions share: a request's connection, its filter, cookies and links."""
 
 import glob
 import re
@@ -7,11 +7,13 @@ from collections.abc import Callable
 from dataclasses import dataclass, field
 from urllib.parse import urlencode
 
-from flask import abort, current_app, g, request, url_for
+from flask import Response, abort, current_app, g, request, url_for
 
 from .. import _admin as admin
 
 PREVIEW = 200  # A list shows this many characters of a value.
+# An error with one of these codes comes from a store that works, and so concerns only the request.
+_REFUSALS = (None, "ERROR", "INVALID", "TOOBIG", "FULL", "LOCKED", "EXISTS", "MISUSE", "UNSUPPORTED")
 _FILTER_ARGUMENTS = """id topic pattern task state search since until failed_since include_backoff
     error error_of error_group part_of wait_for""".split()
 
@@ -37,7 +39,7 @@ def database(**settings: object) -> admin.Database:
         try:
             g.db = site().open({**site().settings, **settings}, write=request.method == "POST")
         except admin.AdminError as error:
-            abort(503, str(error))
+            abort(503, describe_outage(error))
     db: admin.Database = g.db
     return db
 
@@ -45,6 +47,23 @@ def database(**settings: object) -> admin.Database:
 def close_database(_: BaseException | None) -> None:
     if "db" in g:
         g.pop("db").close()
+
+
+def is_outage(error: admin.AdminError) -> bool:
+    return error.code not in _REFUSALS
+
+
+def describe_outage(error: admin.AdminError) -> str:
+    """The text of MongoDB's driver is long and names the servers, so it is left to the command line."""
+    problem = error.problem.removesuffix(".") + "."
+    if error.code == "UNAVAILABLE":
+        problem = "Its server does not answer, and sqlite-msg doctor says why."
+    return f"The queue cannot be reached. {problem} {error.outcome}".rstrip()
+
+
+def set_cookie(response: Response, name: str, value: str, max_age: int | None = None) -> None:
+    path = request.script_root or "/"
+    response.set_cookie(name, value, max_age, path=path, secure=request.is_secure, httponly=True, samesite="Lax")
 
 
 def chosen() -> admin.Filter:
@@ -96,10 +115,9 @@ def link(endpoint: str, **arguments: object) -> str:
 
 
 def here(**changes: object) -> str:
-    """Return this page's address with changed arguments, and without the notice of the last action."""
-    return url_for(request.endpoint or "", **request.view_args or {}) + _query(
-        {**request.args.to_dict(flat=False), **dict.fromkeys(["did", "count", *admin.NOTES]), **changes}
-    )
+    """Return this page's address with changed arguments."""
+    arguments = {**request.args.to_dict(flat=False), **changes}
+    return url_for(request.endpoint or "", **request.view_args or {}) + _query(arguments)
 
 
 def _query(arguments: dict[str, object]) -> str:

@@ -11,9 +11,9 @@ _MAX_SHOWN = 50_000
 
 
 def displayable(value: object) -> object:
-    """Prepare each expression of a template, so that no page can show a connection string or a control character."""
+    """Prepare each expression of a template, so that no page can show a password or a control character."""
     if isinstance(value, str) and not isinstance(value, Markup):
-        return admin.printable(admin.redact(value), multiline=True)
+        return admin.format_value(value, multiline=True)
     return "" if value is None else value
 
 
@@ -36,10 +36,14 @@ def block(value: object) -> str:
             value = indented
     if not isinstance(value, str):
         return admin.format_value(value, _MAX_SHOWN)
-    text, half = admin.redact(value), _MAX_SHOWN // 2  # The second half of a connection string would not be hidden.
+    text, half = admin.redact(value), _MAX_SHOWN // 2  # The second half of a URL would not be hidden.
     if len(text) > _MAX_SHOWN:  # A traceback has its error at the end.
         text = f"{text[:half]}\n[{len(text) - _MAX_SHOWN:,} characters are left out]\n{text[-half:]}"
     return admin.printable(text, multiline=True)
+
+
+def sql_text(text: str) -> str:
+    return "'" + text.replace("'", "''") + "'"
 
 
 FILTERS: dict[str, Callable[..., object]] = {
@@ -49,5 +53,6 @@ FILTERS: dict[str, Callable[..., object]] = {
     "duration": admin.format_duration,
     "line": admin.format_value,
     "number": number,
+    "sql": sql_text,
     "time": admin.format_time,
 }

@@ -24,9 +24,11 @@ def as_view(dashboard: Flask) -> Callable[[HttpRequest, str], HttpResponse]:
             "wsgi.input": io.BytesIO(request.body),
         }
         body, status, headers = run_wsgi_app(dashboard, environ, buffered=True)
-        cookie = headers.pop("Set-Cookie", "")
+        cookies = headers.getlist("Set-Cookie")
+        headers.remove("Set-Cookie")
         response = HttpResponse(body, status=int(status.split()[0]), headers=dict(headers))
-        response.cookies.load(cookie)
+        for cookie in cookies:
+            response.cookies.load(cookie)
         return response
 
     exempt: Callable[[HttpRequest, str], HttpResponse] = csrf_exempt(view)  # The dashboard checks its own token.

@@ -103,7 +103,8 @@ async function refresh() {
   try {
     // location.href may hold a password, which fetch refuses.
     const address = location.origin + location.pathname + location.search;
-    response = await fetch(address, { redirect: "manual", signal: AbortSignal.timeout(TIMEOUT_MS) });
+    const headers = { "X-Live-Update": "1" };
+    response = await fetch(address, { headers, redirect: "manual", signal: AbortSignal.timeout(TIMEOUT_MS) });
     page = new DOMParser().parseFromString(await response.text(), "text/html");
   } catch {
     return "The dashboard's server cannot be reached.";
@@ -111,9 +112,11 @@ async function refresh() {
   if (response.type === "opaqueredirect") return "Your session has ended. Reload the page to sign in.";
   const fresh = page.querySelector("#problem ~ #content");
   const error = page.getElementById("error")?.textContent;
-  if (error) return error.replace(/\.?$/, ".");
+  if (error) return error.replace(/(?<![.)])$/, ".");
   if (!fresh) return `The server answered with status ${response.status}.`;
-  if (!isHeld()) update(fresh);
+  // The page that replaces an error has its own title, and may be one that must not be updated.
+  if (document.getElementById("error")) location.reload();
+  else if (!isHeld()) update(fresh);
   return "";
 }
 
