@@ -25,6 +25,10 @@ class NarrowRole(Case):
     def command(self, name: str, *arguments: str, fails: bool = False) -> str:
         return self.run_program(sys.executable, "-m", "sqlite_msg", name, self.target, *arguments, fails=fails)
 
+    def test_a_task_can_be_cancelled_without_keeping_its_history(self) -> None:
+        db = self.connect(isolation_level=None)
+        self.assertTrue(sqlite_msg.cancel(db, sqlite_msg.enqueue(db, "django.default", "{}")))
+
     def test_the_rest_is_shown_and_what_is_missing_is_named(self) -> None:
         db = self.connect(isolation_level=None)
         job = sqlite_msg.enqueue(db, "mail", "welcome")

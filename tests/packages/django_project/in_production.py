@@ -9,6 +9,7 @@ import subprocess
 import sys
 import threading
 import unittest
+from contextlib import nullcontext
 from datetime import datetime, timedelta
 from io import StringIO
 from pathlib import Path
@@ -195,6 +196,26 @@ class Contract(Case):
                 transaction.set_rollback(name == "kept")
         drain()
         self.assertEqual(notes(), ["kept"])
+
+    def test_a_task_that_is_cancelled_before_any_worker_has_run_has_a_result(self):
+        for block in nullcontext, transaction.atomic:
+            sql("DELETE FROM msg_policies")
+            result = tasks.echo.using(queue_name="mail").enqueue(7)
+            with block():
+                self.assertTrue(sqlite_msg.cancel(connection, result.id))
+            self.assertEqual((summary(result), result.args), (["FAILED", 0, sqlite_msg.JobCancelled], [7]))
+
+    def test_cancelling_another_job_adds_no_policy(self):
+        self.assertTrue(sqlite_msg.cancel(connection, sqlite_msg.enqueue(connection, "not.django", 1)))
+        self.assertEqual(sql("SELECT topic FROM msg_policies"), [])
+
+    def test_a_cancellation_waits_for_another_writer(self):
+        result = tasks.echo.enqueue()
+        other = sqlite3.connect("shop.db", timeout=60, check_same_thread=False)
+        other.execute("BEGIN IMMEDIATE")
+        threading.Timer(0.2, other.close).start()
+        with transaction.atomic():
+            self.assertTrue(sqlite_msg.cancel(connection, result.id))
 
     def test_a_duplicate_key_gives_the_result_of_the_stored_task(self):
         first = tasks.echo.using(key="report").enqueue(1)

@@ -31,6 +31,7 @@ if sys.platform == "win32":
 Rows = list[tuple[Any, ...]]
 _LOAD_TIMEOUT_MS = 50
 
+TAKE_WRITE_LOCK = "INSERT INTO main.msg_acks(id) SELECT NULL WHERE 0"
 _TEMPORARY_ERRORS = ("msg: BUSY", "msg: UNAVAILABLE", "database is locked")
 _decode = methodcaller("decode", "utf-8", "surrogateescape")
 

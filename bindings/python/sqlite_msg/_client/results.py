@@ -11,7 +11,8 @@ from collections.abc import Callable
 from typing import Any
 
 from .background import POLL_S, WAIT_MS
-from .connection import begin_implicitly, is_temporary, query, query_messages
+from .connection import TAKE_WRITE_LOCK, begin_implicitly, is_temporary, query, query_messages
+from .errors import engine_code
 from .hosts import Host, PlainHost, call_in_own_thread, lent, write_on
 from .options import Duration, duration_ms, require_unit
 from .second_connection import SecondConnection
@@ -145,9 +146,23 @@ def cancel(db: Host, id: str) -> bool:
 
     def cancel_on(inner: sqlite3.Connection) -> bool:
         begin_implicitly(inner)
+        _keep_history_of_task(inner, id)
         return query(inner, "SELECT msg_cancel(?)", id) == [(1,)]
 
     return is_id(id) and write_on(db, cancel_on)
+
+
+def _keep_history_of_task(db: sqlite3.Connection, id: str) -> None:
+    """No worker may have stored the policy of its tasks yet, and without history a cancelled job becomes unknown."""
+    if db.in_transaction:
+        query(db, TAKE_WRITE_LOCK)  # After the read, the cancellation could no longer wait for another writer.
+    for (topic,) in query(db, "SELECT topic FROM msg_jobs WHERE id = ?", id):
+        if topic.startswith(("tasks.", "django.")):
+            try:
+                query(db, "SELECT msg_task_history(json_array(?))", topic)
+            except sqlite3.Error as error:
+                if engine_code(error) != "AUTH":  # A user without rights on the policies may still cancel.
+                    raise
 
 
 def is_id(id: object) -> bool:

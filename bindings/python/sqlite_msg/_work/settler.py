@@ -9,12 +9,12 @@ import traceback
 from collections.abc import Callable
 from contextlib import suppress
 
-from .._client.connection import is_outage, is_temporary, query
+from .._client.connection import TAKE_WRITE_LOCK, is_outage, is_temporary, query
 from .._client.errors import engine_code
 from .attempt import Attempt
 from .endings import DONE, Ending, NotStarted, ending_of
 from .scopes import Scope
-from .transaction import LOCKED_S, TAKE_WRITE_LOCK, rollback
+from .transaction import LOCKED_S, rollback
 
 _log = logging.getLogger("sqlite_msg")
 

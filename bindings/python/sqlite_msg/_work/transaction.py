@@ -11,7 +11,6 @@ from typing import Any, cast
 
 from .._client.connection import query
 
-TAKE_WRITE_LOCK = "INSERT INTO main.msg_acks(id) SELECT NULL WHERE 0"
 LOCKED_S = 0.11  # SQLite's busy handler sleeps for up to 100 ms between its attempts.
 
 
