@@ -59,6 +59,7 @@ static const char *const NAMES[FAULT_VERBS] = {"put",
                                                "settle",
                                                "presence_put",
                                                "presence_withdraw",
+                                               "record_put",
                                                "deadline",
                                                "watch_open",
                                                "watch_next"};
@@ -254,8 +255,8 @@ PASS(record_get, records.get,
 PASS(record_list, records.list,
      (msg_session * s, const msg_record_range *range, msg_record_fn fn, void *arg, msg_err *err),
      range, fn, arg, err)
-PASS(record_put, records.put, (msg_session * s, msg_named_record *record, msg_err *err), record,
-     err)
+WRAP(record_put, records.put, FAULT_RECORD_PUT,
+     (msg_session * s, msg_named_record *record, msg_err *err), record, err)
 PASS(record_remove, records.remove,
      (msg_session * s, const char *kind, const char *name, int64_t version, msg_err *err), kind,
      name, version, err)
@@ -473,7 +474,7 @@ static const struct msg_session_ops SESSION_OPS = {
     .counters.lag = pass_counters_lag,
     .records.get = pass_record_get,
     .records.list = pass_record_list,
-    .records.put = pass_record_put,
+    .records.put = fault_record_put,
     .records.remove = pass_record_remove,
     .records.remove_range = pass_record_remove_range,
     .records.now_ms = pass_record_now_ms,

@@ -11,7 +11,8 @@
 #include "engine/node/node_int.h"
 
 #define KIND "serves"
-enum { CHECK_MS = 60000, BODY_SIZE = MSG_NODE_MAX + MSG_PROCESS_ID_MAX + MSG_PATTERN_MAX + 3 };
+enum { CHECK_MS = 60000, RECHECK_MS = 1000 };
+enum { BODY_SIZE = MSG_NODE_MAX + MSG_PROCESS_ID_MAX + MSG_PATTERN_MAX + 3 };
 
 typedef struct record_name {
   char s[17];
@@ -75,7 +76,7 @@ static int remove_orphans(msg_session *session, msg_err *err) {
   return rc;
 }
 
-static int ensure_record(msg_session *session, const char *node, const char *pattern,
+static int ensure_record(msg_session *session, const char *node, const char *pattern, bool *existed,
                          msg_err *err) {
   char body[BODY_SIZE], *stored = NULL;
   snprintf(body, sizeof body, "%s\n%s\n%s", node, msg_process_self(), pattern);
@@ -83,13 +84,15 @@ static int ensure_record(msg_session *session, const char *node, const char *pat
   msg_named_record record = {KIND, name.s, body, MSG_RECORD_ABSENT};
   int rc = session->ops->records.get(session, KIND, name.s, &stored, &record.version, err);
   msg_free(stored);
-  if (rc != MSG_OK || record.version != MSG_RECORD_ABSENT)
+  *existed = record.version != MSG_RECORD_ABSENT;
+  if (rc != MSG_OK || *existed)
     return rc;
   rc = remove_orphans(session, err);
   return rc == MSG_OK ? session->ops->records.put(session, &record, err) : rc;
 }
 
-int msg_serving_record(msg_node *node, const msg_call *call, const char *pattern, msg_err *err) {
+/* Returns the pattern's index in the node's table, or MSG_SERVING_MAX if no check is due. */
+static size_t find_due(msg_node *node, const char *pattern) {
   msg_serving *known = &node->serving;
   uint64_t hash = msg_hash_text(MSG_HASH_INIT, pattern);
   size_t i = 0;
@@ -100,23 +103,61 @@ int msg_serving_record(msg_node *node, const msg_call *call, const char *pattern
     known->at[known->n++].hash = hash;
   bool due = i < known->n && known->at[i].due_ms <= msg_clock_now_ms();
   msg_mutex_unlock(node->mtx);
+  return due ? i : MSG_SERVING_MAX;
+}
 
-  msg_session *session = call->session;
+static bool is_transient(int rc) {
+  return rc == MSG_BUSY || rc == MSG_UNAVAILABLE || rc == MSG_INTERRUPTED || rc == MSG_NOMEM;
+}
+
+static bool is_in_transaction(msg_session *session) {
+  return msg_session_is_local(session) && session->ops->transaction.blocks_writers(session);
+}
+
+/* Stores the record unless it exists, and schedules the next check. A transaction may roll back the
+ * record that it writes, and also one that it finds. */
+static int check(msg_node *node, msg_session *session, const char *pattern, size_t index,
+                 msg_err *err) {
+  const bool may_roll_back = is_in_transaction(session);
+  bool existed;
+  const int rc = ensure_record(session, node->id, pattern, &existed, err);
+  const bool is_provisional = rc == MSG_OK && may_roll_back;
+  if (is_transient(rc) || (is_provisional && !existed))
+    return rc;
+  msg_mutex_lock(node->mtx);
+  node->serving.at[index].due_ms = msg_clock_now_ms() + (is_provisional ? RECHECK_MS : CHECK_MS);
+  msg_mutex_unlock(node->mtx);
+  return rc;
+}
+
+int msg_serving_before_claim(msg_node *node, msg_session *session, const char *pattern,
+                             msg_err *err) {
   const struct msg_transaction_ops *ops = &session->ops->transaction;
-  if (!due || (msg_session_is_local(session) && ops->blocks_writers(session)))
+  const size_t index = find_due(node, pattern);
+  if (index == MSG_SERVING_MAX || is_in_transaction(session))
     return MSG_OK;
   msg_err why = MSG_ERR_INIT;
   if (ops->try_lock_only)
     ops->try_lock_only(session, true);
-  int rc = ensure_record(session, node->id, pattern, &why);
+  const int rc = check(node, session, pattern, index, &why);
   if (ops->try_lock_only)
     ops->try_lock_only(session, false);
-  if (rc == MSG_BUSY)
+  if (rc == MSG_BUSY || !is_transient(rc))
     return MSG_OK;
-  msg_mutex_lock(node->mtx);
-  known->at[i].due_ms = msg_clock_now_ms() + CHECK_MS;
-  msg_mutex_unlock(node->mtx);
-  if (rc != MSG_UNAVAILABLE && rc != MSG_INTERRUPTED && rc != MSG_NOMEM)
+  if (err)
+    *err = why;
+  return rc;
+}
+
+int msg_serving_after_claim(msg_node *node, msg_session *session, const char *pattern,
+                            msg_err *err) {
+  const size_t index = msg_session_is_local(session) ? find_due(node, pattern) : MSG_SERVING_MAX;
+  if (index == MSG_SERVING_MAX)
+    return MSG_OK;
+  const bool may_roll_back = is_in_transaction(session); /* An error can end the transaction. */
+  msg_err why = MSG_ERR_INIT;
+  const int rc = check(node, session, pattern, index, &why);
+  if (!may_roll_back || rc == MSG_OK || rc == MSG_BUSY || rc == MSG_LOCKED || rc == MSG_AUTH)
     return MSG_OK;
   if (err)
     *err = why;

@@ -17,11 +17,17 @@ typedef struct msg_serving {
 } msg_serving;
 
 /** Record that the node serves a valid pattern. Only the first call for it writes. Later calls read
- *  the record once a minute, and restore it if it is gone. In a local transaction, or while the
- *  file is locked, this is left to the next call.
- *  Errors: MSG_UNAVAILABLE, MSG_INTERRUPTED, MSG_NOMEM. Others are ignored, because a worker
- *  that may not write records can still claim. */
-int msg_serving_record(msg_node *node, const msg_call *call, const char *pattern, msg_err *err);
+ *  the record once a minute, and restore it if it is gone. A claim that finds nothing must not need
+ *  the file's write lock, so this does nothing in a local transaction or while the file is locked.
+ *  Errors: MSG_UNAVAILABLE, MSG_INTERRUPTED, MSG_NOMEM, after which the next call tries again.
+ *  Others are ignored, because a worker that may not write records can still claim. */
+int msg_serving_before_claim(msg_node *node, msg_session *session, const char *pattern,
+                             msg_err *err);
+/** Write what the function above has left out, after a claim that has taken jobs. This joins the
+ *  claim's transaction, or waits for the write lock as the claim did.
+ *  Errors: only those that may have rolled the claim back. The caller then drops its jobs. */
+int msg_serving_after_claim(msg_node *node, msg_session *session, const char *pattern,
+                            msg_err *err);
 
 /** Read the records of all workers. The caller clears *records, also after a failure. */
 int msg_serving_load(msg_session *session, msg_texts *records, msg_err *err);

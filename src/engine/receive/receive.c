@@ -403,6 +403,18 @@ static int look_without_queueing(claiming *c, msg_list *out, msg_err *err) {
   }
 }
 
+static int look_as_worker(claiming *c, msg_list *out, msg_err *err) {
+  const char *pattern = msg_pattern_text(c->query->pattern);
+  const size_t before = out->n;
+  int rc = msg_serving_before_claim(c->use->node, c->call->session, pattern, err);
+  if (rc != MSG_OK || (rc = look_without_queueing(c, out, err)) != MSG_OK || out->n == before)
+    return rc;
+  rc = msg_serving_after_claim(c->use->node, c->call->session, pattern, err);
+  if (rc != MSG_OK)
+    msg_list_truncate(out, before);
+  return rc;
+}
+
 /* A local signal wakes every waiting claim, and together they would keep the winner from running.
  * A node whose last wakes brought nothing therefore lets the others go first. */
 static void stagger(const claiming *c) {
@@ -419,7 +431,7 @@ static int claim_until(claiming *c, msg_list *out, msg_err *err) {
   const size_t before = out->n;
   int rc = MSG_OK;
   while (rc == MSG_OK) {
-    rc = look_without_queueing(c, out, err);
+    rc = c->options.is_worker ? look_as_worker(c, out, err) : look_without_queueing(c, out, err);
     if (rc == MSG_OK && out->n == before) {
       rc = msg_handoff_claim(c->use, c->call, c->query, handoff_epoch, out, err);
       if (rc == MSG_LOCKED) {
@@ -501,8 +513,6 @@ int msg_node_claim(msg_node *node, msg_call *call, const char *pattern, size_t c
   rc = check_claim(&query, pattern, err);
   if (rc == MSG_OK)
     rc = msg_pattern_new(pattern, &compiled, err);
-  if (rc == MSG_OK && c.options.is_worker)
-    rc = msg_serving_record(node, call, pattern, err);
   if (rc == MSG_OK)
     rc = msg_wait_begin(&w, &u, call, "claim", pattern, wait_ms, err);
   if (rc == MSG_OK) {

@@ -61,6 +61,15 @@ class Serves(support.Case):
         self.n.rows(CLAIM, "a")
         self.assertEqual(self.serves(), ["a"])
 
+    def test_a_worker_that_claims_only_in_transactions_is_recorded(self):
+        self.n.enqueue("a")
+        self.n.enqueue("a")
+        for end in "ROLLBACK", "COMMIT":
+            self.n.rows("BEGIN")
+            self.assertEqual(len(self.n.rows(CLAIM, "a")), 1)
+            self.n.rows(end)
+        self.assertEqual(self.serves(), ["a"])
+
     @support.local_only("The limit is the engine's.")
     def test_the_patterns_are_limited(self):
         self.n.rows("PRAGMA synchronous = OFF")
