@@ -4,6 +4,7 @@ import asyncio
 import json
 import logging
 import multiprocessing
+import os
 import sqlite3
 import subprocess
 import sys
@@ -383,6 +384,14 @@ class Command(Case):
         log = self.work()
         self.assertEqual([summary(result) for result, _ in expected], [ending for _, ending in expected], log)
         self.assertEqual(notes(), ["before", "between", "committed", "once"])
+
+    def test_a_timeout_is_final_although_the_lease_is_shorter_than_the_wait_for_the_kill(self):
+        sql("INSERT INTO msg_policies(topic, backoff_ms) VALUES ('*', '1h')")
+        for flags in [], ["--threads=2"]:
+            result = tasks.hang.using(timeout_ms=100).enqueue()
+            with patch.dict(os.environ, MSG_OPTIONS='{"lease_ms": 900}'):
+                log = self.work(*flags)
+            self.assertEqual(summary(result), ["FAILED", 1, TimeoutError], log)
 
     def test_threads_and_concurrency(self):
         meetings = [tasks.meet.enqueue(text) for text in "abc"]

@@ -34,6 +34,7 @@ _log = logging.getLogger("sqlite_msg")
 _pid = os.getpid()
 
 _CONNECT_AGAIN_S = 0.25
+_SUPERVISOR_MS = 60_000  # This is ample time for the supervisor to halt a process that hangs.
 _HELD_BACK_MS = 250  # A burst waits this long for a limit to lift before it looks at the queue again.
 
 # A process reports the start of its worker, its first job, and how its worker has ended. A "spent" one is to be
@@ -127,6 +128,10 @@ class SupervisedWorker(Worker):
     def _may_hang(self) -> bool:
         """Any task may have a timeout. A supervisor kills the process for it, and gives back the other jobs."""
         return not self._child
+
+    def _grace_ms(self) -> int:
+        """Only the supervisor stops a task that hangs, and knows whether its job may be retried."""
+        return _SUPERVISOR_MS if self._child else 0
 
     def _claimed(self, attempts: Sequence[Attempt]) -> None:
         if self._child:

@@ -23,7 +23,7 @@ from .._client.content import CONTENT_COLUMNS, Content
 from .._client.hooks import EnteredHooks, run_hooks
 from .._client.hosts import AsyncHost, Host
 from .._client.messages import Value, _bind
-from .._client.options import Duration
+from .._client.options import MAX_DURATION_MS, Duration
 from .._client.results import LostResult, refuse_form_of_loss
 from .endings import DONE, Ending, NotStarted, Outcome, Snooze
 from .reasons import reason_of, timeout_error
@@ -88,6 +88,7 @@ class JobWorker(Protocol):
     """What a job needs from BaseWorker in base.py, which imports this module."""
 
     def _is_async_job(self, job: Job) -> bool: ...
+    def _grace_ms(self) -> int: ...
     def _moved_deadline(self, job: Job, deadline: float) -> None: ...
     def _open_steps(self, attempt: Attempt) -> StepRunner: ...
     def _open_completion(self, attempt: Attempt) -> Completer: ...
@@ -266,15 +267,16 @@ class Attempt:
         return self.context
 
     def start(self, timeout_ms: int | None) -> None:
-        """Note that the handler begins. The engine fails the job if the handler hangs past its timeout."""
+        """Note that the handler begins. The engine fails the job if the handler hangs past its timeout and grace."""
         self.timeout_ms, self._started_at = timeout_ms, time.monotonic()
         self.loaded, self._blocked_loop = [], running_loop()
         loaded_by_job.set(self.loaded)
+        clock_ms = timeout_ms and min(timeout_ms + self.claimer.worker._grace_ms(), MAX_DURATION_MS)
         if self.claimer.release_on_hang:  # While another job hangs, only a running clock keeps the claim.
-            if not self._set_clock(timeout_ms or _NO_TIMEOUT_MS):
+            if not self._set_clock(clock_ms or _NO_TIMEOUT_MS):
                 raise NotStarted(0)  # The engine has given the job back.
-        elif timeout_ms is not None:
-            self._set_clock(timeout_ms)
+        elif clock_ms is not None:
+            self._set_clock(clock_ms)
         self._deadline = None if timeout_ms is None else self._started_at + timeout_ms / 1000
         self.phase = "running"
 
@@ -429,7 +431,8 @@ class Attempt:
         with _pausing:
             left_ms = ask_engine("SELECT msg_claim_pause(?, ?, ?)", self.job.id, self.job.token, is_paused)
             if self.phase == "running" and not self.timed_out():
-                self._deadline = math.inf if left_ms is None else time.monotonic() + left_ms / 1000
+                grace_ms = self.claimer.worker._grace_ms()
+                self._deadline = math.inf if left_ms is None else time.monotonic() + (left_ms - grace_ms) / 1000
                 self.claimer.worker._moved_deadline(self.job, self._deadline)
 
     def abandon(self) -> None:

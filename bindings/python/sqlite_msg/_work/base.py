@@ -83,6 +83,10 @@ class BaseWorker:
         """Tell whether a handler can outlast a timeout without its process being killed."""
         return self.timeout_ms is not None
 
+    def _grace_ms(self) -> int:
+        """Return how long after a timeout the engine still renews the lease, instead of retrying the job."""
+        return 0
+
     def _claimed(self, attempts: Sequence[Attempt]) -> None:
         """The worker has claimed these jobs, in a transaction that may still be open."""
 
