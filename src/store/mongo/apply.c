@@ -15,6 +15,7 @@
 #include "store/mongo/consumer/settle.h"
 #include "store/mongo/lifecycle/compensation.h"
 #include "store/mongo/lifecycle/ending.h"
+#include "store/mongo/lifecycle/java_claims.h"
 #include "store/mongo/lifecycle/outbox_receipt.h"
 #include "store/mongo/lifecycle/steps.h"
 #include "store/mongo/lifecycle/timers.h"
@@ -200,6 +201,7 @@ static int write_unit(msg_mongo_session *s, const msg_actor *actor, msg_unit *un
   u.delivers = unit->receipt != NULL;
   u.timeout.shared_progress_ms = unit->progress_ms;
   rc = prepare(s, &u, &a, err);
+  msg_mongo_java_claims_acknowledging(s, unit, true);
   if (rc == MSG_OK) {
     rc = only_edits ? msg_mongo_alone(s, &u, work, &a, err) /* At most a receipt is left. */
                     : msg_mongo_transact(s, &u, "commit", work, &a, err);
@@ -212,6 +214,7 @@ static int write_unit(msg_mongo_session *s, const msg_actor *actor, msg_unit *un
     msg_mongo_settle_follow_up(s, &u, unit, &a.settled);
     msg_mongo_note_applied(s, unit);
   }
+  msg_mongo_java_claims_acknowledging(s, unit, false);
   msg_mongo_burial_finish(s, &u, &a.burial, rc == MSG_OK);
   msg_mongo_edit_finish(s, &u, &a.edited, rc == MSG_OK);
   if (rc == MSG_OK && edits_directly && !a.has_edits) {

@@ -80,7 +80,13 @@ static void reject_deleted_job(bool is_plain) {
 
   const msg_settle extend = {.verb = MSG_SETTLE_EXTEND, .lease_ms = HOUR_MS};
   const msg_settle reject = {.verb = MSG_SETTLE_REJECT, .reason = "no"};
-  assert_int_equal(session->ops->settle(session, &actor, &extend, &items[1], 1, &err), MSG_OK);
+  struct msg_unit_settle ack = {.how.verb = MSG_SETTLE_ACK, .items = &items[1], .n = 1};
+  for (int is_acknowledging = 1; is_acknowledging >= 0; is_acknowledging--) {
+    msg_mongo_java_claims_acknowledging(s, &(msg_unit){.settles = &ack, .settle_count = 1},
+                                        is_acknowledging);
+    assert_int_equal(session->ops->settle(session, &actor, &extend, &items[1], 1, &err), MSG_OK);
+    assert_int_equal(items[1].done, !is_acknowledging);
+  }
   assert_int_equal(session->ops->admin.remove(session, &actor, &items[1].id, MSG_EXPECT_ANY, &err),
                    MSG_OK);
   assert_int_equal(session->ops->settle(session, &actor, &reject, items, 2, &err), MSG_OK);

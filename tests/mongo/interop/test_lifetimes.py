@@ -2,12 +2,31 @@
 
 import threading
 
+from between import Between
 from harness import (HOUR_MS, LAYOUT, Case, WithoutTransactions, clock, date, home, java_message, lane, long, main,
                      now_ms, oid, until)
 
 FOREVER_MS = 253402300799999
 LEASE_MS = 600000
 REFUSAL = {"ok": 0, "code": 8000, "errmsg": "refused by the test"}
+
+
+class LateCommit(Between):
+    """Calls `meanwhile` once, after the server has made the next commit and before its client learns of that."""
+
+    meanwhile = committer = None
+
+    def admit(self, client, message, command, is_held):
+        if self.meanwhile and command and command.name == "commitTransaction":
+            self.committer = client
+        return super().admit(client, message, command, is_held)
+
+    def replies(self, server, client):
+        for piece in super().replies(server, client):
+            if client is self.committer:
+                meanwhile, self.meanwhile, self.committer = self.meanwhile, None, None
+                meanwhile()
+            yield piece
 
 
 class JavaJobs(Case):
@@ -390,6 +409,27 @@ class RunningJobs(JavaJobs):
         n.rows("SELECT msg_ack(?, ?)", id, token)
         until(lambda: events.extend(n.column("SELECT event FROM msg_watch('t', '1s')")) or "done" in events)
         self.assertEqual(events, ["removed", "claimed", "done"])
+
+    def test_a_renewal_does_not_bring_back_a_job_that_is_being_acknowledged(self):
+        proxy = self.link(LateCommit)
+        n, renewer = self.node(), self.db("renewer", path=self.path + ".elsewhere")
+        n.rows("INSERT INTO msg_policies(topic, keep_ms) VALUES ('t', '1d')")
+        n.rows("CREATE TABLE log(x)")
+        ack, renewals = "SELECT msg_ack('{}', '{}')", []
+        n.rows(ack.format(*self.running(n)))  # The commit that creates the collection of runs has to be repeated.
+
+        def delete_and_renew():
+            self.sender_deletes(id)
+            renewals.append(renewer.one("SELECT msg_extend(?, '1h', ?)", id, token))
+
+        for statements in [ack], ["BEGIN", "INSERT INTO log VALUES (1)", ack, "COMMIT", "SELECT msg_flush()"]:
+            id, token = self.running(n)
+            renewals.clear()
+            proxy.meanwhile = delete_and_renew
+            for sql in statements:
+                n.rows(sql.format(id, token))
+            self.assertEqual((renewals, n.state(id)), ([0], None), statements)
+            self.assertEqual(n.column("SELECT outcome FROM msg_runs WHERE id = ?", id), ["done"])
 
     def test_a_job_that_was_cancelled_or_freed_stays_gone(self):
         n, operator = self.node(), self.worker("operator")

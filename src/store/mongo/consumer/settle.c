@@ -464,11 +464,13 @@ static int settle_directly(msg_mongo_session *s, msg_mongo_use *u, const msg_act
   const settling w = new_settling(&unit, actor, WHAT[how->verb]);
   msg_mongo_split split;
   int rc = msg_mongo_split_unit(s, u, &unit, &split, err);
+  msg_mongo_java_claims_acknowledging(s, &unit, true);
   for (size_t i = 0; rc == MSG_OK && i < split.n; i++) {
     rc = settle_piece(s, u, &w, &split.at[i], err);
     if (report_piece(&split.at[i]) && rc == MSG_OK && how->verb != MSG_SETTLE_EXTEND)
       follow_up(s, u, &split.at[i], true, false);
   }
+  msg_mongo_java_claims_acknowledging(s, &unit, false);
   msg_mongo_split_clear(&split);
   return rc;
 }

@@ -23,6 +23,7 @@ typedef struct msg_mongo_java_claim {
   bson_t *doc;                 /* This is NULL unless this process holds the claim. */
   msg_mongo_place *place;
   bool defers_move;
+  bool is_acknowledging; /* The server may have an acknowledgement that it has not confirmed. */
 } java_claim;
 
 /* --- the table ------------------------------------------------------------------------------- */
@@ -73,8 +74,11 @@ void msg_mongo_java_claims_note(const msg_mongo_session *s, const msg_message *m
     c->expiry_ms = m->delete_at_ms;
   } else if (m->token[0] && (c || (c = add_locked(s, &m->id, now_ms)))) {
     bson_destroy(c->doc);
-    *c = (java_claim){m->id,    "",   m->delete_at_ms, m->until_ms, doc ? bson_copy(doc) : NULL,
-                      s->place, false};
+    *c = (java_claim){.id = m->id,
+                      .expiry_ms = m->delete_at_ms,
+                      .until_ms = m->until_ms,
+                      .doc = doc ? bson_copy(doc) : NULL,
+                      .place = s->place};
     memcpy(c->token, m->token, sizeof c->token);
   }
   msg_mutex_unlock(s->store->mtx);
@@ -86,6 +90,20 @@ void msg_mongo_java_claims_extended(const msg_mongo_session *s, const msg_settle
   java_claim *c = find_locked(s, &item->id);
   if (is_claim_of(c, item))
     c->until_ms = until_ms;
+  msg_mutex_unlock(s->store->mtx);
+}
+
+void msg_mongo_java_claims_acknowledging(const msg_mongo_session *s, const msg_unit *unit,
+                                         bool on) {
+  msg_mutex_lock(s->store->mtx);
+  for (size_t i = 0; i < unit->settle_count; i++) {
+    const struct msg_unit_settle *settle = &unit->settles[i];
+    for (size_t k = 0; settle->how.verb == MSG_SETTLE_ACK && k < settle->n; k++) {
+      java_claim *c = find_locked(s, &settle->items[k].id);
+      if (is_claim_of(c, &settle->items[k]))
+        c->is_acknowledging = on;
+    }
+  }
   msg_mutex_unlock(s->store->mtx);
 }
 
@@ -157,7 +175,7 @@ static msg_mongo_place *find_restorable(const msg_mongo_session *s, const restor
   msg_mutex_lock(s->store->mtx);
   const java_claim *c = find_locked(s, &r->item->id);
   const bool holds =
-      c && c->doc && c->expiry_ms <= now_ms && now_ms < c->until_ms &&
+      c && c->doc && !c->is_acknowledging && c->expiry_ms <= now_ms && now_ms < c->until_ms &&
       (r->item->token ? strcmp(r->item->token, c->token)
                       : strcmp(r->node, msg_mongo_get_text(c->doc, "sq.owner"))) == 0;
   if (holds && doc) {

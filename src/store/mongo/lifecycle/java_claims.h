@@ -19,6 +19,9 @@ void msg_mongo_java_claims_note(const msg_mongo_session *s, const msg_message *m
 /** Notes that the item's lease now lasts at least until this time of the server. */
 void msg_mongo_java_claims_extended(const msg_mongo_session *s, const msg_settle_item *item,
                                     int64_t until_ms);
+/** Turn this on before writing a unit, and off after its follow-up. Meanwhile the jobs that it
+ *  acknowledges are not restored, because their sender may have deleted them as finished ones. */
+void msg_mongo_java_claims_acknowledging(const msg_mongo_session *s, const msg_unit *unit, bool on);
 bool msg_mongo_java_claims_have(const msg_mongo_session *s, const msg_oid *id);
 /** Tells whether a claim of the job is known, and its dead letter may move in the write that kills
  *  it. The second function ends that. */
