@@ -14,7 +14,8 @@
 #include "ext/vtab/snapshot.h"
 
 enum { EVENT, AT, ID, TOPIC, KIND, ACTOR, VALUE, MSG, MAP, RECIPIENTS, IN_ANSWER_TO, COLUMNS };
-enum { HAS_PATTERN = 1, HAS_TIMEOUT = 2 }; /* These are the bits of a plan's number. */
+enum { ARGUMENTS = 2, EXTRA = COLUMNS + ARGUMENTS }; /* The hidden columns follow the others. */
+enum { HAS_PATTERN = 1, HAS_TIMEOUT = 2 };           /* These are the bits of a plan's number. */
 
 typedef struct watch_table {
   msg_snapshot_table base;
@@ -177,13 +178,14 @@ static int watch_eof(sqlite3_vtab_cursor *cursor) {
 }
 
 static int watch_column(sqlite3_vtab_cursor *cursor, sqlite3_context *ctx, int column) {
-  static const enum msg_field FIELDS[COLUMNS] = {[TOPIC] = MSG_FIELD_TOPIC,
-                                                 [ACTOR] = MSG_FIELD_SENDER,
-                                                 [VALUE] = MSG_FIELD_VALUE,
-                                                 [MSG] = MSG_FIELD_MSG,
-                                                 [MAP] = MSG_FIELD_MAP,
-                                                 [RECIPIENTS] = MSG_FIELD_RECIPIENTS,
-                                                 [IN_ANSWER_TO] = MSG_FIELD_IN_ANSWER_TO};
+  static const enum msg_field FIELDS[] = {[TOPIC] = MSG_FIELD_TOPIC,
+                                          [ACTOR] = MSG_FIELD_SENDER,
+                                          [VALUE] = MSG_FIELD_VALUE,
+                                          [MSG] = MSG_FIELD_MSG,
+                                          [MAP] = MSG_FIELD_MAP,
+                                          [RECIPIENTS] = MSG_FIELD_RECIPIENTS,
+                                          [IN_ANSWER_TO] = MSG_FIELD_IN_ANSWER_TO,
+                                          [EXTRA] = MSG_FIELD_EXTRA};
   const watch_cursor *c = (const watch_cursor *)cursor;
   const msg_traffic_row *row = &c->rows[c->at];
   if (column == EVENT || column == KIND)
@@ -192,7 +194,7 @@ static int watch_column(sqlite3_vtab_cursor *cursor, sqlite3_context *ctx, int c
     sqlite3_result_int64(ctx, row->at_ms);
   else if (column == ID)
     msg_result_oid(ctx, &row->message.id);
-  else if (column < COLUMNS)
+  else if (column < COLUMNS || column == EXTRA)
     msg_result_field(ctx, ((msg_table *)cursor->pVtab)->c, &row->message, FIELDS[column]);
   return SQLITE_OK;
 }
@@ -209,9 +211,9 @@ int msg_table_watch_register(msg_connection *c) {
       .summary = "Shows each send, claim and ending since the last call, and takes nothing.",
       .sql = "CREATE TABLE x(event TEXT, at INTEGER, id TEXT, topic TEXT, kind TEXT, actor TEXT,"
              " value, msg TEXT, map TEXT, recipients TEXT, in_answer_to TEXT, pattern HIDDEN,"
-             " timeout_ms HIDDEN)",
+             " timeout_ms HIDDEN, extra TEXT HIDDEN)",
       .columns = COLUMNS,
-      .arguments = 2,
+      .arguments = ARGUMENTS,
   };
   static const sqlite3_module module = {
       .xCreate = watch_connect,

@@ -17,7 +17,7 @@ static void a_call_continues_after_the_last_row_that_was_read(void **state) {
   host_run(db, "SELECT msg_send('t', 6)");
   host_fails(db, SQLITE_ERROR, "INVALID", "SELECT * FROM msg_watch('[', 0)");
   host_fails(db, SQLITE_ERROR, "timeout_ms", "SELECT * FROM msg_watch('*', -1)");
-  assert_string_equal(ROWS("value", "msg_watch"), "6");
+  assert_string_equal(ROWS("value || ' ' || typeof(extra)", "msg_watch"), "6 null");
   host_run(db, "SELECT msg_send('t', 7)");
   assert_string_equal(ROWS("value", "msg_watch('t', 0)"), "null");
 }

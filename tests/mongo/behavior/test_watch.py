@@ -76,6 +76,14 @@ class Standard(Watching):
             self.unlock(id)
             self.assertEqual(self.events(), ["sent java", "claimed node", event])
 
+    def test_a_sent_row_has_the_fields_of_a_subclass(self):
+        self.start()
+        self.java_job(class_name="com.example.OrderMsg", order_no="A-7")
+        rows = []
+        until(lambda: rows.extend(self.watcher.column("SELECT extra FROM msg_watch('*', 100)")) or rows)
+        self.assertEqual(rows, self.shop.column("SELECT extra FROM msg_jobs"))
+        self.assertIn("A-7", rows[0])
+
     def test_a_java_job_dies_once(self):
         self.start()
         self.java_job()
