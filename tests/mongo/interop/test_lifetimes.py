@@ -233,6 +233,17 @@ class Moves(JavaJobs):
         self.assertEqual(asker.column("SELECT in_answer_to FROM msg_messages WHERE NOT exclusive"), [first, first])
         self.assertEqual(self.dead_letter(n, first), id)
 
+    def test_a_revived_job_does_not_get_its_senders_lifetime_again(self):
+        n = self.node()
+        for sql in "SELECT msg_redrive('t')", "UPDATE msg_jobs SET state = 'ready' WHERE topic = 't'":
+            first = self.java_job()
+            n.rows("SELECT msg_reject(id, 'no') FROM msg_claim('t')")
+            id = self.dead_letter(n, first)
+            n.rows(sql)
+            [job] = self.find({"_id": oid(id)}, home("t"))
+            self.assertEqual((job["timing_out"], job["ttl"], job["delete_at"]), (False, 0, None), sql)
+            self.assertEqual(n.one("SELECT msg_ack(id) FROM msg_claim('t')"), 1)
+
     def test_the_group_goes_on(self):
         n = self.node()
         first, second = (n.enqueue("t", ttl_ms=HOUR_MS, group="g") for _ in range(2))

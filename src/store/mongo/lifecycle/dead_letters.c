@@ -89,19 +89,21 @@ static int move_records(msg_mongo_use *u, const char *collection, const move *m,
 
 /* --- the job --------------------------------------------------------------------------------- */
 
-/* A job in a group keeps sq.until, which reminds the sweep that the group may need a head. */
+/* The copy has no lifetime, because a Java sender gives every job a short one by default, within
+ * which the workers would rarely get through many revived jobs. A job in a group keeps sq.until,
+ * which reminds the sweep that the group may need a head. */
 static bson_t *copy_of(const move *m) {
   bson_iter_t it;
   msg_auto_bson *rest = bson_new(), *sq = bson_new();
   const bool is_grouped = bson_has_field(m->doc, "sq.group");
-  bson_copy_to_excluding_noinit(m->doc, rest, "_id", "sq", NULL);
+  bson_copy_to_excluding_noinit(m->doc, rest, "_id", "timing_out", "ttl", "sq", NULL);
   bson_iter_t field;
   if (bson_iter_init_find(&field, m->doc, "sq") && bson_iter_recurse(&field, &it))
     while (bson_iter_next(&it))
-      if (strcmp(bson_iter_key(&it), "moving") != 0 &&
+      if (strcmp(bson_iter_key(&it), "moving") != 0 && strcmp(bson_iter_key(&it), "ttl") != 0 &&
           (is_grouped || strcmp(bson_iter_key(&it), "until") != 0))
         bson_append_iter(sq, NULL, -1, &it);
-  return MSG_BSON({"_id": ObjectId(&m->moved), ...Doc(rest),
+  return MSG_BSON({"_id": ObjectId(&m->moved), ...Doc(rest), "timing_out": false, "ttl": Long(0),
                    "sq": {...Doc(sq), "own": true, "origin": ObjectId(&m->first)}});
 }
 
