@@ -6,12 +6,30 @@ const { bind, convertOption, encodeOptions } = require("./convert.js");
 
 const LOCK_POLL_MS = 50;
 
-/** @type {typeof import("./index.js").schedule} */
+/**
+ * @param {import("./index.js").Connection} db
+ * @param {string} name
+ * @param {string} when
+ * @param {string | import("./index.js").Task<unknown, unknown>} topic
+ * @param {unknown} value
+ * @param {any} [options]
+ */
 function schedule(db, name, when, topic, value, options) {
+  const insert = "INSERT OR REPLACE INTO msg_schedules(name, schedule, topic, value, options)";
+  if (isTask(topic)) {
+    query(db, `${insert} VALUES (?, ?, ?, json(?), ?)`, name, when, ...topic.statement(value, options).parameters);
+    return;
+  }
   const [placeholder, parameter] = bind(value);
-  const sql = `INSERT OR REPLACE INTO msg_schedules(name, schedule, topic, value, options)
-    VALUES (?, ?, ?, ${placeholder}, ?)`;
-  query(db, sql, name, when, topic, parameter, encodeOptions(options));
+  query(db, `${insert} VALUES (?, ?, ?, ${placeholder}, ?)`, name, when, topic, parameter, encodeOptions(options));
+}
+
+/**
+ * @param {any} topic
+ * @returns {topic is import("./index.js").Task<unknown, unknown>}
+ */
+function isTask(topic) {
+  return typeof topic?.statement === "function";
 }
 
 /** @type {typeof import("./index.js").unschedule} */

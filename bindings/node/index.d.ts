@@ -374,6 +374,16 @@ export function schedule(
   options?: SendOptions,
 ): void;
 
+/** Does the same for a task. Each job gets the payload and the options that the task's enqueue() would give it. */
+export function schedule<Input>(
+  db: Connection,
+  name: string,
+  when: string,
+  task: Task<Input, unknown>,
+  data: NoInfer<Input>,
+  options?: JobOptions,
+): void;
+
 /** Removes a schedule and returns whether it existed. It is part of the open transaction. */
 export function unschedule(db: Connection, name: string): boolean;
 

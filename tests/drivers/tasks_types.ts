@@ -1,5 +1,5 @@
 // The types of tasks. tsc fails if a line that expects an error compiles.
-import { type Connection, defineTask, type Job, Worker } from "sqlite-msg";
+import { type Connection, defineTask, type Job, schedule, Worker } from "sqlite-msg";
 import * as v from "valibot";
 import { z } from "zod";
 
@@ -16,6 +16,9 @@ const id = ship.enqueue(db, { orderId: 7, due: "2030-01-31" }, { delayMs: "1s", 
 isSame<Awaited<ReturnType<typeof ship.result>>, { at: Date }>(true);
 // @ts-expect-error The payload is the schema's input.
 ship.enqueue(db, { orderId: 7, due: new Date() });
+schedule(db, "daily", "@daily", ship, { orderId: 7, due: "2030-01-31" }, { priority: 1 });
+// @ts-expect-error A schedule's payload is the schema's input too.
+schedule(db, "daily", "@daily", ship, "text");
 // @ts-expect-error A field is missing.
 ship.statement({ orderId: 7 });
 // @ts-expect-error These options belong to another queue.

@@ -41,6 +41,25 @@ function checkOrder(data) {
   return { issues: [{ message: "Expected a number", path: ["order", { key: "id" }] }] };
 }
 
+test("a schedule for a task sends what the task's enqueue() sends", async () => {
+  const seen = [];
+  const task = msg.defineTask(name, { priority: 3 }, (data) => void seen.push(data));
+  const values = ["text", "7", "[1]", 7, null, undefined, { a: [1] }];
+  for (const value of values) {
+    msg.schedule(db, name, "@every 1h", task, value, { group: "g" });
+    db.prepare("UPDATE msg_schedules SET next_at = next_at - 3600000 WHERE name = ?").run(name);
+    const count = seen.length;
+    while (seen.length === count && errors.length === 0) await run([task]);
+  }
+  assertErrors();
+  assert.deepEqual(seen, values);
+  const [options] = column("SELECT options FROM msg_schedules WHERE name = ?", name);
+  assert.deepEqual(JSON.parse(options), { priority: 3, group: "g" });
+  const checked = msg.defineTask(name, { schema: schemaOf(checkOrder) }, () => {});
+  assert.throws(() => msg.schedule(db, name, "@daily", checked, "text"), { code: "MSG_INVALID_PAYLOAD" });
+  msg.unschedule(db, name);
+});
+
 test("one worker runs several tasks, each with its own options, and keeps their results", async () => {
   const ship = msg.defineTask(name, { maxAttempts: 5, priority: 3 }, async (data, job) => [data, job.topic]);
   const mail = msg.defineTask(`${name}.(mail)+`, (data) => write(data) ?? new Date(0));
