@@ -2,10 +2,11 @@
 
 import asyncio
 import json
+import runpy
 import sqlite3
 import time
 import uuid
-from contextlib import closing
+from contextlib import closing, nullcontext
 from datetime import date, timedelta
 from functools import partial
 from unittest.mock import patch
@@ -261,6 +262,24 @@ class Local(Case):
             self.assertEqual(self.tasks.drain(), 0)
         self.assertEqual(self.calls, [])
         self.assertEqual(self.sql("SELECT state, attempts FROM msg_jobs"), [("delayed", 1)] * 7)
+
+    def test_two_modules_cannot_use_one_name_on_one_queue(self):
+        def define(module, tasks, decorator="tasks.task", run_name=None):
+            file = self.folder / f"{module}.py"
+            file.write_text(f"@{decorator}\ndef cleanup(): pass")
+            runpy.run_path(str(file), {"tasks": tasks}, run_name or module)
+
+        define("billing", self.tasks)
+        with self.assertRaisesRegex(ValueError, r"billing\.py and .*mail\.py both .* 'cleanup'"):
+            define("mail", self.new_tasks())
+        define("billing", self.new_tasks(), run_name="__main__")  # A script may also be imported.
+        define("mail", msg.Tasks(self.folder / "shop.db", self.target, queue="other"))
+        define("mail", self.new_tasks(), "tasks.task(name='mail.cleanup')")
+
+    def test_the_tasks_of_two_files_share_their_names_only_on_mongodb(self):
+        other = msg.Tasks(self.folder / "other.db", self.target, queue=self.queue)
+        with self.assertRaisesRegex(ValueError, "both") if self.target == MONGODB else nullcontext():
+            other.task(name="echo")(json.dumps)
 
     def test_a_worker_claims_only_the_jobs_of_its_own_tasks(self):
         foreign = ["mail", "tasks.other", "tasks.own.0.", "tasks.own.0000", "tasks.ownx0"]

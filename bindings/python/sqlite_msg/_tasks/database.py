@@ -2,7 +2,7 @@
 
 import os
 import sqlite3
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from contextlib import suppress
 from typing import Any
 
@@ -77,8 +77,7 @@ def open_queue(tasks: Database, db: sqlite3.Connection, announce: bool = True) -
             default_to_wal(db, settings)
         _load(db, target, dict(settings), announce)
     store, queue = store_and_queue(db)
-    target = target or os.environ.get("MSG_TARGET") or "local"
-    own_queue = (settings["queue"] or "msg") if "queue" in settings else from_environment("queue")
+    target, own_queue = _target_and_queue(target, settings)
     if target == "local" and store != path and not is_same_file(store, path):
         found, wanted = store if is_file(store) else "MongoDB", path
     elif target.startswith("mongodb") and is_file(store):
@@ -91,6 +90,19 @@ def open_queue(tasks: Database, db: sqlite3.Connection, announce: bool = True) -
         f"This connection sends jobs to {found}, but the workers of these tasks use {wanted}. "
         "Give Tasks() the same file, target and queue as the connection."
     )
+
+
+def shares_queue(first: Database, second: Database) -> bool:
+    """Tell without a connection whether both name one queue. Two spellings of a MongoDB URI count as different."""
+    place = _target_and_queue(first.target, first._settings)
+    if place != _target_and_queue(second.target, second._settings):
+        return False
+    return place[0] != "local" or os.path.realpath(first.path) == os.path.realpath(second.path)
+
+
+def _target_and_queue(target: str | None, settings: Mapping[str, object]) -> tuple[str, object]:
+    queue = (settings["queue"] or "msg") if "queue" in settings else from_environment("queue")
+    return target or os.environ.get("MSG_TARGET") or "local", queue
 
 
 def _has_main_file(db: sqlite3.Connection, path: str) -> bool:

@@ -1,8 +1,10 @@
 """A registered function, and enqueueing its calls."""
 
 import inspect
+import os
 import re
 import sqlite3
+import sys
 import uuid
 import weakref
 from collections.abc import Awaitable, Callable, Iterable, Mapping
@@ -57,6 +59,9 @@ class Task[**P, R]:
         self.topic = PREFIX + self.name
         self._tasks = tasks
         self._function = function
+        # A script that is also imported has two module names, but one file.
+        file = getattr(sys.modules.get(self.__module__), "__file__", None)
+        self._source: str = os.path.realpath(file) if file else self.__module__
         self._check_arguments = argument_check(self.name, function)
         self._conversion: Conversion | None = None
         if pydantic:

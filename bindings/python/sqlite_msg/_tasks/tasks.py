@@ -3,11 +3,13 @@
 from collections.abc import Callable, Sequence
 from contextlib import closing
 from typing import Any, overload
+from weakref import WeakSet
 
 from .._client.messages import Message
 from .._client.options import Duration
 from .._supervise.child import Isolation
 from .._work.attempt import Job
+from .database import shares_queue
 from .embedded import EmbeddedWorker
 from .receivers import Handler, Receiver, Responder, Subscriber, checked_patterns
 from .registry import Registry
@@ -17,6 +19,8 @@ from .task_job import TaskJob
 from .worker import TaskWorker
 
 _MAX_TOPIC_BYTES = 255
+
+_in_use: WeakSet[Tasks] = WeakSet()  # These objects of the process have tasks.
 
 
 class Tasks(Registry):
@@ -63,8 +67,10 @@ class Tasks(Registry):
 
         def register[**P, R](function: Callable[P, R]) -> Task[P, R]:
             task = Task(self, function, name, schedule, self._pydantic if pydantic is None else pydantic, options)
+            self._refuse_namesake(task)
             if not self._register(task):
                 raise ValueError(f"A task named {task.name!r} exists. Give one of them a name=.")
+            _in_use.add(self)
             return task
 
         return register if function is None else register(function)
@@ -143,6 +149,15 @@ class Tasks(Registry):
         if (excess := len(task.topic.encode()) - _MAX_TOPIC_BYTES) > 0:
             raise ValueError(f"The name {task.name!r} is too long for a topic. Shorten it by {excess} bytes.")
         return self._tasks.setdefault(task.topic, task) is task
+
+    def _refuse_namesake(self, task: Task[..., Any]) -> None:
+        for other in _in_use:
+            rival = other._tasks.get(task.topic)
+            if rival and other is not self and rival._source != task._source and shares_queue(self, other):
+                raise ValueError(
+                    f"The modules {rival._source} and {task._source} both have a task named {task.name!r} on one "
+                    "queue, so their workers would run each other's jobs. Give one of them another name=."
+                )
 
     def _add(self, receiver: Receiver) -> None:
         if not self._register(receiver):
