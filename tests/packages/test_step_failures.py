@@ -242,6 +242,58 @@ class Local(Queue):
         self.run_again(handler), self.run_again(handler)
         self.assertEqual((sorted(self.calls), self.steps_of(id)), (["a", "a", "b", "b"], ["report"]))
 
+    def test_a_branch_takes_the_fallback_that_it_took_beside_another_step(self):
+        async def handler(job):
+            async def charge():
+                await is_reserving.wait()
+                has_charged.set()
+                self.call("first", OSError())
+
+            async def reserve():
+                is_reserving.set()
+                await has_charged.wait()
+
+            async def pay():
+                try:
+                    await job.step("charge", charge)
+                except OSError:
+                    await asyncio.sleep(0)
+                    await asyncio.create_task(pay_elsewhere())
+
+            async def pay_elsewhere():
+                await job.step("elsewhere", self.call, "second")
+
+            is_reserving, has_charged = asyncio.Event(), asyncio.Event()
+            if job.attempts > 1:
+                is_reserving.set()
+            await asyncio.gather(pay(), job.step("reserve", reserve))
+            assert job.attempts > 1
+
+        self.enqueue(0)
+        self.assertEqual((self.run_again(handler), self.run_again(handler)), (0, 1), self.left("reason"))
+        self.assertEqual(self.calls, ["first", "second"])
+
+    def test_a_step_of_another_branch_records_no_failure(self):
+        async def handler(job):
+            async def fail():
+                try:
+                    await job.step("a", self.call, "a", OSError())
+                finally:
+                    has_failed.set()
+
+            async def go_on():
+                await job.step("b", int)
+                await has_failed.wait()
+                await job.step("c", int)
+
+            has_failed = asyncio.Event()
+            await asyncio.gather(fail(), go_on(), return_exceptions=True)
+            raise OSError
+
+        [id] = self.enqueue(0)
+        self.run_again(handler), self.run_again(handler)
+        self.assertEqual((self.calls, self.steps_of(id)), (["a", "a"], ["b", "c"]))
+
 
 class MongoDB(Local):
     target = MONGODB

@@ -74,7 +74,7 @@ class _Step:
     completion: Completion | None = None  # Only a step whose function has called job.complete() has this.
     yield_s: float = 0  # The step first leaves the write lock to other connections for this long.
     pauses_timeout: bool = False
-    is_parallel: bool = False  # Another step was under way beside it, so its failure is not recorded.
+    is_parallel: bool = False  # Another step was under way beside it, so only its own branch records its failure.
     data_version: object = None  # The file had this version before the step last waited for the write lock.
     own_error: Exception | None = None  # The function has raised this, so the handler may go on.
     refusal: Exception | None = None  # The function has made a refused call, and fails even if it catches this.
@@ -95,6 +95,8 @@ class _Step:
 
 
 _current: ContextVar[_Step | None] = ContextVar("step", default=None)
+# The running asyncio task has got the errors of these parallel steps, or the task that created it had got them.
+_failed_in_branch: ContextVar[tuple[_Step, ...]] = ContextVar("failed_in_branch", default=())
 
 
 class Steps:
@@ -110,6 +112,7 @@ class Steps:
         self._is_closed = self._has_failed_step = False
         self._failed: set[str] | None = None  # Earlier runs have recorded these failures. The first step reads them.
         self._caught: dict[str, object] = {}  # The next step first stores these records under these names.
+        self._parallel_failures: dict[_Step, object] = {}  # These records wait for a step of the same branch.
         self._pid = os.getpid()
         self._lock = threading.RLock()  # A step holds this while it uses the connection.
 
@@ -233,6 +236,9 @@ class Steps:
                 )
 
     def _start(self, step: _Step) -> Any:
+        for failed in _failed_in_branch.get():
+            if record := self._parallel_failures.pop(failed, None):
+                self._caught[FAILED + failed.name] = record
         run = self._runs[step.name] = self._run(step)
         if not step.is_async:
             return run_blocking(run)
@@ -279,11 +285,19 @@ class Steps:
         except (Exception, AttemptEnded) as error:
             if error is step.own_error:
                 self._has_failed_step = True
-                if not step.is_parallel and not self._has_failed_before(step):
-                    self._caught[FAILED + step.name] = record_of(error)
+                if not self._has_failed_before(step):
+                    self._note_failure(step, error)
             if step.is_async:
                 await self._wait_for_parallel_steps(error)
             raise
+
+    def _note_failure(self, step: _Step, error: BaseException) -> None:
+        """Keep the record for the step that goes past the failure. Another asyncio task may know nothing of it."""
+        if step.is_parallel:
+            self._parallel_failures[step] = record_of(error)
+            _failed_in_branch.set((*_failed_in_branch.get(), step))
+        else:
+            self._caught[FAILED + step.name] = record_of(error)
 
     async def _wait_for_parallel_steps(self, error: BaseException) -> None:
         """The end of the attempt would discard their results, and their effects would then repeat."""
