@@ -9,6 +9,7 @@ import urllib.error
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 
+import pydantic
 import sqlite_msg as msg
 from installed import MONGODB, column
 from test_worker import Queue
@@ -117,7 +118,7 @@ class Local(Queue):
                 (ValueError("\ud800\0" + "x" * 2**21), ValueError),
                 (UnprintableError(), UnprintableError),
                 (SealedError("sealed"), KeyError),
-                (ConstructedError("argument"), Exception),
+                (ConstructedError("argument"), ConstructedError),
             ]
             for number, (error, kind) in enumerate(cases):
                 try:
@@ -136,6 +137,22 @@ class Local(Queue):
         self.assertEqual([str(each) for each in later[:5]], [str(each) for each in first[:5]])
         self.assertEqual((later[0].code, later[1].errno, later[3].code), (None, errno.ECONNREFUSED, 404))
         self.assertRaisesRegex(AttributeError, "step '3' has no attribute 'url'", getattr, later[3], "url")
+
+    def test_a_later_validation_error_is_one_of_pydantic(self):
+        def handler(job):
+            try:
+                job.step("parse", pydantic.TypeAdapter(int).validate_python, "seven")
+            except pydantic.ValidationError as caught:
+                errors.append(caught)
+            job.sleep("rest", "1h")
+
+        errors = []
+        self.enqueue(0)
+        self.run_again(handler), self.run_again(handler)
+        self.assertEqual([isinstance(each, msg.StepFailed) for each in errors], [False, True], self.left("reason"))
+        self.assertEqual(str(errors[1]), str(errors[0]))
+        for name in "errors", "error_count", "json", "title":
+            self.assertRaisesRegex(AttributeError, f"step 'parse' has no attribute '{name}'", getattr, errors[1], name)
 
     def test_a_later_group_has_members_of_the_same_classes(self):
         def handler(job):

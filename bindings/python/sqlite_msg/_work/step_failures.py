@@ -1,9 +1,11 @@
 """The record of a step whose error the handler has caught, and the error that later runs get in its place."""
 
+import sys
 from collections.abc import Mapping
 from contextlib import suppress
 from functools import lru_cache
-from typing import Any, NoReturn
+from types import BuiltinFunctionType
+from typing import Any, NoReturn, cast
 
 from .reasons import members_of, storable_text, text_of
 
@@ -93,14 +95,22 @@ def _loaded_classes(paths: list[str]) -> tuple[type, ...]:
 
 
 def _new_error(bases: tuple[type, ...], *of_group: object) -> StepFailed:
-    """Skip the constructor, whose arguments are known only for a group, and any class that allows no such subclass."""
+    """Skip the constructors in Python, whose arguments are unknown, and any class that allows no such subclass."""
     for first in range(len(bases)):
         with suppress(Exception):
             kind = _derived(bases[first:])
-            return kind.__new__(kind, *of_group)
+            native = next(each.__new__ for each in kind.__mro__ if isinstance(each.__new__, BuiltinFunctionType))
+            return cast(StepFailed, native(kind, *(("", []) if _is_of_pydantic(bases[first:]) else of_group)))
     return StepFailed()
 
 
 @lru_cache
 def _derived(bases: tuple[type, ...]) -> type[StepFailed]:
-    return type("StepFailed", (StepFailed, *bases), {"__module__": __name__})
+    # These members would describe an empty list of errors. A property without a getter leads to __getattr__().
+    hidden = ("errors", "error_count", "json", "title") if _is_of_pydantic(bases) else ()
+    return type("StepFailed", (StepFailed, *bases), {"__module__": __name__} | dict.fromkeys(hidden, property()))
+
+
+def _is_of_pydantic(bases: tuple[type, ...]) -> bool:
+    """A ValidationError is native, and cannot be created without a title and a list of errors."""
+    return getattr(sys.modules.get("pydantic_core"), "ValidationError", None) in bases
