@@ -297,7 +297,7 @@ step_newest() {
 step_browser() {
   tests/ci/install-deps.sh browser
   install_better_sqlite3 || { echo "$no_node" >&2 && exit 1; }
-  packaging/venv.sh "$build" 'Flask~=3.1' 'waitress~=3.1' 'selenium~=4.55' fastapi uvicorn
+  packaging/venv.sh "$build" 'Flask~=3.1' 'waitress~=3.1' 'selenium~=4.51' fastapi uvicorn
   work=$build/browser library=$build/msg.so
   rm -rf "$work"
   copy_node_package
