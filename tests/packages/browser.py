@@ -31,6 +31,7 @@ WATCH = """{
     window.setTimeout = (then) => (window.waits++, setTimeout(then, 200));
 }"""
 
+FILL = "for (const each of document.querySelectorAll(arguments[0])) each.textContent = arguments[1]"
 TOO_WIDE = """return [...document.querySelectorAll('html, .card, .scroll, .tile')]
     .filter(e => e.scrollWidth > e.clientWidth).map(e => `${e.className} ${e.scrollWidth} > ${e.clientWidth}`)"""
 
@@ -286,9 +287,8 @@ class Local(WebCase):
                 with self.subTest(width=width, page=page):
                     self.open(page)
                     self.script("document.documentElement.style.fontSize = arguments[0]", text_size)
-                    if page == "workers":  # Its host has a name as long as that of a cloud machine.
-                        host = "document.querySelector('[data-label=Host] *').textContent = arguments[0]"
-                        self.script(host, "ip-172-31-20-117.eu-central-1.compute.internal")
+                    self.script(FILL, "[data-label=Host] > span", "ip-172-31-20-117.eu-central-1.compute.internal")
+                    self.script(FILL, "[data-label=Started] > span, [data-label=Sent] > span", "23h 59m ago")
                     self.assertEqual(self.script(TOO_WIDE), [])
 
 
