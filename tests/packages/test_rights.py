@@ -42,5 +42,6 @@ class NarrowRole(Case):
         client = create_app(self.folder / "shop.db", self.target, behind_login=True).test_client()
         for page in {*PAGES, "topic?topic=mail", "metrics"} - {"runs", "schedules", "subscriptions"}:
             self.assertEqual(client.get(f"/{page}").status_code, 200, page)
+        self.assertRegex(client.get("/runs").text, r"\A(?!(?s:.*)cannot be reached)(?s:.*)AUTH")
         self.assertRegex(client.get(f"/jobs/{job}").text, "(?s)may not read the steps.*welcome")
         self.assertIn("Retried 1 job", self.command("retry", job))

@@ -13,7 +13,7 @@ from .. import _admin as admin
 
 PREVIEW = 200  # A list shows this many characters of a value.
 # An error with one of these codes comes from a store that works, and so concerns only the request.
-_REFUSALS = (None, "ERROR", "INVALID", "TOOBIG", "FULL", "LOCKED", "EXISTS", "MISUSE", "UNSUPPORTED")
+_REFUSALS = (None, *"AUTH BACKEND ERROR EXISTS FULL INVALID LOCKED MISUSE READONLY TOOBIG UNSUPPORTED".split())
 _FILTER_ARGUMENTS = """id topic pattern task state search since until failed_since include_backoff
     error error_of error_group part_of wait_for""".split()
 
