@@ -193,6 +193,19 @@ class Local(Queue):
         self.assertEqual(act(db, "cancel", Filter(ids=[])), 0)
         self.assertEqual(self.sql("SELECT reason FROM msg_jobs"), [("worse",)] * 2)
 
+    def test_batches_grow_although_the_round_trips_of_the_smallest_are_slow(self):
+        self.add("a", 500)
+        db, batches, time = self.open(write=True), [], mock.Mock()
+        time.monotonic.return_value = 0
+
+        def change(db, action, ids, states):
+            time.monotonic.return_value += 0.4 + 0.005 * len(ids)
+            return len(ids)
+
+        with mock.patch.multiple(actions, time=time, _change=change):
+            act(db, "cancel", Filter(), batches.append)
+        self.assertEqual(batches, [16, 32, 64, 128, 64, 128, 64, 4])
+
     def test_batches_respect_dependencies(self):
         self.sql("BEGIN")
         self.add("waiting", 1, wait_for="s")

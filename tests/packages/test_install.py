@@ -58,7 +58,8 @@ class Install(Case):
         package = WORK / "built/node_modules/sqlite-msg"
         types = (package / json.loads((package / "package.json").read_text())["types"]).read_text()
         exported = self.run_program("node", "-p", "Object.keys(require('sqlite-msg')).join(' ')")
-        self.assertCountEqual(re.findall(r"export (?:function|class) (\w+)", types), exported.split())
+        declared = set(re.findall(r"export (?:function|class) (\w+)", types))  # An overload repeats its name.
+        self.assertCountEqual(declared, exported.split())
 
     @needs("dist")
     def test_the_deb_depends_on_its_libraries(self):

@@ -29,13 +29,15 @@ class Texts(unittest.TestCase):
     def test_only_the_password_of_another_url_is_hidden(self):
         urls = "postgresql://u:%s@h:5432/db", "redis://:%s@h", "smtp://a@b.example:%s@[::1]", "amqp+ssl://u:%s@h"
         for url in urls:
-            for password in "x", "1234", "12ab/c+d=", "p@ss/word", "it's\"#?:é", "%40":
+            for password in "x", "1234", "12ab/c+d=", "12/c", "1?c", "p@ss/word", "it's\"#?:é", "%40":
                 for spelled, hidden in zip(spellings(url % password), spellings(url % "***")):
                     for text in SURROUNDINGS:
                         self.assertEqual(admin.redact(text % spelled), text % hidden)
+        self.assertEqual(admin.redact("https://u:1234@h:8080/"), "https://u:***@h:8080/")
 
     def test_a_password_in_the_query_is_hidden(self):
-        for url in "jdbc:mysql://h/db?password=%s&ssl=1", r"https://h/?a=1\u0026sslPassword=%s\u0026b=2":
+        urls = "jdbc:mysql://h/db?password=%s&ssl=1", "mssql+pyodbc:///?odbc_connect=%s&autocommit=1"
+        for url in *urls, r"https://h/?a=1\u0026sslPassword=%s\u0026b=2":
             for spelled, hidden in zip(spellings(url % "it's/7"), spellings(url % "***")):
                 for text in SURROUNDINGS:
                     self.assertEqual(admin.redact(text % spelled), text % hidden)

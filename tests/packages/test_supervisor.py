@@ -67,6 +67,10 @@ def mails(how=None):
     if how == "read-only":
         first["db"].executescript("PRAGMA query_only = 1; INSERT INTO done VALUES (1)")
 
+@tasks.task(max_attempts=1)
+def connects(url):
+    raise ConnectionError(f"No route to {url}")
+
 @tasks.task(max_attempts=2)
 def ends(how):
     if tasks.current_job.attempts == 1:
@@ -256,6 +260,12 @@ class Processes(Command):
         (self.folder / "broken").unlink()
         (self.folder / "go").touch()
         self.assertEqual(self.enqueue("waits", "a").result(timeout_ms=PATIENCE_S * 1000), "a")
+
+    def test_the_log_hides_the_password_of_a_url(self):
+        self.enqueue("connects", "postgresql://shop:hunter2@db/shop")
+        self.burst()
+        self.assertIn("ConnectionError: No route to postgresql://shop:***@db/shop", self.log())
+        self.assertNotIn("hunter2", self.log())
 
     def test_a_process_that_never_becomes_ready_is_logged_and_stopped(self):
         (self.folder / "stuck").touch()

@@ -132,6 +132,26 @@ class Local(Operator):
         self.waiting_jobs()
         self.assertIn(said, self.said("retry", "--state=delayed"))
 
+    def test_a_signal_replaces_only_the_value_that_was_shown(self):
+        def refusal(page, button):
+            address, fields = form(page, button)
+            response = self.client.post(address, data={**fields, "value": '"mine"'})
+            self.assertEqual(response.status_code, 400)
+            self.assertRegex(response.text, '(?s)sent this signal meanwhile.*value="&#34;mine&#34;"')
+            return response.text
+
+        id, token = self.job_with_steps({})
+        column(self.db, "SELECT msg_snooze(?, '1h', ?, NULL, 'go')", id, token)
+        page = self.get(f"/jobs/{id}")
+        self.said("signal", id, "go", "1")
+        self.assertEqual(column(self.db, "SELECT msg_reject(id, 'no', token) FROM msg_claim('long')"), [1])
+        page = refusal(page, "Send signal")
+        self.said("signal", id, "go", "2")
+        page = refusal(page, "Replace signal")
+        self.assertEqual(column(self.db, "SELECT value FROM msg_signals"), ["2"])
+        self.assertIn("The signal was replaced.", self.press(page, "Replace signal", value="3"))
+        self.assertEqual(column(self.db, "SELECT value FROM msg_signals"), ["3"])
+
     def test_a_notice_is_shown_once_and_not_to_a_live_update(self):
         sqlite_msg.enqueue(self.db, markup("topic"), 1)
         address, fields = form(self.get("/"), "Pause")

@@ -9,6 +9,7 @@ from urllib.parse import urlsplit
 
 from installed import PATIENCE_S
 from sqlite_msg.web import create_app
+from test_web import form
 from web_support import WebCase
 
 
@@ -61,6 +62,13 @@ class Login(WebCase):
                 self.assertEqual((response.status_code, response.www_authenticate.type), (401, "basic"), path)
         remote = {"environ_base": {"REMOTE_ADDR": "192.0.2.7"}, "headers": {"Host": "192.0.2.1"}}
         self.assertIn("payroll", client.get("/metrics", auth=("ann", "sésame:1"), **remote).text)
+
+    def test_a_notice_outlasts_the_request_for_the_password(self):
+        client, login = create_app(self.file, write=True, password="sesame").test_client(), ("ann", "sesame")
+        address, fields = form(client.get("/", auth=login).text, "Pause")
+        client.post(address, data=fields, auth=login)
+        self.assertEqual(client.get("/").status_code, 401)
+        self.assertIn("was paused", client.get("/", auth=login).text)
 
     def test_an_application_must_choose_a_login(self):
         for options in {}, {"hosts": ["shop.example"]}, {"behind_login": "no"}, {"password": None}, {"password": ""}:

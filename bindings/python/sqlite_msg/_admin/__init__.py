@@ -63,7 +63,7 @@ from .overview import (
     workers,
 )
 from .pausing import overlapping_pauses, pause, policies, resume, to_pause, to_resume
-from .redaction import redact
+from .._client.redaction import redact
 from .scanning import Page
 
 __all__ = [

@@ -1,6 +1,7 @@
 """Retrying and cancelling jobs in short transactions, signalling one, and running or pausing a schedule."""
 
 import json
+import math
 import sys
 import time
 from collections.abc import Callable, Sequence, Set
@@ -16,7 +17,8 @@ from .formatting import quoted
 from .listings import wait_of
 from .scanning import read_page, scan_jobs
 
-# Batches grow until one holds the write lock for about this long.
+# Batches grow until one holds the write lock for about this long, or for twice as long as the quickest. On a distant
+# server, even the smallest batch takes longer.
 BATCH_S = 0.05
 FIRST_BATCH, LARGEST_BATCH = 16, 2048
 Action = Literal["retry", "cancel"]
@@ -95,7 +97,7 @@ def apply(db: Database, selection: Selection, progress: Progress | None = None) 
     the time.
     """
     jobs = _members_first(selection.jobs)[:: -1 if selection.action == "cancel" else 1]
-    total, size, took_s = 0, FIRST_BATCH, 0.0
+    total, size, took_s, quickest_s = 0, FIRST_BATCH, 0.0, math.inf
     for are_dead, run in groupby(jobs, lambda job: job.state == "dead"):
         ids = (job.id for job in run)
         while batch := list(islice(ids, size)):
@@ -107,8 +109,9 @@ def apply(db: Database, selection: Selection, progress: Progress | None = None) 
                 error.note_changed(total)
                 raise
             took_s = time.monotonic() - started
-            total += changed
-            size = min(2 * size, LARGEST_BATCH) if took_s < BATCH_S else max(size // 2, FIRST_BATCH)
+            total, quickest_s = total + changed, min(quickest_s, took_s)
+            may_grow = took_s < max(BATCH_S, 2 * quickest_s)
+            size = min(2 * size, LARGEST_BATCH) if may_grow else max(size // 2, FIRST_BATCH)
             if progress:
                 progress(changed)
     return total
@@ -180,17 +183,24 @@ def _no_schedule(name: str) -> AdminError:
     return AdminError(f"There is no schedule named {quoted(name)}.")
 
 
-def signal(db: Database, id: str, name: str, value: str) -> Literal["sent", "repeated", "replaced"]:
-    """Send a signal whose value is JSON text. It replaces another value only if the job is a dead letter."""
+def signal(
+    db: Database, id: str, name: str, value: str, may_replace: Callable[[int], bool] = lambda _: True
+) -> Literal["sent", "repeated", "replaced"]:
+    """Send a signal whose value is JSON text.
+
+    It replaces another value only if the job is a dead letter, and `may_replace` accepts that value's `sent_at`.
+    """
     if not db.value("SELECT json_valid(?)", value):
         raise AdminError('The value of the signal is not JSON. Write it as true, 7, "text" or {"by": 7}.')
     id, send = job_id(id), "SELECT msg_signal(?, ?, json(?))"
     with db.transaction() if db.is_local else nullcontext():  # MongoDB refuses the DELETE in a transaction.
-        is_new = not db.value("SELECT 1 FROM msg_signals WHERE id = ? AND name = ?", id, name)
+        old = db.rows("SELECT sent_at FROM msg_signals WHERE id = ? AND name = ?", id, name)
         if db.value(send, id, name, value):
-            return "sent" if is_new else "repeated"
-        if db.value("SELECT state FROM msg_jobs WHERE id = ?", id) == "dead":
-            db.change("DELETE FROM msg_signals WHERE id = ? AND name = ?", id, name)
+            return "repeated" if old else "sent"
+        if old and db.value("SELECT state FROM msg_jobs WHERE id = ?", id) == "dead":
+            if not may_replace(old[0]["sent_at"]):
+                raise AdminError("Somebody has sent this signal meanwhile, so your value was not saved.")
+            db.change("DELETE FROM msg_signals WHERE id = ? AND name = ? AND sent_at = ?", id, name, old[0]["sent_at"])
             if db.value(send, id, name, value):
                 return "replaced"
         if db.value("SELECT 1 FROM msg_signals WHERE id = ? AND name = ?", id, name):

@@ -11,7 +11,7 @@ from urllib.parse import quote
 
 from .._client.connection import is_temporary, load
 from .._client.errors import engine_code
-from .redaction import redact
+from .._client.redaction import redact
 from .wal_files import would_lock_out_owner
 
 Row = dict[str, Any]

@@ -16,7 +16,7 @@ from .database import Database, Row
 from .error_groups import error_group, error_kind
 from .filters import EVERYTHING, Filter, id_part, job_id, job_states, whole_id
 from .formatting import now_ms
-from .redaction import redact
+from .._client.redaction import redact
 from .scanning import JOB_COLUMNS, RUN_COLUMNS, Page, Scan, parse_position, read_page, scan_jobs, scan_runs, shortened
 
 SEARCH_S = 1.2  # This leaves time to start a command and to show its result within two seconds.

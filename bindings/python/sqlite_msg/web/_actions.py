@@ -128,8 +128,9 @@ def _editor(text: str, digest: str, problem: str | None, steps: list[str]) -> st
 def signal(id: str) -> ResponseReturnValue:
     """The form has the address of the job's page, so that this page can show a refused value in it again."""
     name, value = _required("name"), request.form.get("value", "true")
+    shown = request.form.get("sent_at", type=int)
     try:
-        outcome = admin.signal(database(), id, name, value)
+        outcome = admin.signal(database(), id, name, value, may_replace=lambda sent_at: sent_at == shown)
     except admin.AdminError as error:
         if is_outage(error):
             raise

@@ -30,6 +30,6 @@ def take() -> tuple[str, str] | None:
 
 
 def remove_taken(response: Response) -> Response:
-    if "notice_was_taken" in g:
+    if "notice_was_taken" in g and response.status_code != 401:  # The browser asks again, with the password.
         set_cookie(response, _COOKIE, "", max_age=0)
     return response

@@ -13,15 +13,18 @@ _CONNECTION_STRING = re.compile(
     re.IGNORECASE | re.VERBOSE,
 )
 _PASSWORD_AFTER_USER = re.compile(
-    rf"""({_SLASHES}[^\s/:"\[]*:)
-    (?!\d+\\*[/"'?])  # This is a port.
+    rf"""((?:(https?)|(?<!http)(?<!https)){_SLASHES}[^\s/:"\[]*:)
+    (?!\d+\\*["'])(?(2)(?!\d+\\*[/?]))  # This is a port. Only on the web is an @ usual after a port.
     (?:(?!"[,:}}\]]|{_SLASHES})\S)+  # A password may contain any sign, so only the end of the URL limits it.
     (?=@)
     """,
     re.VERBOSE,
 )
 _PASSWORD_IN_QUERY = re.compile(
-    r"""((?:[?&;]|\\u0026)\w{0,30}(?:password|pwd)=)(?:[^\s&"'\\]|'\w|\\++(?!u0026|["n]))+""", re.IGNORECASE
+    r"""((?:[?&;]|\\u0026)\w{0,30}(?:password|pwd|odbc_connect)=)  # Go's JSON escapes each ampersand.
+    (?:[^\s&"'\\]|'\w|\\++(?!u0026|["n]))+
+    """,
+    re.IGNORECASE | re.VERBOSE,
 )
 _LONGEST_URL = 20_000
 
