@@ -4,6 +4,7 @@ Every function takes a Database first, returns plain dicts, and leaves no transa
 milliseconds since 1970. Whatever the operator can put right is an AdminError with a message of one line.
 """
 
+from .._client.redaction import redact
 from .actions import Action, Selection, apply, pause_schedule, run_schedule, select, signal
 from .copies import COPY_COLUMNS, job_copies
 from .database import AdminError, Database, Row
@@ -63,7 +64,6 @@ from .overview import (
     workers,
 )
 from .pausing import overlapping_pauses, pause, policies, resume, to_pause, to_resume
-from .._client.redaction import redact
 from .scanning import Page
 
 __all__ = [

@@ -194,13 +194,13 @@ def signal(
         raise AdminError('The value of the signal is not JSON. Write it as true, 7, "text" or {"by": 7}.')
     id, send = job_id(id), "SELECT msg_signal(?, ?, json(?))"
     with db.transaction() if db.is_local else nullcontext():  # MongoDB refuses the DELETE in a transaction.
-        old = db.rows("SELECT sent_at FROM msg_signals WHERE id = ? AND name = ?", id, name)
+        sent_at = db.value("SELECT sent_at FROM msg_signals WHERE id = ? AND name = ?", id, name)
         if db.value(send, id, name, value):
-            return "repeated" if old else "sent"
-        if old and db.value("SELECT state FROM msg_jobs WHERE id = ?", id) == "dead":
-            if not may_replace(old[0]["sent_at"]):
+            return "sent" if sent_at is None else "repeated"
+        if sent_at is not None and db.value("SELECT state FROM msg_jobs WHERE id = ?", id) == "dead":
+            if not may_replace(sent_at):
                 raise AdminError("Somebody has sent this signal meanwhile, so your value was not saved.")
-            db.change("DELETE FROM msg_signals WHERE id = ? AND name = ? AND sent_at = ?", id, name, old[0]["sent_at"])
+            db.change("DELETE FROM msg_signals WHERE id = ? AND name = ? AND sent_at = ?", id, name, sent_at)
             if db.value(send, id, name, value):
                 return "replaced"
         if db.value("SELECT 1 FROM msg_signals WHERE id = ? AND name = ?", id, name):

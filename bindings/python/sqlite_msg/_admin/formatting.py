@@ -8,8 +8,8 @@ from datetime import datetime
 from typing import Any
 
 from .._client.options import duration_ms
-from .database import AdminError
 from .._client.redaction import redact, redacted_start
+from .database import AdminError
 
 _UNITS = (("d", 86_400_000), ("h", 3_600_000), ("m", 60_000), ("s", 1000))
 # These are the control characters, line separators, overrides of the text's direction, and undecoded bytes.

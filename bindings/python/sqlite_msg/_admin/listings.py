@@ -1,7 +1,6 @@
 """The lists that can be long: jobs, runs, both together, dead letters and sets."""
 
 import heapq
-import json
 import math
 import re
 import time
@@ -10,13 +9,13 @@ from contextlib import closing
 from dataclasses import dataclass, replace
 from itertools import repeat
 
+from .._client.redaction import redact
 from .._client.results import status
 from .calls import TASK, format_call
 from .database import Database, Row
 from .error_groups import error_group, error_kind
 from .filters import EVERYTHING, Filter, id_part, job_id, job_states, whole_id
 from .formatting import now_ms
-from .._client.redaction import redact
 from .scanning import JOB_COLUMNS, RUN_COLUMNS, Page, Scan, parse_position, read_page, scan_jobs, scan_runs, shortened
 
 SEARCH_S = 1.2  # This leaves time to start a command and to show its result within two seconds.
@@ -53,8 +52,8 @@ def _with_waits(db: Database, page: Page) -> Page:
 
 def wait_of(db: Database, id: str) -> Row | None:
     """Return the `signal` or `sleep` for which a job is postponed, with the time `until` which it waits."""
-    wait: Row | None = json.loads(db.value("SELECT json_extract(msg_status(?), '$.wait')", id) or "null")
-    return wait
+    with db.errors():
+        return (status(db.connection, id) or {}).get("wait")
 
 
 def due_time(ms: int | None, signal: str | None) -> int | None:

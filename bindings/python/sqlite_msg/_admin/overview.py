@@ -3,12 +3,12 @@
 import json
 from collections import defaultdict
 
+from .._client.redaction import redact
 from .backlog import backlogs
 from .database import Database, Row
 from .filters import is_pattern, where
 from .formatting import now_ms
 from .pausing import pausing_policies, policies, policy_of
-from .._client.redaction import redact
 
 RATE_WINDOW_MS = 60_000
 _COUNTS = ("depth", "ready", "delayed", "claimed", "blocked", "dead", "broadcasts", "listeners")

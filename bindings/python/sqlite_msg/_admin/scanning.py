@@ -6,11 +6,11 @@ from collections.abc import Generator
 from contextlib import closing
 from dataclasses import dataclass
 
+from .._client.redaction import redacted_start
 from .calls import TASK, format_call
 from .database import AdminError, Database, Row
 from .error_groups import error_group
 from .filters import OUTCOMES, Filter, Terms, job_terms, run_terms, where
-from .._client.redaction import redacted_start
 
 SCAN_LIMIT = 10_000  # A page ends after this many rows that do not match, unless it has a time limit instead.
 SORT_LIMIT = 2000

@@ -51,7 +51,7 @@ def confirm(action: admin.Action) -> str:
         which=which,
         states=selection.states,
         confirmed="".join(ids) if len(ids) <= QUICK_COUNT else None,
-        dead="".join(job.id for job in selection.jobs[:QUICK_COUNT] if job.state == "dead"),
+        dead=[job.id for job in selection.jobs[:QUICK_COUNT] if job.state == "dead"],
         groups=admin.dead_letters(db, which).groups if which.error_groups else [],
         examples=admin.jobs(db, admin.Filter(ids=ids[:_LISTED]), cut=PREVIEW).rows,
         started=admin.jobs_started(db, selection),
