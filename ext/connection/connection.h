@@ -30,6 +30,7 @@ typedef struct msg_opened {
   msg_cache *cache;                  /* owned; NULL until a cache table is registered */
   struct msg_producer *producer;     /* owned; NULL before the first concurrent send */
   struct msg_renewal *renewal;       /* owned; NULL before the first claim with renew */
+  msg_claim_history claim_history;   /* This sizes the claims of msg_claim with `slots`. */
   struct msg_intake *intake;         /* owned; NULL without the setting intake */
   bool concurrent;                   /* the settings ask for concurrent dispatch */
   bool aside_refused;                /* it cannot be had (no file, encrypted): not tried again */

@@ -29,6 +29,18 @@ int msg_run_claim_timeout(msg_invocation *in, msg_err *err) {
   return MSG_OK;
 }
 
+int msg_run_claim_finish(msg_invocation *in, msg_err *err) {
+  msg_claim_key key;
+  msg_value result = {0};
+  int rc = read_key(in, &key, err);
+  if (rc == MSG_OK && in->argc > 2 && (rc = msg_value_read(in->argv[2], &result, err)) == MSG_OK)
+    rc = msg_run_truncate(&result, MSG_RUN_FIELD_MAX, err);
+  if (rc == MSG_OK)
+    sqlite3_result_int(in->ctx, msg_renewal_finish(&key, &result));
+  msg_value_clear(&result);
+  return rc;
+}
+
 int msg_run_claim_pause(msg_invocation *in, msg_err *err) {
   msg_claim_key key;
   bool pauses = false;

@@ -175,7 +175,8 @@ static int process(msg_worker *w, const msg_list *batch, msg_err *err) {
     lease_calls_until_expiry(w, batch);
     return msg_worker_process(w, batch, err);
   }
-  int rc = msg_renewing_claimed(w->c, w->o, batch, false, err);
+  int rc = msg_renewing_claimed(w->c, w->o, batch,
+                                &(msg_claim_options){.history = &w->o->claim_history}, false, err);
   if (rc == MSG_OK)
     rc = msg_worker_process(w, batch, err);
   else

@@ -41,7 +41,7 @@ static int start(msg_connection *c, msg_opened *o, msg_err *err) {
 }
 
 int msg_renewing_claimed(msg_connection *c, msg_opened *o, const msg_list *jobs,
-                         bool release_on_hang, msg_err *err) {
+                         const msg_claim_options *claim, bool release_on_hang, msg_err *err) {
   if (jobs->n == 0 || !jobs->at->token[0])
     return MSG_OK;
   bool follows = msg_connection_in_transaction(c, o);
@@ -52,10 +52,12 @@ int msg_renewing_claimed(msg_connection *c, msg_opened *o, const msg_list *jobs,
   if (!keys)
     return msg_err_nomem(err);
   msg_renewal_options options = {.uncommitted = follows && o->schema,
-                                 .release_on_hang = release_on_hang};
+                                 .release_on_hang = release_on_hang,
+                                 .wait_ms = msg_claim_wait_ms(claim->history)};
   for (size_t i = 0; rc == MSG_OK && i < jobs->n; i++) {
     const msg_message *job = &jobs->at[i];
     keys[i] = msg_claim_key_of(&job->id, job->token);
+    options.is_ahead = claim->slots && i >= claim->slots;
     options.sender_deletes = job->sender_deletes;
     rc = msg_renewal_add(o->renewal, &keys[i], job->until_ms - job->since_ms, options, err);
   }
@@ -79,6 +81,26 @@ int msg_renewing_extended(msg_connection *c, msg_opened *o, const msg_settle_ite
   return rc;
 }
 
+/* The jobs that the thread has acknowledged for their worker count as settled. */
+static int settle_remaining(msg_opened *o, msg_call *call, const msg_settle *how,
+                            msg_settle_item *items, size_t n, msg_err *err) {
+  if (msg_renewal_take_over(o->node, items, n) == 0)
+    return msg_node_settle(o->node, call, how, items, n, err);
+  msg_settle_item *remaining = msg_alloc(n * sizeof *remaining);
+  if (!remaining)
+    return msg_err_nomem(err);
+  size_t count = 0;
+  for (size_t i = 0; i < n; i++)
+    if (!items[i].done)
+      remaining[count++] = items[i];
+  int rc = msg_node_settle(o->node, call, how, remaining, count, err);
+  for (size_t i = 0, k = 0; i < n; i++)
+    if (!items[i].done)
+      items[i].done = remaining[k++].done;
+  msg_free(remaining);
+  return rc;
+}
+
 int msg_renewing_settle(msg_connection *c, msg_opened *o, msg_call *call, const msg_settle *how,
                         msg_settle_item *items, size_t n, msg_err *err) {
   msg_claim_key *keys = msg_alloc(n * sizeof *keys);
@@ -87,7 +109,8 @@ int msg_renewing_settle(msg_connection *c, msg_opened *o, msg_call *call, const 
   size_t renewed = msg_renewal_find(o->node, items, n, keys), done = 0;
   msg_settle marked = *how;
   marked.is_worker |= renewed > 0;
-  int rc = msg_node_settle(o->node, call, &marked, items, n, err);
+  int rc = renewed > 0 ? settle_remaining(o, call, &marked, items, n, err)
+                       : msg_node_settle(o->node, call, &marked, items, n, err);
   bool follows = rc == MSG_OK && renewed > 0 && msg_connection_in_transaction(c, o);
   for (size_t i = 0; rc == MSG_OK && renewed > 0 && i < n; i++) {
     if (items[i].done)

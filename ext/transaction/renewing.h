@@ -5,9 +5,10 @@
 #include "engine/worker/progress.h"
 #include "ext/transaction/calls.h"
 
-/** Renew the claims among `jobs`, which the connection has just made. A rollback ends that. */
+/** Renew the claims among `jobs`, which the connection has just made. A rollback ends that.
+ *  Those after the first `claim->slots` count as claimed ahead, unless that is 0. */
 int msg_renewing_claimed(msg_connection *c, msg_opened *o, const msg_list *jobs,
-                         bool release_on_hang, msg_err *err);
+                         const msg_claim_options *claim, bool release_on_hang, msg_err *err);
 /** Renew the items that an extension by `lease_ms` has just done. */
 int msg_renewing_extended(msg_connection *c, msg_opened *o, const msg_settle_item *items, size_t n,
                           int64_t lease_ms, msg_err *err);

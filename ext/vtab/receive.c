@@ -53,7 +53,7 @@ static int field_count(const msg_receive_form *f) {
 }
 
 /* These hidden columns of a claim follow its arguments. */
-enum { EVENT_ID, EVENT_TOPIC, CALL_TIMEOUT, RUNS_ALONE, EXTRA };
+enum { EVENT_ID, EVENT_TOPIC, CALL_TIMEOUT, RUNS_ALONE, SETTLES_ALONE, EXTRA };
 /* These follow the arguments of the other tables. */
 enum { CALL_ERROR, EXTRA_UNCLAIMED };
 
@@ -84,7 +84,8 @@ static char *declaration(const msg_receive_form *f) {
     msg_str_appendf(&sql, "%s%s%s HIDDEN", i ? ", " : "", f->args[i],
                     i == MSG_RECEIVE_WAS_LOST ? " INTEGER" : "");
   msg_str_append(&sql, f->claims ? ", event_id TEXT HIDDEN, event_topic TEXT HIDDEN,"
-                                   " call_timeout_ms INTEGER HIDDEN, runs_alone INTEGER HIDDEN"
+                                   " call_timeout_ms INTEGER HIDDEN, runs_alone INTEGER HIDDEN,"
+                                   " settles_alone INTEGER HIDDEN"
                                  : ", call_error TEXT HIDDEN");
   msg_str_append(&sql, ", extra TEXT HIDDEN)");
   return msg_str_take(&sql);
@@ -524,6 +525,8 @@ static int receive_column(sqlite3_vtab_cursor *cursor, sqlite3_context *ctx, int
     result_call_timeout(ctx, &c->run->rows.at[c->at]);
   else if (arg == t->form->arg_count + RUNS_ALONE)
     sqlite3_result_int(ctx, c->run->rows.at[c->at].runs_alone);
+  else if (arg == t->form->arg_count + SETTLES_ALONE)
+    sqlite3_result_int(ctx, c->run->rows.at[c->at].settles_alone);
   else if (c->run->args[arg])
     sqlite3_result_value(ctx, c->run->args[arg]);
   return SQLITE_OK;

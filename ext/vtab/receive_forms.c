@@ -122,29 +122,11 @@ static int await_more(msg_receive_table *t, msg_receive_run *r, msg_err *err) {
 const msg_receive_form msg_receive_await = {
     "msg_await", {"pattern", "timeout_ms", "max", "node"}, 4, false, await_start, await_more};
 
-/* --- msg_claim(pattern, count, lease_ms, wait_ms, node, isolate, prefetch, renew) ---------- */
-
-static int isolate_arg(const msg_receive_table *t, const msg_receive_run *r, int i,
-                       enum msg_isolation *out, msg_err *err) {
-  const bool is_text = r->args[i] && sqlite3_value_type(r->args[i]) == SQLITE_TEXT;
-  const char *text = is_text ? (const char *)sqlite3_value_text(r->args[i]) : NULL;
-  const bool is_lost = text && sqlite3_stricmp(text, "lost") == 0;
-  if (is_lost || (text && sqlite3_stricmp(text, "suspect") == 0)) {
-    *out = is_lost ? MSG_ISOLATE_LOST : MSG_ISOLATE_SUSPECT;
-    return MSG_OK;
-  }
-  bool isolates = false;
-  int rc = bool_arg(t, r, i, &isolates, err);
-  *out = isolates ? MSG_ISOLATE_REDELIVERED : MSG_ISOLATE_NONE;
-  if (rc == MSG_INVALID)
-    return msg_err_set(err, rc,
-                       "msg_claim: isolate is not a boolean: give it 0, 1, 'lost' or 'suspect'");
-  return rc;
-}
+/* --- msg_claim(pattern, count, lease_ms, wait_ms, node, slots, prefetch, renew) ------------ */
 
 static int claim_start(msg_receive_table *t, msg_receive_run *r, msg_err *err) {
   const char *pattern, *node;
-  int64_t count = 1, lease_ms = 0, wait_ms = 0;
+  int64_t count = 1, lease_ms = 0, wait_ms = 0, slots = 0;
   msg_claim_options options = {.brief = r->brief, .selector = r->selector};
   bool prefetch = false, renew = false, release_on_hang = false;
   msg_opened *o;
@@ -159,7 +141,7 @@ static int claim_start(msg_receive_table *t, msg_receive_run *r, msg_err *err) {
   if (rc == MSG_OK)
     rc = node_arg(t, r, 4, &node, err);
   size_t before = r->rows.n, missing = at_most(count, r->limit) - before;
-  if (rc != MSG_OK || (rc = isolate_arg(t, r, 5, &options.isolate, err)) != MSG_OK ||
+  if (rc != MSG_OK || (rc = int_arg(t, r, 5, 1, ROWS_MAX, &slots, err)) != MSG_OK ||
       (rc = bool_arg(t, r, 6, &prefetch, err)) != MSG_OK ||
       (rc = bool_arg(t, r, MSG_RECEIVE_RENEW, &renew, err)) != MSG_OK ||
       (rc = bool_arg(t, r, MSG_RECEIVE_RELEASE_ON_HANG, &release_on_hang, err)) != MSG_OK ||
@@ -172,6 +154,11 @@ static int claim_start(msg_receive_table *t, msg_receive_run *r, msg_err *err) {
   if (rc != MSG_OK)
     return rc;
   msg_beside_ignore_reads(o);
+  options.slots = (size_t)slots;
+  options.history = &o->claim_history;
+  const int64_t job_us = slots && o->renewal ? msg_renewal_job_us(o->renewal) : -1;
+  if (job_us >= 0)
+    msg_claim_note_job_time(options.history, job_us);
   /* Without this, the claim could take a job that the process is still running. */
   if (renew && (rc = msg_renewing_catch_up(t->table.c, o, err)) != MSG_OK)
     return rc;
@@ -188,13 +175,14 @@ static int claim_start(msg_receive_table *t, msg_receive_run *r, msg_err *err) {
   /* A prefetched job starts only after the commit, so a rollback must not count its attempt. */
   if (!(prefetch && o->schema))
     rc = msg_connection_claimed(t->table.c, o, &added, err);
-  return rc == MSG_OK && renew ? msg_renewing_claimed(t->table.c, o, &added, release_on_hang, err)
-                               : rc;
+  return rc == MSG_OK && renew
+             ? msg_renewing_claimed(t->table.c, o, &added, &options, release_on_hang, err)
+             : rc;
 }
 
 const msg_receive_form msg_receive_claim = {"msg_claim",
                                             {"pattern", "count", "lease_ms", "wait_ms", "node",
-                                             "isolate", "prefetch", "renew", "was_lost",
+                                             "slots", "prefetch", "renew", "was_lost",
                                              "release_on_hang"},
                                             10,
                                             true,

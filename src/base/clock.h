@@ -14,6 +14,8 @@
 int64_t msg_clock_now_ms(void);
 /** Monotonic clock, ms: for waits and their deadlines, never stored. */
 int64_t msg_clock_mono_ms(void);
+/** Return the same clock in microseconds. */
+int64_t msg_clock_mono_us(void);
 /** A slice of a wait for another process's lock, of which no notice comes. Not sqlite3_sleep: where
  *  SQLite was built without usleep that rounds up to whole seconds. Ends early on a signal. */
 void msg_clock_sleep_ms(int64_t ms);

@@ -15,12 +15,12 @@ static int64_t wall_ms(void) {
   return ((int64_t)now.dwHighDateTime << 32 | now.dwLowDateTime) / 10000 - INT64_C(11644473600000);
 }
 
-int64_t msg_clock_mono_ms(void) {
+int64_t msg_clock_mono_us(void) {
   LARGE_INTEGER ticks, rate;
   QueryPerformanceCounter(&ticks);
   QueryPerformanceFrequency(&rate);
-  return ticks.QuadPart / rate.QuadPart * 1000 +
-         ticks.QuadPart % rate.QuadPart * 1000 / rate.QuadPart;
+  return ticks.QuadPart / rate.QuadPart * 1000000 +
+         ticks.QuadPart % rate.QuadPart * 1000000 / rate.QuadPart;
 }
 
 void msg_clock_sleep_ms(int64_t ms) {
@@ -32,19 +32,19 @@ void msg_clock_sleep_ms(int64_t ms) {
 
 #include <time.h>
 
-static int64_t read_ms(clockid_t clock) {
+static int64_t read_us(clockid_t clock) {
   struct timespec ts;
   if (clock_gettime(clock, &ts) != 0)
     return 0;
-  return (int64_t)ts.tv_sec * 1000 + ts.tv_nsec / 1000000;
+  return (int64_t)ts.tv_sec * 1000000 + ts.tv_nsec / 1000;
 }
 
 static int64_t wall_ms(void) {
-  return read_ms(CLOCK_REALTIME);
+  return read_us(CLOCK_REALTIME) / 1000;
 }
 
-int64_t msg_clock_mono_ms(void) {
-  return read_ms(CLOCK_MONOTONIC);
+int64_t msg_clock_mono_us(void) {
+  return read_us(CLOCK_MONOTONIC);
 }
 
 void msg_clock_sleep_ms(int64_t ms) {
@@ -54,6 +54,10 @@ void msg_clock_sleep_ms(int64_t ms) {
 }
 
 #endif
+
+int64_t msg_clock_mono_ms(void) {
+  return msg_clock_mono_us() / 1000;
+}
 
 int64_t msg_clock_now_ms(void) {
   return wall_ms() + atomic_load_explicit(&shift, memory_order_relaxed);

@@ -72,7 +72,7 @@ static bool needs_store(const msg_dispatcher *d, const consumer *c, const msg_de
 /* This is the rule of msg_retry_claim for a job that has no policy and was never delivered. */
 static bool needs_isolation(const consumer *c, const msg_message *job) {
   int64_t limit = job->max_attempts ? job->max_attempts : c->use->policy->settings.max_attempts;
-  return c->claim && c->use->isolates && limit == 1;
+  return c->claim && c->use->slots && limit == 1;
 }
 
 /* Records the claim in the entry and appends a copy. Without memory it changes nothing. */
@@ -88,7 +88,7 @@ static bool lease_locked(msg_dispatcher *d, const consumer *c, msg_deferred *e, 
     msg_free(m.owner);
     return false;
   }
-  out->n++;
+  out->at[out->n++].settles_alone = needs_isolation(c, &m);
   e->message = m;
   e->message.owner_max_attempts = (int32_t)c->use->policy->settings.max_attempts;
   d->claimed++;

@@ -8,6 +8,7 @@
 #ifndef MSG_ENGINE_NODE_H
 #define MSG_ENGINE_NODE_H
 
+#include "engine/node/claim_size.h"
 #include "engine/node/registry.h"
 #include "model/options.h"
 #include "store/store.h"
@@ -107,18 +108,13 @@ typedef struct msg_await_options {
   bool skips_answers; /* It leaves the answers that are addressed to the node. */
 } msg_await_options;
 
-/* These are the jobs that a claim hands out alone. All kinds include the jobs with one attempt. */
-enum msg_isolation {
-  MSG_ISOLATE_NONE,
-  MSG_ISOLATE_REDELIVERED,
-  MSG_ISOLATE_LOST,
-  MSG_ISOLATE_SUSPECT /* A lost job is suspect from its third attempt, or with few attempts left. */
-};
-
 typedef struct msg_claim_options {
-  bool brief;                 /* msg_claim.brief is enough. */
-  enum msg_isolation isolate; /* See msg_retry_claim. */
-  msg_selector selector;      /* The claim leases only the messages that pass this. */
+  bool brief; /* msg_claim.brief is enough. */
+  /* Unless this is 0, a worker has this many free slots. The claim's count is then only an upper
+   * bound: `history` decides its size, and msg_retry_claim which jobs may share it. */
+  size_t slots;
+  msg_claim_history *history;
+  msg_selector selector; /* The claim leases only the messages that pass this. */
   /* Unless NULL, the claim calls this whenever it has found nothing. An error ends it. */
   int (*on_empty)(void *arg, msg_err *err);
   void *on_empty_arg;

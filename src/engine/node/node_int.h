@@ -114,7 +114,7 @@ typedef struct msg_use {
   msg_node *node;
   msg_policy *policy; /* in force at the last begin or refresh */
   msg_actor actor;
-  enum msg_isolation isolates; /* Only a claim sets and reads this; see msg_retry_claim. */
+  size_t slots;  /* Only a claim sets and reads this; see msg_retry_claim. */
   bool isolated; /* msg_retry_claim has met a job that must be alone, which ends the batch. */
 } msg_use;
 

@@ -288,6 +288,7 @@ typedef struct claiming {
   msg_wait *wait;
   msg_claim *query;
   msg_claim_options options;
+  size_t most; /* This is the count that the caller has given. */
   msg_bid bid; /* while it waits */
   /* the last look at the store: what came since is offered */
   uint32_t epoch;
@@ -426,12 +427,32 @@ static void stagger(const claiming *c) {
   msg_clock_sleep_ms(1 + (int64_t)(msg_oid_hash(&random) % STAGGER_MAX_MS));
 }
 
+/* The size is chosen anew for each look, because a worker that has waited starts small again. */
+static int look_with_size(claiming *c, msg_list *out, msg_err *err) {
+  msg_claim_history *history = c->options.history;
+  const size_t before = out->n, slots = c->options.slots;
+  const int64_t began_us = slots ? msg_clock_mono_us() : 0;
+  if (slots && history->idle_since_us)
+    msg_claim_note_jobs(history, slots, NULL, 0, began_us);
+  if (slots)
+    c->query->count = msg_claim_size(history, slots, c->most);
+  int rc = c->options.is_worker ? look_as_worker(c, out, err) : look_without_queueing(c, out, err);
+  if (rc != MSG_OK || !slots)
+    return rc;
+  const int64_t now_us = msg_clock_mono_us();
+  if (out->n > before && !msg_session_is_local(c->call->session))
+    msg_claim_note_claim_time(history, now_us - began_us);
+  msg_claim_note_jobs(history, slots, out->n > before ? out->at + before : NULL, out->n - before,
+                      now_us);
+  return MSG_OK;
+}
+
 static int claim_until(claiming *c, msg_list *out, msg_err *err) {
   unsigned handoff_epoch = msg_handoff_epoch();
   const size_t before = out->n;
   int rc = MSG_OK;
   while (rc == MSG_OK) {
-    rc = c->options.is_worker ? look_as_worker(c, out, err) : look_without_queueing(c, out, err);
+    rc = look_with_size(c, out, err);
     if (rc == MSG_OK && out->n == before) {
       rc = msg_handoff_claim(c->use, c->call, c->query, handoff_epoch, out, err);
       if (rc == MSG_LOCKED) {
@@ -502,10 +523,12 @@ int msg_node_claim(msg_node *node, msg_call *call, const char *pattern, size_t c
   int rc = msg_use_begin(&u, node, err);
   if (rc != MSG_OK)
     return rc;
-  claiming c = {.use = &u, .call = call, .wait = &w};
+  claiming c = {.use = &u, .call = call, .wait = &w, .most = count};
   if (options)
     c.options = *options;
-  u.isolates = c.options.isolate;
+  u.slots = c.options.slots;
+  if (u.slots)
+    count = msg_claim_size(c.options.history, u.slots, count);
   msg_claim query = {.count = count,
                      .selector = c.options.selector,
                      .lease_ms = lease_ms ? lease_ms : u.policy->settings.lease_ms,

@@ -254,6 +254,11 @@ static int claim_limited(throttle *t, const msg_claim *query, size_t *allowed, m
                    .query = *query,
                    .before = t->out->n};
 
+  /* A limit counts the jobs that run, so a claim with one of them takes no job ahead. */
+  const size_t slots = t->use->slots;
+  if (slots && c.before + c.wanted > slots)
+    c.wanted = c.query.count = slots > c.before ? slots - c.before : 0;
+
   /* Read first, so that a throttled worker does not take the write lock. */
   int rc = MSG_OK;
   if (local && (query->waits || t->reader != session))
@@ -265,6 +270,8 @@ static int claim_limited(throttle *t, const msg_claim *query, size_t *allowed, m
   }
   if (rc != MSG_OK)
     msg_list_truncate(t->out, c.before);
+  if (slots && t->out->n > c.before && t->goal > slots)
+    t->goal = slots;
   *allowed = c.query.count;
   return rc;
 }
@@ -496,6 +503,8 @@ static int claim_source(pattern_claim *c, source s, size_t count, int64_t max_pr
   size_t got = c->t->out->n - before;
   if (got > 0 && c->stop_ms == MSG_NEVER)
     c->stop_ms = began_ms + query.lease_ms / 3;
+  if (s.topic && c->t->use->slots && before >= c->t->use->slots)
+    c->t->goal = before; /* No less urgent job may pass this topic's. */
   if (rc != MSG_OK || (got < count && (got == allowed || !bounded)))
     return rc;
   c->lost_races += got == 0;
@@ -520,7 +529,8 @@ static int claim_from_heap(pattern_claim *c, source *tied, msg_err *err) {
     else if (n == 1 && c->heap.at[0].priority > max_priority)
       max_priority = c->heap.at[0].priority - 1;
     for (size_t i = 0; i < n && wants_more(c); i++) {
-      rc = claim_source(c, tied[i], share, max_priority, err);
+      const size_t wanted = t->goal - t->out->n; /* A limited topic may have lowered the goal. */
+      rc = claim_source(c, tied[i], share < wanted ? share : wanted, max_priority, err);
       if (rc != MSG_OK)
         return rc;
     }

@@ -25,7 +25,38 @@ claim *msg_claim_find_locked(const msg_oid *id, const char *token, const msg_nod
   return c;
 }
 
+/* Jobs that run at the same time each take only their share of the worker's time. */
+static void end_run_locked(claim *c) {
+  if (!c->started_us)
+    return;
+  msg_renewal *r = c->owner;
+  r->runs.sum_us += (msg_clock_mono_us() - c->started_us) / r->running--;
+  r->runs.n++;
+  c->started_us = 0;
+}
+
+/* The gap before a job that was claimed ahead includes all that the worker does between jobs. */
+static void start_locked(claim *c, int64_t now_us) {
+  msg_renewal *r = c->owner;
+  if (now_us / 1000 >= c->start_by_ms) {
+    release_locked(c, now_us / 1000);
+    msg_claim_schedule_locked(c, now_us / 1000);
+  }
+  if (c->released || c->has_started)
+    return;
+  if (c->start_by_ms != MSG_NEVER && r->last_start_us) {
+    r->gaps.sum_us += now_us - r->last_start_us;
+    r->gaps.n++;
+  }
+  c->start_by_ms = MSG_NEVER;
+  c->has_started = true;
+  c->started_us = r->last_start_us = now_us;
+  r->running++;
+}
+
 void msg_claim_remove_locked(claim *c) {
+  end_run_locked(c);
+  msg_value_clear(&c->result);
   claim **at = bucket_of(&c->key.id);
   while (*at != c)
     at = &(*at)->next_in_bucket;
@@ -40,6 +71,8 @@ void msg_claim_remove_locked(claim *c) {
 void msg_claim_note_times_locked(const claim *c, int64_t now_ms) {
   msg_renewal *r = c->owner;
   r->due_ms = earlier(r->due_ms, earlier(c->renew_at_ms, c->check_at_ms));
+  if (r->renewer && !c->uncommitted)
+    r->due_ms = earlier(r->due_ms, earlier(c->start_by_ms, c->ack_at_ms));
   if (c->progress_changed && r->renewer)
     r->due_ms = earlier(r->due_ms, c->report_at_ms);
   r->stale_ms = earlier(r->stale_ms, stale_at(c, now_ms));
@@ -60,6 +93,7 @@ void msg_claim_finish_locked(claim *c, enum msg_claim_state state, int64_t now_m
     return;
   c->state = state_of(c, now_ms) == MSG_CLAIM_HELD ? state : state_of(c, now_ms);
   c->renew_at_ms = c->check_at_ms = now_ms + REMEMBER_MS;
+  c->start_by_ms = c->ack_at_ms = MSG_NEVER;
   c->progress_changed = false;
 }
 
@@ -77,6 +111,9 @@ int msg_renewal_add(msg_renewal *renewal, const msg_claim_key *key, int64_t leas
                .check_at_ms = now_ms + CHECK_MS,
                .deadline_ms = MSG_NEVER,
                .stopped_ms = now_ms,
+               .wait_ms = options.wait_ms,
+               .start_by_ms = options.is_ahead ? now_ms + options.wait_ms : MSG_NEVER,
+               .ack_at_ms = MSG_NEVER,
                .uncommitted = options.uncommitted,
                .release_on_hang = options.release_on_hang,
                .sender_deletes = options.sender_deletes};
@@ -112,6 +149,27 @@ size_t msg_renewal_find(const msg_node *node, const msg_settle_item *items, size
   return found;
 }
 
+size_t msg_renewal_take_over(const msg_node *node, msg_settle_item *items, size_t n) {
+  size_t acknowledged = 0;
+  msg_global_lock();
+  for (size_t i = 0; i < n; i++) {
+    claim *c;
+    /* The thread waits for no lock, and for the server no longer than the caller would. */
+    while ((c = msg_claim_find_locked(&items[i].id, items[i].token, node)) &&
+           c->ack == ACK_WRITING && msg_node_check(c->owner->node, NULL) == MSG_OK) {
+      msg_global_unlock();
+      msg_clock_sleep_ms(1);
+      msg_global_lock();
+    }
+    if (c)
+      c->ack_at_ms = MSG_NEVER;
+    items[i].done = c && c->ack == ACK_WRITTEN;
+    acknowledged += items[i].done;
+  }
+  msg_global_unlock();
+  return acknowledged;
+}
+
 void msg_renewal_note(const msg_claim_key *keys, size_t n, enum msg_claim_event event) {
   int64_t now_ms = msg_clock_mono_ms();
   msg_global_lock();
@@ -137,20 +195,65 @@ void msg_renewal_note(const msg_claim_key *keys, size_t n, enum msg_claim_event 
   msg_global_unlock();
 }
 
+static void set_timeout_locked(claim *c, int64_t timeout_ms, int64_t elapsed_ms, int64_t now_ms) {
+  if (timeout_ms == 0)
+    end_run_locked(c);
+  if (c->released || now_ms >= c->deadline_ms)
+    return;
+  if (c->deadline_ms != MSG_NEVER || c->pauses > 0)
+    c->stopped_ms = now_ms;
+  c->pauses = 0;
+  c->timeout_ms = timeout_ms;
+  c->deadline_ms = timeout_ms ? now_ms + timeout_ms - elapsed_ms : MSG_NEVER;
+}
+
 bool msg_renewal_set_timeout(const msg_claim_key *key, int64_t timeout_ms, int64_t elapsed_ms) {
-  int64_t now_ms = msg_clock_mono_ms();
+  const int64_t now_us = msg_clock_mono_us();
   msg_global_lock();
   claim *c = msg_claim_find_locked(&key->id, key->token, NULL);
-  bool is_known = c && !c->released;
-  if (is_known && now_ms < c->deadline_ms) {
-    if (c->deadline_ms != MSG_NEVER || c->pauses > 0)
-      c->stopped_ms = now_ms;
-    c->pauses = 0;
-    c->timeout_ms = timeout_ms;
-    c->deadline_ms = timeout_ms ? now_ms + timeout_ms - elapsed_ms : MSG_NEVER;
-  }
+  if (c && timeout_ms > 0)
+    start_locked(c, now_us);
+  if (c)
+    set_timeout_locked(c, timeout_ms, elapsed_ms, now_us / 1000);
+  const bool is_known = c && !c->released;
   msg_global_unlock();
   return is_known;
+}
+
+bool msg_renewal_finish(const msg_claim_key *key, const msg_value *result) {
+  msg_value copy; /* Without memory for it, only the worker acknowledges the job. */
+  const bool is_copied = msg_value_copy(&copy, result) == MSG_OK;
+  const int64_t now_ms = msg_clock_mono_ms();
+  msg_global_lock();
+  claim *c = msg_claim_find_locked(&key->id, key->token, NULL);
+  if (c)
+    set_timeout_locked(c, 0, 0, now_ms);
+  const bool is_held = c && state_of(c, now_ms) == MSG_CLAIM_HELD;
+  if (is_held && is_copied && c->ack == ACK_NONE && c->ack_at_ms == MSG_NEVER) {
+    const msg_value former = c->result;
+    c->result = copy;
+    copy = former;
+    c->start_by_ms = MSG_NEVER;
+    c->ack_at_ms = now_ms + c->wait_ms;
+    msg_claim_schedule_locked(c, now_ms);
+  }
+  msg_global_unlock();
+  msg_value_clear(&copy);
+  return is_held;
+}
+
+static int64_t take_mean_locked(struct mean *m) {
+  const int64_t mean_us = m->n ? m->sum_us / m->n : -1;
+  *m = (struct mean){0};
+  return mean_us;
+}
+
+int64_t msg_renewal_job_us(msg_renewal *renewal) {
+  msg_global_lock();
+  const int64_t run_us = take_mean_locked(&renewal->runs),
+                gap_us = take_mean_locked(&renewal->gaps);
+  msg_global_unlock();
+  return run_us > gap_us ? run_us : gap_us;
 }
 
 static int64_t left_of(const claim *c, int64_t now_ms) {
@@ -179,7 +282,7 @@ bool msg_renewal_state(const msg_claim_key *key, enum msg_claim_state *out) {
   msg_global_lock();
   const claim *c = msg_claim_find_locked(&key->id, key->token, NULL);
   if (c)
-    *out = state_of(c, msg_clock_mono_ms());
+    *out = c->ack == ACK_WRITTEN ? MSG_CLAIM_HELD : state_of(c, msg_clock_mono_ms());
   msg_global_unlock();
   return c != NULL;
 }

@@ -27,9 +27,16 @@ typedef struct claim {
   int64_t stopped_ms;         /* While there is no deadline, the clock has stood since this time. */
   enum msg_claim_state state; /* Any state but MSG_CLAIM_HELD ends the work on the claim. */
   bool uncommitted, settling, release_on_hang, sender_deletes;
-  bool abandoned; /* The worker has tried to settle the claim, or has given it up. */
-  bool released;  /* The claim counts as lost. The store learns that before `state` changes. */
-  char *progress; /* This is the JSON text that was last reported, or NULL. */
+  bool abandoned;      /* The worker has tried to settle the claim, or has given it up. */
+  bool released;       /* The claim counts as lost. The store learns that before `state` changes. */
+  int64_t wait_ms;     /* See msg_renewal_options. */
+  int64_t start_by_ms; /* A job that was claimed ahead is released then, unless it has started. */
+  int64_t started_us;  /* The job has been running since this time. Otherwise it is 0. */
+  int64_t ack_at_ms;   /* The thread then acknowledges a finished job, with this result. */
+  msg_value result;
+  bool has_started;
+  enum { ACK_NONE, ACK_WRITING, ACK_WRITTEN } ack; /* This is about the thread's acknowledgement. */
+  char *progress;         /* This is the JSON text that was last reported, or NULL. */
   bool progress_changed;  /* The store does not have it yet, */
   int64_t progress_at_ms; /* and gets it no sooner than this. */
   int64_t report_at_ms;   /* The thread next tries to write it then. A reporter may be sooner. */
@@ -54,6 +61,11 @@ struct msg_renewal {
   int64_t stale_ms; /* None of the leases has used a third before this time. */
   msg_host_guard guard;
   atomic_bool waiting; /* See msg_progress_set_waiting. */
+  /* These measure the jobs for msg_renewal_job_us. */
+  int64_t running, last_start_us;
+  struct mean {
+    int64_t sum_us, n;
+  } runs, gaps;
 };
 
 static inline int64_t earlier(int64_t a, int64_t b) {
@@ -79,6 +91,13 @@ static inline bool hangs(const claim *c, int64_t now_ms) {
 static inline int64_t stale_at(const claim *c, int64_t now_ms) {
   bool in_use = state_of(c, now_ms) == MSG_CLAIM_HELD && !c->settling;
   return in_use ? c->renewed_ms + third_of(c) : MSG_NEVER;
+}
+
+/* The thread sees this before it writes the release, so that the worker cannot start the job. */
+static inline void release_locked(claim *c, int64_t now_ms) {
+  c->released = true;
+  c->renew_at_ms = now_ms;
+  c->start_by_ms = c->ack_at_ms = MSG_NEVER;
 }
 
 static inline bool shares_queue(const msg_node *a, const msg_node *b) {

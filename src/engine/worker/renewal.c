@@ -27,10 +27,11 @@ msg_claim_key msg_claim_key_of(const msg_oid *id, const char *token) {
 typedef struct task {
   msg_claim_key key;
   int64_t lease_ms, timeout_ms;
-  bool renews, checks, gives_up, releases, reports;
-  int rc;       /* This is the result of the write, and MSG_LOCKED if the claim was gone. */
-  bool absent;  /* The read has not found the job. */
-  bool doubted; /* The read has found the job without this claim. */
+  bool renews, checks, gives_up, releases, acks, reports;
+  msg_value result; /* While the task acknowledges the job, it has the claim's result. */
+  int rc;           /* This is the result of the write, and MSG_LOCKED if the claim was gone. */
+  bool absent;      /* The read has not found the job. */
+  bool doubted;     /* The read has found the job without this claim. */
 } task;
 
 typedef struct round_state {
@@ -69,17 +70,24 @@ static bool is_stuck_locked(round_state *r, const claim *c) {
   int64_t since_ms = c->stopped_ms > r->outage_ms ? c->stopped_ms : r->outage_ms;
   return c->release_on_hang && state_of(c, r->now_ms) == MSG_CLAIM_HELD && !c->uncommitted &&
          !c->settling && c->deadline_ms == MSG_NEVER && c->pauses == 0 &&
-         r->now_ms >= since_ms + third_of(c) && finds_hang_locked(r);
+         c->ack_at_ms == MSG_NEVER && r->now_ms >= since_ms + third_of(c) && finds_hang_locked(r);
 }
 
 /* Adds a task for the claim if one is due, and moves the claim's times on. */
 static void plan_locked(round_state *r, claim *c) {
   task t = {.key = c->key, .lease_ms = c->lease_ms, .timeout_ms = c->timeout_ms};
   bool timed_out = r->now_ms >= c->deadline_ms;
-  if (r->renewer && is_stuck_locked(r, c)) {
-    c->released = true; /* This precedes the write, so that the worker cannot start the job. */
-    c->renew_at_ms = r->now_ms;
+  if (r->renewer && !c->uncommitted && r->now_ms >= c->ack_at_ms) {
+    r->tasks[r->n++] = (task){.key = c->key, .acks = true, .result = c->result};
+    c->result = (msg_value){0};
+    c->ack = ACK_WRITING;
+    c->ack_at_ms = MSG_NEVER;
   }
+  if (c->ack == ACK_WRITING)
+    return;
+  const bool is_overdue = !c->uncommitted && r->now_ms >= c->start_by_ms;
+  if (r->renewer && (is_overdue || is_stuck_locked(r, c)))
+    release_locked(c, r->now_ms);
   if (r->now_ms >= c->check_at_ms) {
     c->check_at_ms = r->now_ms + CHECK_MS;
     t.checks = !c->uncommitted && !c->settling && !timed_out;
@@ -130,7 +138,7 @@ static int64_t collect_locked(round_state *r) {
 static int note_buffered(void *arg, const msg_message *m) {
   (void)m;
   task *t = arg;
-  *t = (task){.key = t->key, .reports = t->reports, .rc = MSG_BUSY};
+  *t = (task){.key = t->key, .result = t->result, .reports = t->reports, .rc = MSG_BUSY};
   return MSG_OK;
 }
 
@@ -143,11 +151,13 @@ static void note_failure(round_state *r, int rc, msg_err *err) {
 }
 
 static bool shares_call(const task *first, const task *t) {
+  if (first->acks)
+    return t->acks;
   return first->releases ? t->releases : t->renews && t->lease_ms == first->lease_ms;
 }
 
-/* Consecutive releases share a store call, and so do renewals of the same length. After a failure,
- * the remaining ones fail without a call. */
+/* Consecutive releases or acknowledgements share a store call, and so do renewals of the same
+ * length. After a failure, the remaining ones fail without a call. */
 static void write_tasks(round_state *r) {
   int rc = MSG_OK;
   msg_settle_item items[CHUNK];
@@ -159,6 +169,8 @@ static void write_tasks(round_state *r) {
       n++;
     if (first->releases)
       how = (msg_settle){.verb = MSG_SETTLE_RELEASE, .refund = true};
+    if (first->acks)
+      how = (msg_settle){.verb = MSG_SETTLE_ACK, .is_worker = true};
     if (first->gives_up) {
       (void)snprintf(reason, sizeof reason, "The handler exceeded its timeout of %lld ms.",
                      (long long)first->timeout_ms);
@@ -167,7 +179,9 @@ static void write_tasks(round_state *r) {
       n = 1;
     }
     for (size_t k = 0; k < n; k++)
-      items[k] = (msg_settle_item){.id = first[k].key.id, .token = first[k].key.token};
+      items[k] = (msg_settle_item){.id = first[k].key.id,
+                                   .token = first[k].key.token,
+                                   .result = first->acks ? &first[k].result : NULL};
     msg_call call = {.session = r->session};
     msg_err err = MSG_ERR_INIT;
     if (n > 0 && rc == MSG_OK) {
@@ -213,8 +227,22 @@ static void read_tasks(round_state *r, task *tasks, size_t n) {
     tasks[i].absent = false;
 }
 
-static void apply_locked(const round_state *r, const task *t) {
+static void apply_ack_locked(const round_state *r, claim *c, task *t) {
+  c->ack = t->rc == MSG_OK ? ACK_WRITTEN : ACK_NONE;
+  if (t->rc == MSG_OK) {
+    msg_claim_finish_locked(c, MSG_CLAIM_LOST, r->now_ms);
+  } else {
+    c->result = t->result;
+    t->result = (msg_value){0};
+    c->ack_at_ms = msg_clock_mono_ms() + (t->rc == MSG_BUSY ? LOCKED_RETRY_MS : CHECK_MS);
+  }
+}
+
+static void apply_locked(const round_state *r, task *t) {
   claim *c = msg_claim_find_locked(&t->key.id, t->key.token, NULL);
+  if (c && r->renewer && c->ack == ACK_WRITING)
+    apply_ack_locked(r, c, t);
+  msg_value_clear(&t->result);
   if (!c || c->state != MSG_CLAIM_HELD)
     return;
   /* After the lease has ended, another worker may have finished the job. */
@@ -312,7 +340,12 @@ int msg_renewal_open(msg_node *node, bool threaded, msg_host_guard guard, msg_re
   if (made)
     *made = (renewer){.node = node, .gate = gate};
   msg_global_lock();
-  *renewal = (msg_renewal){renewals, node, made, NULL, MSG_NEVER, MSG_NEVER, guard, false};
+  *renewal = (msg_renewal){.next = renewals,
+                           .node = node,
+                           .renewer = made,
+                           .due_ms = MSG_NEVER,
+                           .stale_ms = MSG_NEVER,
+                           .guard = guard};
   for (const msg_renewal *other = renewals; made && other; other = other->next)
     if (other->node == node && other->renewer)
       renewal->renewer = other->renewer;

@@ -34,6 +34,10 @@ typedef struct msg_renewal_options {
   /* The thread releases the claim for free if its clock has stood for a third of its lease, while a
    * claim of this process on the same queue is past its timeout and unsettled. */
   bool release_on_hang;
+  /* The thread releases a job that `is_ahead` for free unless it starts within this time. It also
+   * waits this long before it acknowledges a finished job. */
+  int64_t wait_ms;
+  bool is_ahead;
   bool sender_deletes; /* If the job is gone, a renewal may bring it back. */
 } msg_renewal_options;
 
@@ -63,12 +67,20 @@ int msg_renewal_add(msg_renewal *renewal, const msg_claim_key *key, int64_t leas
  *  number of the former. An item without a token means a claim of `node`. */
 size_t msg_renewal_find(const msg_node *node, const msg_settle_item *items, size_t n,
                         msg_claim_key *keys);
+/** Keep the thread from acknowledging the items, because the caller is about to settle them. Set
+ *  `done` for those that it has acknowledged already, and return their number. */
+size_t msg_renewal_take_over(const msg_node *node, msg_settle_item *items, size_t n);
 /** Apply an event to those of the claims that the table has. */
 void msg_renewal_note(const msg_claim_key *keys, size_t n, enum msg_claim_event event);
-/** Start the claim's clock, or stop it with 0. These two return false for an unknown claim, and
- *  the first also for one that was released because of a hang. */
+/** Start the job and its clock, or stop that with 0. These two return false for an unknown claim,
+ *  and the first also for one that was released, which the caller must not start. */
 bool msg_renewal_set_timeout(const msg_claim_key *key, int64_t timeout_ms, int64_t elapsed_ms);
 bool msg_renewal_state(const msg_claim_key *key, enum msg_claim_state *out);
+/** Stop the clock, and let the thread acknowledge the job if the worker is late with that.
+ *  Returns whether the claim is held. */
+bool msg_renewal_finish(const msg_claim_key *key, const msg_value *result);
+/** Return how long each of the handle's jobs has taken since the last call, or -1 without any. */
+int64_t msg_renewal_job_us(msg_renewal *renewal);
 /** Begin or end one of the clock's pauses, which may overlap. A paused claim counts as running.
  *  Returns the time until the timeout, or MSG_NEVER if the clock is not running afterwards. */
 int64_t msg_renewal_pause(const msg_claim_key *key, bool pauses);

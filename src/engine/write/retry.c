@@ -133,33 +133,39 @@ static int64_t limit_of(const msg_use *u, const msg_policies *set, const msg_mes
 
 /* One kill loses all the jobs of a worker, and is rarely their fault. So a job may share its second
  * attempt, provided that another crash would leave it two more. */
-static bool must_run_alone(const msg_use *u, const msg_policies *set, const msg_message *job) {
-  if (!job->was_lost || u->isolates != MSG_ISOLATE_SUSPECT)
-    return job->was_lost;
-  return job->attempts > 2 || limit_of(u, set, job) - job->attempts < 2;
+static void mark_isolation(const msg_use *u, const msg_policies *set, msg_message *job) {
+  const int64_t attempts_left = limit_of(u, set, job) - job->attempts;
+  job->runs_alone = job->was_lost && (job->attempts > 2 || attempts_left < 2);
+  job->settles_alone =
+      job->was_lost || (attempts_left < 1 && !(job->max_attempts && msg_rpc_is_call(job)));
 }
 
-static bool needs_isolation(const msg_use *u, const msg_policies *set, const msg_message *job) {
-  if (u->isolates == MSG_ISOLATE_REDELIVERED ? job->attempts > 1 : job->runs_alone)
-    return true;
-  return limit_of(u, set, job) == 1 && !(job->max_attempts && msg_rpc_is_call(job));
+/* Returns how many jobs a claim may have that begins with these, or SIZE_MAX. */
+static size_t isolation_limit(const msg_list *jobs, size_t slots) {
+  size_t limit = SIZE_MAX;
+  for (size_t i = 0; i < jobs->n && i < limit; i++) {
+    const msg_message *job = &jobs->at[i];
+    if (job->runs_alone || (job->settles_alone && !job->was_lost))
+      return i > 0 ? i : 1;
+    if (job->was_lost)
+      limit = i > slots ? i : slots;
+  }
+  return limit;
 }
 
 int msg_retry_claim(msg_use *u, const msg_policies *set, msg_session *session,
                     const msg_claim *query, msg_list *out, msg_err *err) {
-  size_t kept = out->n;
-  u->isolated = u->isolates && kept > 0 && needs_isolation(u, set, out->at);
+  const size_t before = out->n;
+  u->isolated = u->slots && isolation_limit(out, u->slots) <= before;
   if (u->isolated)
     return MSG_OK;
   int rc = claim_within_limits(u, set, session, query, out, err);
-  if (rc != MSG_OK || !u->isolates)
+  if (rc != MSG_OK || !u->slots)
     return rc;
-  for (size_t i = kept; i < out->n; i++)
-    out->at[i].runs_alone = must_run_alone(u, set, &out->at[i]);
-  while (kept < out->n && !needs_isolation(u, set, &out->at[kept]))
-    kept++;
-  u->isolated = kept < out->n;
-  kept = kept ? kept : 1;
+  for (size_t i = before; i < out->n; i++)
+    mark_isolation(u, set, &out->at[i]);
+  const size_t kept = isolation_limit(out, u->slots);
+  u->isolated = kept <= out->n;
   if (kept >= out->n)
     return MSG_OK;
 

@@ -18,9 +18,10 @@ int msg_retry_release(msg_use *u, msg_call *call, const msg_settle *how, msg_set
 
 /** Call the store's claim under the limits of the policies.
  *
- *  A worker that dies costs every job of its claim an attempt. With `u->isolates`, a job that
- *  may have killed a worker, or that has no attempt to spare, is therefore alone in `out`.
- *  Calls share a claim, because their callers learn of the loss by their timeout. */
+ *  A worker that dies costs every job of its claim an attempt. With `u->slots`, a job that is on
+ *  its last attempt or suspected of killing a worker is therefore alone in `out`, and a claim with
+ *  any other lost job has no more jobs than slots. Calls share a claim, because their callers learn
+ *  of the loss by their timeout. */
 int msg_retry_claim(msg_use *u, const msg_policies *set, msg_session *session,
                     const msg_claim *query, msg_list *out, msg_err *err);
 
