@@ -15,7 +15,7 @@
 #include "model/coerce.h"
 #include "model/rpc.h"
 
-enum { OUTAGE_PAUSE_MS = 90 };
+enum { OUTAGE_PAUSE_MS = 90, DEFAULT_BATCH = 100 };
 
 enum option { MAX, IDLE_MS, BATCH, LEASE_MS, RUN, TIMEOUT_MS, ON_ERROR, OPTIONS };
 static const struct {
@@ -26,7 +26,7 @@ static const struct {
     {"max", 0, INT64_MAX, "100", "Ends the worker after this many deliveries."},
     {"idle_ms", 0, MSG_DURATION_MAX_MS, "0",
      "Ends the worker after this long without a job. With 0 it does what is ready."},
-    {"batch", 1, 1000, "50", "Lets the worker take up to this many jobs in one transaction."},
+    {"batch", 1, 1000, "1", "Limits how many quick jobs the worker claims at once."},
     {"lease_ms", 1, MSG_DURATION_MAX_MS, "\"1m\"", "Limits how long a dead worker keeps its jobs."},
     {"run", 0, 0, "\"SELECT upper(:value)\"",
      "Runs this SELECT before a job's transaction. Its value becomes :result."},
@@ -124,7 +124,11 @@ static int receive_for_batch(struct loop *l, msg_call *call, msg_list *out, msg_
   return rc == MSG_OK ? MSG_NOTFOUND : rc;
 }
 
-static int receive(struct loop *l, size_t count, int64_t wait_ms, msg_list *out, msg_err *err) {
+static size_t at_most(int64_t count, int64_t limit) {
+  return (size_t)(count < limit ? count : limit);
+}
+
+static int receive(struct loop *l, int64_t left, int64_t wait_ms, msg_list *out, msg_err *err) {
   msg_worker *w = &l->worker;
   msg_call call;
   int rc = msg_connection_again(w->c, w->o, err);
@@ -133,7 +137,10 @@ static int receive(struct loop *l, size_t count, int64_t wait_ms, msg_list *out,
   if (rc != MSG_OK)
     return rc;
   call.waker = &w->c->waker; /* While the waker is reserved, no other call gets it. */
+  const size_t count = at_most(l->option[BATCH] ? l->option[BATCH] : DEFAULT_BATCH, left);
   const msg_claim_options options = {.brief = !w->handler.reads_map && !w->on_error.reads_map,
+                                     .slots = 1,
+                                     .history = &w->history,
                                      .on_empty = note_idle,
                                      .on_empty_arg = l,
                                      .is_worker = true};
@@ -142,8 +149,10 @@ static int receive(struct loop *l, size_t count, int64_t wait_ms, msg_list *out,
                           err);
   rc = receive_for_batch(l, &call, out, err);
   if (rc == MSG_NOTFOUND) {
-    rc = msg_serve_receive(w->o->node, &call, l->pattern, count, w->lease_ms, wait_ms, &options,
-                           l->jobs_first, out, err);
+    /* A broadcast cannot be given back, so a kill would lose those that were taken ahead. */
+    const size_t broadcasts = l->option[BATCH] && !l->run ? count : 1;
+    rc = msg_serve_receive(w->o->node, &call, l->pattern, count, broadcasts, w->lease_ms, wait_ms,
+                           &options, l->jobs_first, out, err);
     l->jobs_first = !l->jobs_first;
   }
   msg_list_keep(out, is_request, NULL);
@@ -169,14 +178,13 @@ static void lease_calls_until_expiry(const msg_worker *w, const msg_list *batch)
   msg_free(items);
 }
 
-/* Without `run`, the write lock of the local store protects the claims, which need no renewal. */
 static int process(msg_worker *w, const msg_list *batch, msg_err *err) {
-  if (w->o->schema && !w->handler.has_run) {
+  if (!msg_worker_renews(w)) {
     lease_calls_until_expiry(w, batch);
     return msg_worker_process(w, batch, err);
   }
-  int rc = msg_renewing_claimed(w->c, w->o, batch,
-                                &(msg_claim_options){.history = &w->o->claim_history}, false, err);
+  const msg_claim_options claim = {.slots = 1, .history = &w->history};
+  int rc = msg_renewing_claimed(w->c, w->o, batch, &claim, false, err);
   if (rc == MSG_OK)
     rc = msg_worker_process(w, batch, err);
   else
@@ -193,14 +201,13 @@ static int run_loop(struct loop *l, msg_err *err) {
   bool outage = false;
   while ((left > 0 || l->worker.answers) && !msg_worker_is_stopping(&l->worker)) {
     msg_list batch = MSG_LIST_INIT;
-    int64_t count = left < l->option[BATCH] ? left : l->option[BATCH];
     int64_t wait_ms = idle_at_ms - msg_clock_mono_ms();
-    int rc = left > 0 ? receive(l, (size_t)count, wait_ms > 0 ? wait_ms : 0, &batch, err)
+    int rc = left > 0 ? receive(l, left, wait_ms > 0 ? wait_ms : 0, &batch, err)
                       : msg_worker_flush_answers(&l->worker, false, err);
     if (rc == MSG_OK && batch.n > 0) {
       int64_t began_ms = msg_clock_mono_ms();
       rc = process(&l->worker, &batch, err);
-      left -= (int64_t)batch.n;
+      left = l->option[MAX] - l->worker.delivered;
       if (rc == MSG_OK && left > 0 && msg_worker_locks(&l->worker))
         yield_to_other_connections(l, began_ms);
       idle_at_ms = msg_clock_mono_ms() + l->option[IDLE_MS];
@@ -243,11 +250,6 @@ static int read_arguments(msg_invocation *in, struct loop *l, msg_err *err) {
     rc = msg_json_options(in->c, in->argv[2], read_option, l, err);
   if (rc != MSG_OK)
     return rc;
-  if (l->run && l->option[BATCH] > 1)
-    return msg_err_set(err, MSG_INVALID,
-                       "%s: with the option run, a worker takes one message at a time: leave out "
-                       "batch, and start more workers",
-                       in->name);
   if (!l->run && l->option[TIMEOUT_MS])
     return msg_err_set(err, MSG_INVALID,
                        "%s: timeout_ms limits only the option run: move the slow work there, or "
@@ -288,13 +290,13 @@ static int work(msg_invocation *in, struct loop *l, bool answers, msg_err *err) 
   w->idle_ms = l->run && l->option[IDLE_MS] < w->lease_ms ? w->lease_ms : l->option[IDLE_MS];
   w->timeout_ms = l->option[TIMEOUT_MS];
   w->batches_answers = !l->run && !l->option[BATCH] && w->o->channel;
-  l->option[BATCH] = l->option[BATCH] ? l->option[BATCH] : 1;
   msg_settings_clear(&settings);
 
   w->o->readers++; /* The handler must not close the node. */
   rc = msg_worker_prepare(w, l->run, l->sql, answers, err);
   if (rc == MSG_OK && l->on_error)
     rc = msg_handler_compile_on_error(w->c, w->function, l->on_error, &w->on_error, err);
+  w->history.holds_lock = w->handler.writes;
   if (l->run)
     msg_waker_reserve(&in->c->waker, true);
   if (rc == MSG_OK)

@@ -23,12 +23,16 @@ static int release(msg_opened *o, msg_session *session, struct msg_unfinished *c
   return msg_node_settle(o->node, &call, &how, claims->items + in_place, 1, &err);
 }
 
-static int release_on_new_session(msg_opened *o, struct msg_unfinished *claims) {
-  msg_session *session;
+int msg_unfinished_open_session(msg_opened *o, msg_session **out) {
   if (msg_opened_refusal(o))
     return MSG_UNSUPPORTED;
   /* A host that is not attached locks the file for itself, so waiting would be useless. */
-  int rc = msg_node_open_session(o->node, o->attached ? -1 : 0, &session, NULL);
+  return msg_node_open_session(o->node, o->attached ? -1 : 0, out, NULL);
+}
+
+static int release_on_new_session(msg_opened *o, struct msg_unfinished *claims) {
+  msg_session *session;
+  int rc = msg_unfinished_open_session(o, &session);
   if (rc != MSG_OK)
     return rc;
   rc = release(o, session, claims);

@@ -4,6 +4,8 @@
 
 #include "ext/connection/connection.h"
 
+/** Open a session beside the host, for a worker whose own connection may be interrupted. */
+int msg_unfinished_open_session(msg_opened *o, msg_session **out);
 /** Release `jobs` if claimed. An interrupted connection runs no statement, so this uses a new
  *  one. Where that fails, as for a database in memory, the claims are kept for the next call.
  *  The job at index `suspect`, unless that is n, may have stopped the worker. It goes behind the

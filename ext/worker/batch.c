@@ -20,11 +20,15 @@ static const char *const CONTROL_SQL[MSG_WORKER_CONTROLS] = {
     "BEGIN",           "BEGIN IMMEDIATE",    "COMMIT", "ROLLBACK", "SAVEPOINT msg_job",
     "RELEASE msg_job", "ROLLBACK TO msg_job"};
 enum { ROLLBACK_TRIES = 8, YIELD_TRIES = 4, FULL_PAUSE_MS = 10 };
-enum { OUTAGE_PAUSE_MS = 50, ANSWER_DELAY_MS = 50 };
+enum { OUTAGE_PAUSE_MS = 50 };
 
 /* One message of the batch. A broadcast request has no claim, and is never settled. */
 typedef struct job {
   const msg_message *m;
+  bool is_ahead; /* It waits for other jobs of its claim, and can be given back. */
+  bool has_started;
+  bool is_settled;     /* The option `run` or the renewal thread has committed its settlement. */
+  bool is_finished;    /* Only its acknowledgement is left, which the renewal thread may make. */
   char *error;         /* Once this is set, the handler does not run for the message again. */
   bool stopped_worker; /* Its handler or its commit met an error that stops the worker. */
   bool handled;        /* Its handler has run and left nothing that a rollback would undo. */
@@ -54,6 +58,10 @@ void msg_worker_clear(msg_worker *w) {
 
 bool msg_worker_locks(const msg_worker *w) {
   return msg_session_is_local(w->o->session) || w->handler.writes;
+}
+
+bool msg_worker_renews(const msg_worker *w) {
+  return !w->o->schema || w->handler.has_run;
 }
 
 bool msg_worker_is_stopping(const msg_worker *w) {
@@ -208,12 +216,34 @@ static void note_running(const msg_worker *w, job *j) {
   w->o->running = &j->run;
 }
 
-/* Executes `run` under the claim's timer, with which the renewal retries a job that hangs. A
- * broadcast has no claim, so the worker reads the clock itself to tell whether `run` is late. */
+/* Starts the job and its claim's timer, with which the renewal retries a job that hangs. Returns
+ * false if the job was claimed ahead, and should now be left to other workers. */
+static bool start(msg_worker *w, job *j) {
+  if (j->has_started)
+    return true;
+  if (j->is_ahead &&
+      (w->spent_us >= 2 * msg_claim_budget_us(&w->history) || msg_worker_is_stopping(w)))
+    return false;
+  const msg_claim_key key = msg_claim_key_of(&j->m->id, j->m->token);
+  const int64_t timeout_ms = w->timeout_ms ? w->timeout_ms : MSG_DURATION_MAX_MS;
+  if (msg_worker_renews(w) && !msg_renewal_set_timeout(&key, timeout_ms, 0) && j->is_ahead)
+    return false;
+  j->has_started = true;
+  return true;
+}
+
+/* If only the acknowledgement is left, it can wait for the next jobs. Should one of those be slow,
+ * the renewal thread makes it. */
+static void finish(const msg_worker *w, job *j, const msg_value *result) {
+  const msg_claim_key key = msg_claim_key_of(&j->m->id, j->m->token);
+  j->is_finished = !w->handler.answers && succeeded(j) && !j->run.settled &&
+                   result->n <= MSG_RUN_FIELD_MAX && msg_renewal_finish(&key, result);
+}
+
+/* Executes `run`, and stops the claim's timer. A broadcast has no claim, so the worker reads the clock itself to tell whether `run` is late. */
 static int run_timed(const msg_worker *w, job *j, bool *is_late, msg_err *err) {
   const msg_claim_key key = msg_claim_key_of(&j->m->id, j->m->token);
   const int64_t began_ms = msg_clock_mono_ms();
-  msg_renewal_set_timeout(&key, w->timeout_ms, 0);
   int rc = msg_handler_run_first(&w->handler, j->m, &j->run_value, err);
   msg_renewal_set_timeout(&key, 0, 0);
   *is_late = w->timeout_ms > 0 && msg_clock_mono_ms() - began_ms >= w->timeout_ms;
@@ -344,7 +374,7 @@ static int handle(msg_worker *w, job *j, msg_err *err) {
 /* --- the batch ----------------------------------------------------------------------------- */
 
 static bool is_open(const job *j) {
-  return j->m->token[0] && !j->error && !j->run.settled && !j->is_deferred;
+  return j->m->token[0] && !j->error && !j->run.settled && !j->is_deferred && !j->is_settled;
 }
 
 static const char CLAIM_ENDED[] = "the job was removed or its claim ended before the commit";
@@ -416,7 +446,7 @@ static bool fail_lost_jobs(const msg_worker *w, job *jobs, size_t n) {
     return false;
   size_t count = 0;
   for (const job *j = jobs; j < jobs + n; j++)
-    if (j->m->token[0] && !j->is_lost)
+    if (j->m->token[0] && !j->is_lost && !j->is_settled)
       items[count++] = item_of(w, j);
   const msg_settle how = {.verb = MSG_SETTLE_EXTEND, .lease_ms = w->lease_ms};
   msg_err ignored = MSG_ERR_INIT;
@@ -434,19 +464,35 @@ static bool fail_lost_jobs(const msg_worker *w, job *jobs, size_t n) {
   return found;
 }
 
-/* Callers are waiting, so slow handlers end a transaction with calls early. That lowers *n. */
+/* Lowers *n to the first job that may not start. */
 static int handle_all(msg_worker *w, job *jobs, size_t *n, msg_err *err) {
-  const int64_t commit_at_ms = msg_clock_mono_ms() + ANSWER_DELAY_MS;
-  bool has_call = false;
-  for (size_t i = 0; i < *n; i++) {
-    int rc = jobs[i].error || jobs[i].handled ? MSG_OK : handle(w, &jobs[i], err);
+  for (job *j = jobs; j < jobs + *n; j++) {
+    if (!start(w, j)) {
+      *n = (size_t)(j - jobs);
+      break;
+    }
+    if (j->error || j->handled || j->is_settled)
+      continue;
+    const int64_t began_us = msg_clock_mono_us();
+    int rc = handle(w, j, err);
+    w->spent_us += msg_clock_mono_us() - began_us;
     if (rc != MSG_OK)
       return rc;
-    has_call = has_call || msg_rpc_is_call(jobs[i].m);
-    if (has_call && msg_clock_mono_ms() >= commit_at_ms)
-      *n = i + 1;
+    if (!w->handler.has_run && may_bypass_commit(w)) {
+      finish(w, j, &j->result);
+      j->handled = j->is_finished;
+    }
   }
   return MSG_OK;
+}
+
+/* From now on, only the worker settles these jobs. */
+static void take_over(const msg_worker *w, job *jobs, size_t n) {
+  for (job *j = jobs; j < jobs + n; j++) {
+    msg_settle_item item = {.id = j->m->id, .token = j->m->token};
+    if (j->is_finished && msg_renewal_take_over(w->o->node, &item, 1))
+      j->is_settled = true;
+  }
 }
 
 /* Begins a transaction and does everything in it but the commit. MSG_LOCKED means that the
@@ -458,6 +504,7 @@ static int run_jobs(msg_worker *w, job *jobs, size_t *size, msg_err *err) {
   for (size_t i = 0; i < n; i++)
     jobs[i].run.settled = false;
   int rc = begin(w, err);
+  take_over(w, jobs, n);
   if (rc == MSG_OK && w->sql_has_failed && w->handler.writes)
     rc = refresh_schema(w, err);
   if (rc != MSG_OK)
@@ -470,6 +517,7 @@ static int run_jobs(msg_worker *w, job *jobs, size_t *size, msg_err *err) {
   if (rc == MSG_OK)
     rc = handle_all(w, jobs, size, err);
   n = *size;
+  take_over(w, jobs, n);
   if (rc == MSG_OK && sqlite3_txn_state(w->c->db, NULL) != SQLITE_TXN_WRITE)
     for (size_t i = 0; i < n; i++)
       jobs[i].handled = true;
@@ -502,31 +550,27 @@ static bool outlasts_outage(const msg_worker *w, const job *j) {
   return j->handled || w->handler.has_run || (!j->m->token[0] && !has_expired);
 }
 
-int msg_worker_process(msg_worker *w, const msg_list *messages, msg_err *err) {
-  const size_t n = messages->n;
-  job *jobs = msg_zalloc(n * sizeof *jobs);
-  if (!jobs)
-    return msg_err_nomem(err);
-  for (size_t i = 0; i < n; i++)
-    jobs[i].m = &messages->at[i];
-
-  int rc = w->handler.has_run ? run_first(w, jobs, err) : MSG_OK;
-  size_t finished = jobs->run.settled; /* If `run` has settled its job, that has committed. */
-  w->done += finished && succeeded(jobs);
+/* Commits the jobs from *finished up to *n, and raises *finished as it goes. This lowers *n to the
+ * first job that may not start. */
+static int commit_jobs(msg_worker *w, job *jobs, size_t *finished, size_t *n, msg_err *err) {
+  int rc = MSG_OK;
   bool singly = false;
   int64_t patient_until_ms = 0;
   msg_patience backoff = msg_patience_of(MSG_DURATION_MAX_MS);
-  while (rc == MSG_OK && finished < n) {
-    job *first = &jobs[finished];
-    size_t size = singly ? 1 : n - finished;
+  while (rc == MSG_OK && *finished < *n) {
+    job *first = &jobs[*finished];
+    const size_t wanted = singly ? 1 : *n - *finished;
+    size_t size = wanted;
     rc = run_jobs(w, first, &size, err);
+    if (size < wanted)
+      *n = *finished + size;
     bool committing = rc == MSG_OK;
     if (committing)
       rc = commit(w, err);
     if (rc == MSG_OK) {
       for (size_t i = 0; i < size; i++)
         w->done += succeeded(&first[i]);
-      finished += size;
+      *finished += size;
       continue;
     }
     roll_back(w);
@@ -549,7 +593,7 @@ int msg_worker_process(msg_worker *w, const msg_list *messages, msg_err *err) {
       rc = fail(w, first, err->text, err);
     } else if (refused) {
       rc = retry_failed(w, first, 1, err);
-      finished++;
+      ++*finished;
     } else if (rc == MSG_LOCKED) {
       rc = MSG_OK;
     } else if (rc == MSG_UNAVAILABLE && outlasts_outage(w, first)) {
@@ -559,16 +603,114 @@ int msg_worker_process(msg_worker *w, const msg_list *messages, msg_err *err) {
       first->stopped_worker = is_resource_error(rc);
     }
   }
+  return rc;
+}
+
+/* Executes `run` for the jobs from `first` on, up to one that needs a transaction at once, and sets
+ * *end past that one. This lowers *n to the first job that may not start. */
+static int run_until_commit(msg_worker *w, job *jobs, size_t first, size_t *end, size_t *n,
+                            msg_err *err) {
+  for (*end = first; *end < *n;) {
+    job *j = &jobs[*end];
+    if (!start(w, j)) {
+      *n = *end;
+      break;
+    }
+    const int64_t began_us = msg_clock_mono_us();
+    int rc = run_first(w, j, err);
+    w->spent_us += msg_clock_mono_us() - began_us;
+    if (rc != MSG_OK)
+      return rc;
+    ++*end;
+    if (w->handler.n == 1)
+      finish(w, j, &j->run_value);
+    if (!j->is_finished)
+      break;
+  }
+  return MSG_OK;
+}
+
+/* Runs the next jobs with the option `run`, and commits them. The arguments are commit_jobs's. */
+static int run_and_commit(msg_worker *w, job *jobs, size_t *finished, size_t *n, msg_err *err) {
+  size_t end;
+  int rc = run_until_commit(w, jobs, *finished, &end, n, err);
+  if (rc != MSG_OK || end == *finished)
+    return rc;
+  job *last = &jobs[end - 1];
+  last->is_settled = last->run.settled; /* If `run` has settled its job, that has committed. */
+  w->done += last->is_settled && succeeded(last);
+  end -= last->is_settled;
+  const int64_t began_us = msg_clock_mono_us();
+  rc = commit_jobs(w, jobs, finished, &end, err);
+  *finished += rc == MSG_OK && last->is_settled && last->run.settled;
+  if (!last->is_finished) /* The next job has had to wait for this commit. */
+    w->spent_us += msg_clock_mono_us() - began_us;
+  return rc;
+}
+
+/* After an error, this keeps the finished jobs from running again. Its own session works although
+ * the host's connection is interrupted. */
+static void acknowledge_finished(msg_worker *w, job *jobs, size_t n) {
+  msg_session *session = NULL;
+  msg_err ignored = MSG_ERR_INIT;
+  const msg_settle how = {.verb = MSG_SETTLE_ACK, .is_worker = true};
+  take_over(w, jobs, n);
+  int rc = MSG_OK;
+  for (job *j = jobs; j < jobs + n; j++) {
+    if (!j->is_finished || j->error || j->stopped_worker)
+      continue;
+    msg_settle_item item = item_of(w, j);
+    item.result = w->handler.has_run ? &j->run_value : &j->result;
+    if (rc == MSG_OK && !session)
+      rc = msg_unfinished_open_session(w->o, &session);
+    if (rc == MSG_OK && !j->is_settled)
+      rc = msg_node_settle(w->o->node, &(msg_call){.session = session}, &how, &item, 1, &ignored);
+    w->done += j->is_settled || item.done;
+  }
+  if (session)
+    session->ops->session_close(session);
+}
+
+static int report_failures(const msg_worker *w, const job *jobs, size_t n, int rc, msg_err *err) {
+  for (const job *j = jobs; j < jobs + n; j++) {
+    if (rc == MSG_OK)
+      rc = report_failure(w, j, err);
+    else if (rc != MSG_INTERRUPTED && rc != MSG_NOMEM) /* After these, no statement can run. */
+      report_failure(w, j, &(msg_err)MSG_ERR_INIT);
+  }
+  return rc;
+}
+
+int msg_worker_process(msg_worker *w, const msg_list *messages, msg_err *err) {
+  const size_t n = messages->n;
+  job *jobs = msg_zalloc(n * sizeof *jobs);
+  if (!jobs)
+    return msg_err_nomem(err);
+  for (size_t i = 0; i < n; i++)
+    jobs[i] = (job){.m = &messages->at[i], .is_ahead = i > 0 && messages->at[i].token[0]};
+
+  int rc = MSG_OK;
+  size_t finished = 0, end = n, reported = 0;
+  w->spent_us = 0;
+  while (rc == MSG_OK && finished < end) {
+    rc = w->handler.has_run ? run_and_commit(w, jobs, &finished, &end, err)
+                            : commit_jobs(w, jobs, &finished, &end, err);
+    if (rc == MSG_OK && finished < end) {
+      rc = report_failures(w, jobs + reported, finished - reported, rc, err);
+      reported = finished;
+    }
+  }
+  acknowledge_finished(w, jobs + finished, n - finished);
   size_t suspect = finished;
   while (suspect < n && !jobs[suspect].stopped_worker)
     suspect++;
   msg_unfinished_give_back(w->o, messages->at + finished, n - finished, suspect - finished);
+  rc = report_failures(w, jobs + reported, n - reported, rc, err);
+  w->delivered += (int64_t)end;
+  if (messages->at->token[0])
+    msg_claim_note_job_time(&w->history, w->spent_us / (int64_t)end);
   bool needs_room = false;
   for (size_t i = 0; i < n; i++) {
-    if (rc == MSG_OK)
-      rc = report_failure(w, &jobs[i], err);
-    else if (rc != MSG_INTERRUPTED && rc != MSG_NOMEM) /* After these, no statement can run. */
-      report_failure(w, &jobs[i], &(msg_err)MSG_ERR_INIT);
     needs_room |= jobs[i].run.needs_room;
     msg_free(jobs[i].error);
     msg_running_job_clear(&jobs[i].run);

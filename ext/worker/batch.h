@@ -1,8 +1,8 @@
 /* batch.h - runs a handler for a batch of messages, and settles them in the same transaction.
  *
  * The claims are committed before that transaction begins, so that a job that kills its worker
- * still uses up its attempts. With the option `run`, a batch has one message, and `run` is executed
- * once before the transaction, however often that is repeated. */
+ * still uses up its attempts. The option `run` is executed once for each message, outside the
+ * transaction, however often that is repeated. */
 #ifndef MSG_EXT_WORKER_BATCH_H
 #define MSG_EXT_WORKER_BATCH_H
 
@@ -21,7 +21,10 @@ typedef struct msg_worker {
   msg_handler handler;
   msg_handler on_error;                       /* Without that option, this has no statement. */
   sqlite3_stmt *control[MSG_WORKER_CONTROLS]; /* BEGIN, COMMIT and so on */
-  int64_t done;                               /* messages whose success is committed */
+  msg_claim_history history;
+  int64_t spent_us;          /* The jobs of the current batch have taken this long. */
+  int64_t delivered;         /* The handler has started for this many messages. */
+  int64_t done;              /* messages whose success is committed */
   bool sql_has_failed;       /* The last execution of the handler's SQL has failed. */
   bool has_backlog;          /* The worker has not had to wait since its last batch. */
   bool batches_answers;      /* The answers to broadcasts and direct messages may share a write. */
@@ -34,8 +37,10 @@ int msg_worker_prepare(msg_worker *w, const char *run, const char *sql, bool ans
 bool msg_worker_locks(const msg_worker *w);
 /** Return whether the worker has the option `run`, and msg_wake has asked it to stop. */
 bool msg_worker_is_stopping(const msg_worker *w);
-/** Process the messages. A failing handler is not an error. After an error no transaction is open,
- *  and the unfinished jobs have been given back. */
+/** Return whether the worker's claims need renewal, because no write lock protects them. */
+bool msg_worker_renews(const msg_worker *w);
+/** Process the messages, or only the first ones if those are slow, and give back the unfinished
+ *  jobs. A failing handler is not an error. After an error no transaction is open. */
 int msg_worker_process(msg_worker *w, const msg_list *messages, msg_err *err);
 /** Store w->answers. After MSG_UNAVAILABLE they stay for another call, unless this is the
  *  `last`. */

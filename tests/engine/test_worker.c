@@ -51,9 +51,62 @@ static void leases_are_renewed_until_the_claims_end(void **state) {
   rig_close(&r);
 }
 
+static bool is_lost(const msg_claim_key *key) {
+  enum msg_claim_state found;
+  return msg_renewal_state(key, &found) && found == MSG_CLAIM_LOST;
+}
+
+/* The worker is late by a little more in each round, so that it meets the thread at every stage. */
+static void a_finished_job_is_acknowledged_once_and_a_waiting_one_released(void **state) {
+  enum { ROUNDS = 12, WAIT_MS = 4 };
+  rig r;
+  peer sender, worker;
+  msg_renewal *renewal;
+  rig_open_pair(&r, RIG_KIND(state), &sender, "sender", &worker, "worker");
+  assert_int_equal(msg_renewal_open(worker.node, true, (msg_host_guard){0}, &renewal, NULL),
+                   MSG_OK);
+  peer_enqueue(&sender, "t", "job");
+  for (int round = 0; round < ROUNDS; round++) {
+    msg_list jobs = MSG_LIST_INIT;
+    msg_claim_key keys[2];
+    peer_enqueue(&sender, "t", "job");
+    assert_int_equal(peer_claim(&worker, "t", 0, 2, &jobs), MSG_OK);
+    assert_int_equal(jobs.n, 2);
+    for (size_t i = 0; i < 2; i++) {
+      const msg_renewal_options options = {.wait_ms = WAIT_MS, .is_ahead = i > 0};
+      assert_int_equal(jobs.at[i].attempts, 1);
+      keys[i] = msg_claim_key_of(&jobs.at[i].id, jobs.at[i].token);
+      assert_int_equal(msg_renewal_add(renewal, &keys[i], 60000, options, NULL), MSG_OK);
+    }
+    const msg_value result = msg_value_text("result");
+    assert_true(msg_renewal_set_timeout(&keys[0], 60000, 0));
+    assert_true(msg_renewal_finish(&keys[0], &result));
+    rig_sleep(round);
+    if (round == ROUNDS - 1)
+      assert_eventually(msg_node_stat(worker.node, MSG_STAT_ACKED) == ROUNDS);
+    msg_settle_item item = {.id = keys[0].id, .token = keys[0].token};
+    const msg_settle ack = {.verb = MSG_SETTLE_ACK};
+    if (msg_renewal_take_over(worker.node, &item, 1) == 0)
+      assert_int_equal(msg_node_settle(worker.node, &worker.call, &ack, &item, 1, NULL), MSG_OK);
+    assert_true(item.done);
+    assert_false(is_lost(&keys[0]));
+    assert_eventually(msg_node_stat(worker.node, MSG_STAT_RELEASED) == round + 1);
+    assert_true(is_lost(&keys[1]));
+    assert_false(msg_renewal_set_timeout(&keys[1], 60000, 0));
+    assert_int_equal(msg_node_stat(worker.node, MSG_STAT_ACKED), round + 1);
+    assert_in_range(msg_renewal_job_us(renewal), 0, INT32_MAX);
+    assert_int_equal(msg_renewal_job_us(renewal), -1);
+    msg_renewal_note(keys, 2, MSG_CLAIM_ENDED);
+    msg_list_clear(&jobs);
+  }
+  assert_int_equal(msg_node_stat(worker.node, MSG_STAT_LATE), 0);
+  msg_renewal_close(renewal);
+  rig_close(&r);
+}
+
 static void receive(void *arg) {
   rig_wait *w = arg;
-  w->rc = msg_serve_receive(w->p->node, &w->p->call, "t", 1, 0, MSG_DURATION_MAX_MS,
+  w->rc = msg_serve_receive(w->p->node, &w->p->call, "t", 1, 1, 0, MSG_DURATION_MAX_MS,
                             &(msg_claim_options){0}, true, &w->list, &w->err);
 }
 
@@ -87,6 +140,7 @@ static void the_backoff_stays_within_its_bounds(void **state) {
 int main(void) {
   const struct CMUnitTest tests[] = {
       RIG_TEST(leases_are_renewed_until_the_claims_end, file),
+      RIG_TEST(a_finished_job_is_acknowledged_once_and_a_waiting_one_released, file),
       RIG_TEST(a_job_or_a_broadcast_wakes_a_responder, file),
       RIG_TEST(a_job_or_a_broadcast_wakes_a_responder, push),
       cmocka_unit_test(the_backoff_stays_within_its_bounds),

@@ -33,7 +33,7 @@ size_t msg_claim_size(const msg_claim_history *h, size_t slots, size_t most) {
 
 /* The estimate rises at once and falls slowly, so that a mix of quick and slow jobs counts as slow. */
 void msg_claim_note_job_time(msg_claim_history *h, int64_t job_us) {
-  const int64_t faded_us = h->job_us / 2;
+  const int64_t faded_us = h->job_us * 3 / 4;
   h->job_us = job_us > faded_us ? job_us : faded_us;
   h->job_us = h->job_us > 0 ? h->job_us : 1;
 }

@@ -28,10 +28,11 @@ static int on_no_job(void *arg, msg_err *err) {
 }
 
 int msg_serve_receive(msg_node *node, msg_call *call, const char *pattern, size_t count,
-                      int64_t lease_ms, int64_t wait_ms, const msg_claim_options *options,
-                      bool jobs_first, msg_list *out, msg_err *err) {
+                      size_t broadcasts, int64_t lease_ms, int64_t wait_ms,
+                      const msg_claim_options *options, bool jobs_first, msg_list *out,
+                      msg_err *err) {
   struct awaiting a = {
-      .node = node, .call = call, .claim = options, .pattern = pattern, .count = count};
+      .node = node, .call = call, .claim = options, .pattern = pattern, .count = broadcasts};
   a.options = (msg_await_options){.goes_on = wait_ms > 0, .skips_answers = true};
   msg_claim_options claim = *options;
   claim.on_empty = on_no_job;

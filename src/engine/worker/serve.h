@@ -4,11 +4,12 @@
 
 #include "engine/node/node.h"
 
-/** As msg_node_claim, but the empty list *out may be filled as by msg_node_await instead.
+/** As msg_node_claim, but msg_node_await may put up to `broadcasts` into the empty *out instead.
  *  A caller alternates `jobs_first`, so that neither kind starves the other. Answers to the node
  *  are left in the store: call msg_node_forget at the end, so that awaits look for them again. */
 int msg_serve_receive(msg_node *node, msg_call *call, const char *pattern, size_t count,
-                      int64_t lease_ms, int64_t wait_ms, const msg_claim_options *options,
-                      bool jobs_first, msg_list *out, msg_err *err);
+                      size_t broadcasts, int64_t lease_ms, int64_t wait_ms,
+                      const msg_claim_options *options, bool jobs_first, msg_list *out,
+                      msg_err *err);
 
 #endif

@@ -1,10 +1,10 @@
-"""What the packages' workers ask of a claim: isolate, prefetch, a refund, and one token for an array."""
+"""What the packages' workers ask of a claim: isolation, prefetch, a refund, and one token for an array."""
 
 import json
 
 import support
 
-ISOLATING = "SELECT id, token, value FROM msg_claim(?, 10) WHERE isolate = 1"
+ISOLATING = "SELECT id, token, value FROM msg_claim(?, 10) WHERE slots = 10"
 
 
 class ClaimOptions(support.Case):
@@ -18,9 +18,9 @@ class ClaimOptions(support.Case):
     def attempts(self):
         return self.me.column("SELECT attempts FROM msg_jobs ORDER BY value")
 
-    def test_a_job_that_was_delivered_before_is_alone(self):
+    def test_a_job_on_its_last_attempt_is_alone(self):
         for value in range(5):
-            self.me.enqueue("t", value)
+            self.me.enqueue("t", value, max_attempts=2)
         jobs = self.me.claims("t")
         for job in jobs:
             self.assertEqual(self.me.one("SELECT msg_release(?, NULL, NULL, ?)", job["id"], job["value"] != 2), 1)
@@ -64,7 +64,7 @@ class ClaimOptions(support.Case):
     def test_bad_arguments_are_refused(self):
         self.me.enqueue("t", 1)
         for text, sql in (
-            ("isolate is not a boolean", "SELECT id FROM msg_claim('t') WHERE isolate = 2"),
+            ("slots", "SELECT id FROM msg_claim('t') WHERE slots = 0"),
             ("prefetch is not a boolean", "SELECT id FROM msg_claim('t') WHERE prefetch = 'x'"),
             ("refund is not a boolean", "SELECT msg_release('[]', NULL, NULL, 2)"),
             ("not a valid claim token", "SELECT msg_ack('[]', 'x')"),

@@ -125,7 +125,7 @@ class Priorities(support.Case):
         add(db, "t.limited.a", 2, 5)
         db.enqueue("t.limited.b", priority=3, max_attempts=1)
         db.enqueue("t.free", priority=6, max_attempts=1)
-        got = [priorities(db, "t.*", 9, " WHERE isolate = 1 AND prefetch = 1") for _ in range(6)]
+        got = [priorities(db, "t.*", 9, " WHERE slots = 9 AND prefetch = 1") for _ in range(6)]
         self.assertEqual(got, [[1, 2], [3], [4, 5], [6], [7], []])
 
     def test_workers_that_race_for_an_urgent_job_take_nothing_from_behind_it(self):

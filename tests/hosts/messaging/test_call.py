@@ -208,9 +208,9 @@ class Answering(CallCase):
         self.assertEqual((committed, self.errors(ids)), ([0, 0, 2, 2], [None] * 4))
 
     def test_calls_share_an_isolating_claim(self):
-        for isolate in 1, "lost":
-            ids = self.send(1, 2, 3)
-            self.assertEqual(self.responder.column("SELECT id FROM msg_claim('t', 9) WHERE isolate = ?", isolate), ids)
+        ids = self.send(1, 2, 3)
+        claimed = self.responder.rows("SELECT id, settles_alone FROM msg_claim('t', 9) WHERE slots = 9")
+        self.assertEqual(claimed, [(id, 0) for id in ids])
 
     def test_any_worker_reports_a_failure_by_settling(self):
         for settler in self.responder, self.db():

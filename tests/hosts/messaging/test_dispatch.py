@@ -179,7 +179,7 @@ class Dispatch(support.Case):
         db = self.db("sender", HELD)
         for value, limit in enumerate((1, None, 2, 1, 1)):
             db.enqueue("t", value, max_attempts=limit)
-        claim = "SELECT value FROM msg_claim('t', 10, 60000, ?) WHERE isolate = 1"
+        claim = "SELECT value FROM msg_claim('t', 10, 60000, ?) WHERE slots = 10"
         for values in [0], [1, 2], [3], [4]:
             self.assertEqual(self.other.column(claim, WAIT), values)
 

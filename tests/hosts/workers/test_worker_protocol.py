@@ -498,7 +498,7 @@ class Lost(Case):
         lost = self.claim(renew=0, max_attempts=2)
         clock.advance(HOUR_MS + 1000)
         self.sweep(lost)
-        claim = "SELECT id, token, was_lost, attempts FROM msg_claim('t', 5, '1h') WHERE renew = 1 AND isolate = 'lost'"
+        claim = "SELECT id, token, was_lost, attempts FROM msg_claim('t', 5, '1h') WHERE renew = 1 AND slots = 5"
         ways = "msg_snooze(?1, 1000, ?2)", "msg_snooze(?1, 0, ?2)", "msg_release(?1, ?2, NULL, 1)"
         for way in (*ways, "msg_release(?1, ?2, 1000, 1)") * 2 + ("msg_ack(?1, ?2)",):
             self.assertEqual(self.me.rows("SELECT attempt, outcome FROM msg_runs"), [(1, "lost")])
@@ -511,30 +511,29 @@ class Lost(Case):
         self.settle(jobs[0], action="release")
         clock.advance(HOUR_MS + 1000)
         self.sweep(jobs[2])
-        claim = "SELECT id, token, was_lost FROM msg_claim('t', 3, '1h') WHERE isolate = 1"
+        claim = "SELECT id, token, was_lost FROM msg_claim('t', 3, '1h') WHERE slots = 1"
         claimed = [self.me.dicts(claim)[0] for _ in jobs]
         self.assertEqual([job.pop("was_lost") for job in claimed], [0, 1, 1])
         self.settle(claimed[1], action="retry", delay_ms=0)
         self.assertEqual(self.me.dicts(claim)[0]["was_lost"], 0)
 
     def test_isolating_only_lost_jobs_lets_ordinary_retries_share_a_claim(self):
-        jobs = [self.claim(renew=0) for _ in range(4)]
+        jobs = [self.claim(renew=0, max_attempts=3) for _ in range(4)]
         for n in (0, 1, 3):
             self.settle(jobs[n], action="release")
         clock.advance(HOUR_MS + 1000)
         self.sweep(jobs[2])
         ids = [job["id"] for job in jobs] + [self.me.enqueue("t", 1, max_attempts=most) for most in (2, 1, None)]
-        claim = "SELECT id FROM msg_claim('t', 10, '1h') WHERE isolate = 'lost'"
+        claim = "SELECT id FROM msg_claim('t', 10, '1h') WHERE slots = 10"
         claims = [[ids.index(id) for id in self.me.column(claim)] for _ in range(6)]
         self.assertEqual(claims, [[0, 1], [2], [3, 4], [5], [6], []])
-        self.assertFails("'lost' or 'suspect'", self.me.rows, "SELECT id FROM msg_claim('t') WHERE isolate = 'last'")
 
     def test_a_lost_job_is_suspect_from_its_third_attempt_or_with_fewer_than_three_left(self):
         def lose_all(claimed):
             clock.advance(HOUR_MS + 1000)
             for job in claimed:
                 self.sweep(job)
-            sql = "SELECT id, runs_alone FROM msg_claim('t', 9, '1h') WHERE isolate = 'suspect'"
+            sql = "SELECT id, runs_alone FROM msg_claim('t', 9, '1h') WHERE slots = 9"
             claims = list(iter(lambda: self.me.rows(sql), []))
             return sorted([(ids.index(id), alone) for id, alone in claim] for claim in claims)
 
