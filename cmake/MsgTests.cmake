@@ -194,7 +194,8 @@ function(msg_add_test_build)
   endif()
   msg_add_extension(msg_test_build clock/shared_clock.c $<TARGET_OBJECTS:msg_loadable> ${common})
   target_compile_definitions(msg_test_build PRIVATE msg_clock_mono_ms=__real_msg_clock_mono_ms)
-  foreach(name msg_clock_now_ms msg_clock_shifted msg_clock_mono_ms msg_gate_sleep pthread_cond_timedwait)
+  foreach(name msg_clock_now_ms msg_clock_shifted msg_clock_mono_ms msg_clock_mono_us msg_gate_sleep
+      pthread_cond_timedwait)
     target_link_options(msg_test_build PRIVATE -Wl,-wrap,${name}) # zig accepts only this spelling.
   endforeach()
 endfunction()

@@ -33,6 +33,7 @@ static struct shared_clock *shared = &real_time;
 int64_t __real_msg_clock_now_ms(void);
 int64_t __real_msg_clock_shifted(void);
 int64_t __real_msg_clock_mono_ms(void);
+int64_t __real_msg_clock_mono_us(void);
 void __real_msg_gate_sleep(msg_gate *gate, uint32_t seen, int64_t deadline_ms);
 int __real_pthread_cond_timedwait(pthread_cond_t *cond, pthread_mutex_t *mutex,
                                   const struct timespec *until);
@@ -58,9 +59,13 @@ int64_t __wrap_msg_clock_shifted(void) {
   return __real_msg_clock_shifted() + shared->shift_ms;
 }
 
+int64_t __wrap_msg_clock_mono_us(void) {
+  int64_t paused_at_us = shared->paused_at_ms * 1000;
+  return (paused_at_us ? paused_at_us : __real_msg_clock_mono_us()) + shared->skipped_ms * 1000;
+}
+
 int64_t __wrap_msg_clock_mono_ms(void) {
-  int64_t paused_at_ms = shared->paused_at_ms;
-  return (paused_at_ms ? paused_at_ms : __real_msg_clock_mono_ms()) + shared->skipped_ms;
+  return __wrap_msg_clock_mono_us() / 1000;
 }
 
 /* The kernel does not know of a pause, so a wait for a deadline that it has passed would spin. */

@@ -169,9 +169,11 @@ int msg_retry_claim(msg_use *u, const msg_policies *set, msg_session *session,
   if (kept >= out->n)
     return MSG_OK;
 
-  /* The other jobs return to their places. If that fails, the caller gets them after all. */
-  struct msg_unit_settle rest = {.how = {.verb = MSG_SETTLE_RELEASE, .refund = true},
-                                 .n = out->n - kept};
+  /* The other jobs return to their places. They were within their limits, which may be above the
+   * worker's setting. If that fails, the caller gets them after all. */
+  struct msg_unit_settle rest = {
+      .how = {.verb = MSG_SETTLE_RELEASE, .refund = true, .max_attempts = INT32_MAX},
+      .n = out->n - kept};
   rest.items = msg_zalloc(rest.n * sizeof *rest.items);
   if (!rest.items)
     return MSG_OK;

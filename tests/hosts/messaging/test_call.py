@@ -189,10 +189,11 @@ class Answering(CallCase):
 
     def test_a_call_that_expires_in_a_batch_does_not_start(self):
         self.responder.con.create_function("slow", 0, lambda: clock.advance(120000))
-        ids = self.send(1) + self.send(2, timeout="1m")
-        self.serve("SELECT slow(); " + RECORD, 2, batch=2, lease_ms="1h").result()
-        self.assertEqual(self.errors(ids), [None, "the call expired before its handler could start"])
-        self.assertEqual(self.caller.column("SELECT value FROM done"), [1])
+        ids = self.send(0, 1) + self.send(2, timeout="1m")
+        with clock.paused():  # The first call seems quick, so the others share a claim.
+            self.serve("SELECT slow() WHERE :value = 1; " + RECORD, 3, lease_ms="1h").result()
+        self.assertEqual(self.errors(ids), [None, None, "the call expired before its handler could start"])
+        self.assertEqual(self.caller.column("SELECT value FROM done"), [0, 1])
 
     def test_answers_do_not_wait_for_the_end_of_a_slow_batch(self):
         committed = []
@@ -202,10 +203,10 @@ class Answering(CallCase):
             clock.shared.elapse(ms)
 
         self.responder.con.create_function("work", 1, work)
-        ids = self.send(0, 60, 0, 0)
+        ids = self.send(0, 0, 60, 0)
         with clock.paused():
-            self.assertEqual(self.serve("SELECT work(:value); " + RECORD, 4, batch=4).result(), 4)
-        self.assertEqual((committed, self.errors(ids)), ([0, 0, 2, 2], [None] * 4))
+            self.assertEqual(self.serve("SELECT work(:value); " + RECORD, 4).result(), 4)
+        self.assertEqual((committed, self.errors(ids)), ([0, 1, 1, 3], [None] * 4))
 
     def test_calls_share_an_isolating_claim(self):
         ids = self.send(1, 2, 3)

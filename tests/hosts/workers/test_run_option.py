@@ -101,7 +101,6 @@ class Results(Case):
     def test_bad_options_cost_no_attempt(self):
         self.app.enqueue("t", 1)
         for text, arguments in [
-            ("one message at a time", {"batch": 2}),
             ("timeout_ms limits only the option run", {"sql": "SELECT 1", "run": None, "timeout_ms": 1}),
             ("'timeout_ms' takes an integer from 1", {"timeout_ms": 0}),
             ("text of one SELECT", {"run": 7}),

@@ -179,23 +179,24 @@ class Handlers(Case):
                 clock.advance(lease_ms + 1)
 
         self.me.con.create_function("outlast", 0, outlast)
-        fill(self.me, "t", [1, 2])
-        sql = f"SELECT outlast() WHERE :value = 1; SELECT msg_claim('t'); {RECORD}"
-        self.assertEqual(work(self.me, "t", sql, batch=2, max=2, lease_ms=lease_ms), 2)
-        self.assertEqual((self.take_done(), jobs(self.me, "t")), ([1, 2], []))
+        fill(self.me, "t", [1])
+        sql = f"SELECT outlast(); SELECT msg_claim('t'); {RECORD}"
+        self.assertEqual(work(self.me, "t", sql, max=1, lease_ms=lease_ms), 1)
+        self.assertEqual((self.take_done(), jobs(self.me, "t")), ([1], []))
 
     def test_an_interrupt_gives_the_open_batch_back(self):
         db, entered = self.me, threading.Event()
         db.con.create_function("enter", 0, entered.set)
         fill(db, "t", [1, 2, 3, 4])
-        sql = f"{RECORD}; SELECT enter(), ({ENDLESS}) WHERE :value = 4"
-        running = Background(lambda: work(db, "t", sql, batch=2))
-        until(entered.is_set)
+        sql = f"{RECORD}; SELECT enter(), ({ENDLESS}) WHERE :value = 3"
+        with clock.paused():  # All jobs seem quick, so the second claim has the last three.
+            running = Background(lambda: work(db, "t", sql))
+            until(entered.is_set)
         db.interrupt()
-        self.assertFails("interrupted; messages done: 2", running.result)
+        self.assertFails("interrupted; messages done: 1", running.result)
         self.assertFalse(db.con.in_transaction)
-        self.assertEqual(jobs(self.db(), "t"), [(3, "ready", 0, None), (4, "ready", 0, None)])
-        self.assertEqual(self.take_done(), [1, 2])
+        self.assertEqual(jobs(self.db(), "t"), [(value, "ready", 0, None) for value in (2, 3, 4)])
+        self.assertEqual(self.take_done(), [1])
 
     @support.local_only("the loop is the same, and on MongoDB each claim frees the file anyway")
     def test_a_worker_with_a_backlog_lets_others_write(self):
