@@ -3,7 +3,9 @@
 import base64
 import math
 import re
+import sys
 import time
+from collections.abc import Callable
 from datetime import datetime
 from typing import Any
 
@@ -12,6 +14,7 @@ from .._client.redaction import redact, redacted_start
 from .database import AdminError
 
 _UNITS = (("d", 86_400_000), ("h", 3_600_000), ("m", 60_000), ("s", 1000))
+_PRECISIONS = ((1000, 1), (10_000, 100), (3_600_000, 1000), (86_400_000, 60_000), (math.inf, 3_600_000))
 # These are the control characters, line separators, overrides of the text's direction, and undecoded bytes.
 _UNPRINTABLE = re.compile("[\x00-\x1f\x7f-\x9f\u2028-\u202e\u2066-\u2069\ud800-\udfff]")
 _ESCAPES = {"\n": r"\n", "\r": r"\r", "\t": r"\t"}
@@ -31,18 +34,20 @@ def format_time(ms: float | None) -> str:
         return str(ms)
 
 
-def format_duration(ms: float | None) -> str:
+def format_duration(ms: float | None, rounded: Callable[[float], int] = math.floor) -> str:
     """Return the two largest units, such as '250ms', '1.5s', '3m 20s' or '2d', or '' for None."""
     if ms is None:
         return ""
+    precision = next(size for below, size in _PRECISIONS if ms < below)
+    ms = rounded(ms / precision) * precision
     if ms < 1000:
-        return f"{int(ms)}ms"
+        return f"{ms}ms"
     if ms < 60_000:
-        return f"{ms // 100 / 10:g}s" if ms < 10_000 else f"{int(ms // 1000)}s"
+        return f"{ms / 1000:g}s"
     i = next(i for i, (_, size) in enumerate(_UNITS) if ms >= size)
     (unit, size), (small_unit, small_size) = _UNITS[i : i + 2]
-    rest = int(ms % size // small_size)
-    return f"{int(ms // size)}{unit}" + (f" {rest}{small_unit}" if rest else "")
+    rest = ms % size // small_size
+    return f"{ms // size}{unit}" + (f" {rest}{small_unit}" if rest else "")
 
 
 def format_ago(ms: float | None) -> str:
@@ -74,7 +79,7 @@ def format_value(value: object, limit: int | None = None, *, multiline: bool = F
     if value is None:
         return ""
     if isinstance(value, bytes):
-        text = f"x'{value[:limit].hex()}'"
+        text = f"x'{redacted_start(value, limit or sys.maxsize).hex()}'"
     else:
         text = redact(str(value)) if limit is None else redacted_start(str(value), limit + 1)
         text = printable(text, multiline=multiline)

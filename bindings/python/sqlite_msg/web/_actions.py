@@ -12,7 +12,7 @@ from werkzeug.exceptions import ServiceUnavailable
 from .. import _admin as admin
 from . import _errors, _notices, _pages
 from ._request import PREVIEW, chosen, database, describe_outage, exactly, filter_arguments, is_outage, link
-from ._text import block
+from ._text import Address, block
 
 actions = Blueprint("actions", __name__)
 
@@ -197,7 +197,7 @@ def _back() -> str:
     """Return the page on which the action began. The address is never one outside the dashboard."""
     home = url_for("pages.overview")
     back = request.args.get("back", "")
-    return back if re.fullmatch(re.escape(home) + r"(\w+(/\w+)?)?(\?[\w%&=+.~-]*)?", back, re.ASCII) else home
+    return Address(back) if re.fullmatch(re.escape(home) + r"(\w+(/\w+)?)?(\?[\w%&=+.~-]*)?", back, re.ASCII) else home
 
 
 def _done(tone: _notices.Tone, *sentences: str, to: str | None = None) -> ResponseReturnValue:

@@ -72,7 +72,7 @@ def charts(points: Sequence[admin.Row], span_ms: int, now: int, current: admin.R
         def spell(each: Series, value: float | None) -> str:
             if value is None:
                 return "–"
-            return f"≤ {text(_rounded_up(value))}" if each.is_upper_bound else text(value)
+            return f"≤ {admin.format_duration(value, math.ceil)}" if each.is_upper_bound else text(value)
 
         tips: list[tuple[float, float, str]] = []
         for i, (x, point) in enumerate(shown):
@@ -98,13 +98,6 @@ def is_current(point: admin.Row, now: int) -> bool:
 def _newest(points: Sequence[admin.Row], column: str, now: int) -> float | None:
     last = next(point for point in reversed(points) if column in point)
     return last[column] if is_current(last, now) else None
-
-
-def _rounded_up(ms: float) -> int:
-    """Round to the smallest unit that format_duration() shows, which would otherwise round down."""
-    units = ((1000, 1), (10_000, 100), (_HOUR_MS, 1000), (24 * _HOUR_MS, 60_000))
-    unit = next((unit for below, unit in units if ms < below), _HOUR_MS)
-    return math.ceil(ms / unit) * unit
 
 
 def _line(series: Series, points: Sequence[admin.Row], xs: list[float], top: float, latest: str) -> Line:

@@ -8,8 +8,11 @@ from dataclasses import dataclass, field
 from urllib.parse import urlencode
 
 from flask import Response, abort, current_app, g, request, url_for
+from werkzeug.datastructures import ImmutableMultiDict
 
 from .. import _admin as admin
+from . import _names
+from ._text import Address
 
 PREVIEW = 200  # A list shows this many characters of a value.
 # An error with one of these codes comes from a store that works, and so concerns only the request.
@@ -66,6 +69,18 @@ def set_cookie(response: Response, name: str, value: str, max_age: int | None = 
     response.set_cookie(name, value, max_age, path=path, secure=request.is_secure, httponly=True, samesite="Lax")
 
 
+def resolve_aliases() -> None:
+    """Put the real names into the request's arguments, so that no page has to know about aliases."""
+
+    def real(argument: str, value: str) -> str:
+        if not _names.is_alias(argument, value):
+            return value
+        name = _names.resolve(database(), argument, value, (request.view_args or {}).get("id"))
+        return name or abort(404, "The topic, set, schedule or signal of this link no longer exists.")
+
+    request.args = ImmutableMultiDict([(name, real(name, value)) for name, value in request.args.items(multi=True)])
+
+
 def chosen() -> admin.Filter:
     """Return the filter in the address. `topic` is an exact name, and `error_of` a job with the wanted error."""
     given = {name: text for name, text in request.args.items() if text}
@@ -109,17 +124,18 @@ def exactly(topic: str) -> str:
     return re.sub("(?s)^/(?=.+/$)", "[/]", glob.escape(topic))
 
 
-def link(endpoint: str, **arguments: object) -> str:
+def link(endpoint: str, **arguments: object) -> Address:
     """Return the address of a page. Names go into the query, where slashes and dots have no meaning."""
-    return url_for(endpoint) + _query(arguments)
+    return Address(url_for(endpoint) + _query(arguments))
 
 
-def here(**changes: object) -> str:
+def here(**changes: object) -> Address:
     """Return this page's address with changed arguments."""
     arguments = {**request.args.to_dict(flat=False), **changes}
-    return url_for(request.endpoint or "", **request.view_args or {}) + _query(arguments)
+    return Address(url_for(request.endpoint or "", **request.view_args or {}) + _query(arguments))
 
 
 def _query(arguments: dict[str, object]) -> str:
-    pairs = {name: value for name, value in arguments.items() if value is not None}
-    return "?" + urlencode(pairs, doseq=True, errors="surrogateescape") if pairs else ""
+    lists = {name: value if isinstance(value, list) else [value] for name, value in arguments.items()}
+    pairs = [(name, _names.alias(name, each)) for name, values in lists.items() for each in values if each is not None]
+    return "?" + urlencode(pairs, errors="surrogateescape") if pairs else ""

@@ -10,9 +10,13 @@ from .. import _admin as admin
 _MAX_SHOWN = 50_000
 
 
+class Address(str):
+    """The address of a page. Its names are aliases already, and hiding a part of a search would select other jobs."""
+
+
 def displayable(value: object) -> object:
     """Prepare each expression of a template, so that no page can show a password or a control character."""
-    if isinstance(value, str) and not isinstance(value, Markup):
+    if isinstance(value, str) and not isinstance(value, Markup | Address):
         return admin.format_value(value, multiline=True)
     return "" if value is None else value
 
