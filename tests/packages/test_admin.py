@@ -12,7 +12,7 @@ from contextlib import closing
 from unittest import mock
 
 import sqlite_msg
-from installed import MONGODB, Case, column, until
+from installed import MONGODB, Case, column, needs, until
 from proxy import Proxy
 from sqlite_msg import _admin as admin
 from sqlite_msg._admin import AdminError, Filter, actions, filters, listings, scanning
@@ -261,6 +261,17 @@ class Local(Queue):
         with self.assertRaisesRegex(AdminError, r"paused by the policy 'b\*'"):
             admin.resume(db, "b1")
 
+    def test_an_export_reads_only_the_steps_of_its_jobs(self):
+        for topic in "a", "b":
+            self.add(topic, 1)
+            [claim] = self.sql("SELECT id, token FROM msg_claim(?, 1, '1h')", topic)
+            self.sql("INSERT INTO msg_steps(id, token, name, result) VALUES (?, ?, 's', ?)", *claim, f"of {topic}")
+        db, texts = self.open(), []
+        db.connection.text_factory = lambda data: texts.append(data) or data.decode()
+        [(job, _)] = admin.job_copies(db, Filter(topic="a"))
+        self.assertEqual([step["result"] for step in job["steps"]], ["of a"])
+        self.assertNotIn(b"of b", texts)
+
     def test_a_schedule_runs_now(self):
         self.sql("INSERT INTO msg_schedules(name, schedule, topic, value) VALUES ('s', '@every 1d', 'a', 7)")
         db = self.open(write=True)
@@ -291,6 +302,13 @@ class MongoDB(Local):
             proxy.down.clear()
             until(lambda: db.value("SELECT msg_flush()") == 0)
         self.assertEqual(self.sql("SELECT id FROM msg_jobs"), [])
+
+    @needs("slow")
+    def test_a_pause_without_an_outbox_may_have_taken_effect_in_an_outage(self):
+        proxy = Proxy(self)
+        with admin.Database(proxy.target, None, {"queue": self.settings["queue"]}, write=True) as db:
+            proxy.countdown = [b"commitTransaction"]
+            self.assertRaisesRegex(AdminError, "may have taken effect", admin.pause, db, "t")
 
     def test_a_target_can_take_the_place_of_the_file_and_is_never_shown(self):
         self.add("a", 1)

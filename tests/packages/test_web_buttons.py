@@ -1,6 +1,7 @@
 """A confirmation changes only what it showed, and a button or command reports only what has happened."""
 
 import html
+import os
 import re
 import sqlite3
 from unittest.mock import patch
@@ -66,9 +67,29 @@ class Local(Operator):
         self.assertIn(f"The job {revived} is claimed. 1 job had finished", text(self.get(link(own_page, "Cancel"))))
         question = self.cancel_selected(page)
         self.assertIn("1 job had finished or changed meanwhile.", question)
-        self.assertEqual(column(self.db, "SELECT id FROM msg_claim('other')"), [ready])
         self.assertEqual(notice(self.press(question, "Cancel 2 jobs")), ("ok", "2 jobs were cancelled."))
         self.assertEqual(self.states(dead, revived, ready), [None, "claimed", None])
+
+    def test_a_job_is_cancelled_while_it_is_claimed_only_if_it_was_shown_so(self):
+        for ask in lambda page: self.get(link(page, "Cancel")), self.cancel_selected:
+            id = sqlite_msg.enqueue(self.db, "t", 1)
+            page = self.get("/jobs")
+            questions = ask(page), self.get(link(page, "Cancel all…"))
+            self.assertEqual(column(self.db, "SELECT id FROM msg_claim('t', 1, '1h')"), [id])
+            self.assertIn(f"The job {id} is claimed. 1 job had finished or changed", text(ask(page)))
+            for question in questions:
+                said = "No job was cancelled. 1 job had finished or changed meanwhile."
+                self.assertEqual(notice(self.press(question, "Cancel 1 job")), ("waiting", said))
+            self.assertEqual(self.state(id), "claimed")
+            self.assertIn("1 job was cancelled", self.press(ask(self.get("/jobs")), "Cancel 1 job"))
+
+    def test_the_write_itself_spares_a_job_that_was_shown_as_unclaimed(self):
+        ids = [sqlite_msg.enqueue(self.db, "t", n) for n in range(2)]
+        with admin.Database(self.file, self.target, self.settings, write=True) as db:
+            selection = admin.select(db, "cancel", admin.Filter(ids=ids), shown_unclaimed=set(ids))
+            claimed = column(self.db, "SELECT id FROM msg_claim('t', 1, '1h')")
+            self.assertEqual(admin.apply(db, selection), 1)
+        self.assertEqual(column(self.db, "SELECT id FROM msg_jobs"), claimed)
 
     def test_the_command_spares_a_dead_letter_that_is_revived_during_its_question(self):
         ids = self.dead_letters("t", ["boom"] * 11)
@@ -214,21 +235,55 @@ class MongoDB(Local):
     target = MONGODB
 
     def test_a_dead_letter_that_is_revived_between_the_scan_and_the_write_is_not_counted(self):
-        [_, revived] = self.dead_letters("t", ["a", "b"])
-
         def change_slowly(db, sql, *parameters):
             db.connection.execute("BEGIN")
             changed = db.connection.execute(sql, parameters).rowcount
-            self.revive_and_claim(revived)
-            db.connection.execute("COMMIT")
+            if revived in str(parameters):
+                self.revive_and_claim(revived)
+            with db.errors():
+                db.connection.execute("COMMIT")
             return changed
 
         self.db = sqlite3.connect(":memory:", isolation_level=None)  # The command holds the lock of the file.
         self.addCleanup(self.db.close)
         sqlite_msg.load(self.db, self.target, **self.settings)
-        with patch.object(admin.Database, "change", change_slowly):
-            self.assertRegex(self.said("cancel", "--all"), "Cancelled 1 job.\n.*1 job had finished or changed")
-        self.assertEqual(self.state(revived), "claimed")
+        for action, past in ("cancel", "Cancelled"), ("retry", "Retried"):
+            self.db.execute("DELETE FROM msg_jobs")
+            revived = self.dead_letter("t", "a")
+            self.dead_letter("other", "b")
+            with patch.object(admin.Database, "change", change_slowly):
+                self.assertRegex(self.said(action, "--all"), f"{past} 1 job.\n.*1 job had finished or changed")
+            self.assertEqual(self.state(revived), "claimed")
+
+    def press_in_outage(self, page, button, command):
+        """Press a button on a server that fails at the first such command, and return the text of the answer."""
+        proxy, file = Proxy(self), self.folder / f"{os.urandom(4).hex()}.db"
+        file.touch()
+        settings = {**self.settings, "write_timeout_ms": 500}
+        client = create_app(file, proxy.target, write=True, behind_login=True, **settings).test_client()
+        address, fields = form(client.get(page).text, button)
+        proxy.countdown = [f"\x02{command}\0".encode()]
+        response = client.post(address, data=fields)
+        self.assertEqual(response.status_code, 503)
+        return text(response.text)
+
+    @needs("slow")
+    def test_pause_and_run_now_say_what_an_outage_has_left(self):
+        sqlite_msg.schedule(self.db, "sales", "@every 1000h", "report", 1)
+        sqlite_msg.enqueue(self.db, "t", 1)
+        for page, button, command, said in (
+            ("/", "Pause", "update", "Nothing was changed."),  # This command opens the queue.
+            ("/", "Pause", "find", "Nothing was changed for 't'."),
+            ("/", "Pause", "insert", "The change stays in the file's outbox"),
+            ("/schedules", "Pause", "find", "The schedule was not changed."),
+            ("/schedules", "Pause", "insert", "The change stays in the file's outbox"),
+            ("/schedules", "Run now", "find", "No job was enqueued."),
+            ("/schedules", "Run now", "insert", "The job may have been enqueued"),
+        ):
+            with self.subTest(said):
+                self.assertIn(said, self.press_in_outage(page, button, command))
+        self.assertEqual(column(self.db, "SELECT paused FROM msg_schedules"), [0])
+        self.assertEqual(column(self.db, "SELECT topic FROM msg_policies WHERE paused"), [])
 
     @needs("slow")
     def test_a_cancellation_that_an_outage_interrupts_is_a_503_that_says_what_was_done(self):

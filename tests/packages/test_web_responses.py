@@ -31,6 +31,16 @@ class Proxy(WebCase):
                     self.assertEqual("; Secure" in self.get(address, page).headers["Set-Cookie"], secure)
                 self.assertEqual(self.get(address, "/queue/", "other.example").status, 400)
 
+    def test_a_form_that_is_too_large_is_explained(self):
+        address = urlsplit(self.serve("--write")[1])
+        headers = {"Cookie": f"sqlite_msg_{address.port}={address.query.partition('=')[2]}"}
+        headers["Content-Type"] = "application/x-www-form-urlencoded"
+        with closing(HTTPConnection(address.netloc, timeout=PATIENCE_S)) as connection:
+            connection.request("POST", "/edit", "value=" + "x" * 2**24, headers)
+            response = connection.getresponse()
+            self.assertEqual(response.status, 413)
+            self.assertIn(b"more than 16 MB, so nothing was changed", response.read())
+
     def test_a_proxy_is_named_by_its_address(self):
         command = (sys.executable, "-m", "sqlite_msg", "web", "shop.db", "--trust-proxy=localhost")
         self.assertIn("one IP address", self.run_program(*command, fails=True))

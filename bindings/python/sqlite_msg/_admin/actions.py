@@ -12,7 +12,7 @@ from itertools import groupby, islice
 from typing import Literal, NamedTuple
 
 from .database import AdminError, Database, Row
-from .filters import Filter, job_id, job_states
+from .filters import STATES, Filter, job_id, job_states
 from .formatting import quoted
 from .listings import wait_of
 from .scanning import read_page, scan_jobs
@@ -21,6 +21,8 @@ from .scanning import read_page, scan_jobs
 # server, even the smallest batch takes longer.
 BATCH_S = 0.05
 FIRST_BATCH, LARGEST_BATCH = 16, 2048
+# MongoDB reports that it has skipped a job only if the UPDATE has no other, so a retry of this many goes one by one.
+_FEW = 10
 Action = Literal["retry", "cancel"]
 Progress = Callable[[int], object]
 
@@ -43,7 +45,16 @@ class Selection:
     jobs: list[SelectedJob]
     confirmed: Set[str] | None
     waiting: list[str]  # A retry leaves out these jobs, because they would only sleep or wait for their signal again.
-    revived: list[str]  # These jobs are left out, because they were shown as dead and are no longer dead.
+    outdated: list[str]  # These jobs are left out, because they were revived or claimed after they were shown.
+    shown_unclaimed: Set[str]
+
+    def states_for(self, job: SelectedJob) -> Sequence[str]:
+        """Return the states in which the job may be changed, or none if any will do."""
+        if job.state == "dead":
+            return ["dead"]
+        if job.id in self.shown_unclaimed:
+            return [state for state in self.states or STATES if state != "claimed"]
+        return self.states
 
     @property
     def dead(self) -> set[str]:
@@ -58,6 +69,7 @@ def select(
     limit: int | None = None,
     confirmed: Set[str] | None = None,
     shown_dead: Set[str] = frozenset(),
+    shown_unclaimed: Set[str] = frozenset(),
 ) -> Selection:
     """Choose at most `limit` jobs. With the ids that an operator has `confirmed`, later matches are left out.
 
@@ -81,30 +93,31 @@ def select(
         ]
         if (after := page.next) is None:
             break
-    revived = [job.id for job in jobs if job.state != "dead" and job.id in shown_dead]
+    outdated = [job.id for job in jobs if job.state != "dead" and job.id in shown_dead]
+    outdated += [job.id for job in jobs if job.state == "claimed" and job.id in shown_unclaimed]
     waiting = []
     if action == "retry" and which.ids is not None:  # A status for each job of a large selection would take too long.
         waiting = [job.id for job in jobs if job.state == "delayed" and wait_of(db, job.id)]
-    left_out = {*revived, *waiting}
+    left_out = {*outdated, *waiting}
     jobs = [job for job in jobs[:limit] if job.id not in left_out]
-    return Selection(action, which, states, jobs, confirmed, waiting, revived)
+    return Selection(action, which, states, jobs, confirmed, waiting, outdated, shown_unclaimed)
 
 
 def apply(db: Database, selection: Selection, progress: Progress | None = None) -> int:
     """Change the jobs that still have a chosen state, and return how many. `progress` gets each batch's count.
 
-    A job that was selected as a dead letter is changed only while it is dead. The write lock stays free for half of
-    the time.
+    The write lock stays free for half of the time.
     """
     jobs = _members_first(selection.jobs)[:: -1 if selection.action == "cancel" else 1]
     total, size, took_s, quickest_s = 0, FIRST_BATCH, 0.0, math.inf
-    for are_dead, run in groupby(jobs, lambda job: job.state == "dead"):
+    one_by_one = selection.action == "retry" and not db.is_local and len(jobs) <= _FEW
+    for states, run in groupby(jobs, selection.states_for):
         ids = (job.id for job in run)
-        while batch := list(islice(ids, size)):
+        while batch := list(islice(ids, 1 if one_by_one else size)):
             time.sleep(took_s)
             started = time.monotonic()
             try:
-                changed = _change(db, selection.action, batch, ["dead"] if are_dead else selection.states)
+                changed = _change(db, selection.action, batch, states)
             except AdminError as error:
                 error.note_changed(total)
                 raise
@@ -120,19 +133,20 @@ def apply(db: Database, selection: Selection, progress: Progress | None = None) 
 def _change(db: Database, action: Action, ids: list[str], states: Sequence[str]) -> int:
     statement = "DELETE FROM msg_jobs" if action == "cancel" else "UPDATE msg_jobs SET state = 'ready'"
     is_chosen, batch = "id IN (SELECT value FROM json_each(?))", json.dumps(ids)
+    if len(ids) == 1:
+        is_chosen, batch = "id = ?", ids[0]
     has_state = f"AND state IN ({', '.join('?' * len(states))})" if states else ""
-    changed = db.change(f"{statement} WHERE {is_chosen} {has_state}", batch, *states)
+    try:
+        # The change of a single job does not pass through the outbox.
+        with db.if_unavailable("" if db.is_local or ids[1:] else f"The job {batch} may have been changed."):
+            changed = db.change(f"{statement} WHERE {is_chosen} {has_state}", batch, *states)
+    except AdminError as error:
+        if error.code == "LOCKED" and len(ids) == 1:  # The job has changed since the statement read it.
+            return 0
+        raise
     if db.is_local:
         return changed
-    sql = f"SELECT state FROM msg_pending WHERE operation IN ('update', 'delete') AND {is_chosen}"
-    if pending := [row["state"] for row in db.rows(sql, batch)]:
-        is_refused = "refused" in pending
-        raise AdminError(
-            f"{db.name}: MongoDB has {'refused' if is_refused else 'not answered'} the request.",
-            "BACKEND" if is_refused else "UNAVAILABLE",
-            f"The server has not confirmed {len(pending):,} of the changes. They stay in the file's outbox, and take"
-            " effect when it is delivered.",
-        )
+    db.require_delivery(f"operation IN ('update', 'delete') AND {is_chosen}", batch)
     if action == "cancel" and changed:  # MongoDB also counts a job that it skips, because that has just changed.
         return min(changed, len(ids) - int(db.value(f"SELECT count(*) FROM msg_jobs WHERE {is_chosen}", batch)))
     return changed
@@ -159,24 +173,28 @@ def run_schedule(db: Database, name: str) -> tuple[Row, bool]:
     Return whether the schedule is `paused` and its `topic_is_paused`, and False if its key has prevented the job.
     """
     source = "FROM msg_schedules WHERE name = ?"
-    with db.transaction() if db.is_local else nullcontext():  # On MongoDB, a transaction could hide a duplicate.
+    transaction = db.transaction() if db.is_local else nullcontext()  # On MongoDB, it could hide a duplicate.
+    with db.if_unavailable("No job was enqueued."), transaction:
         rows = db.rows(f"SELECT paused, msg_policy(topic, 'paused') IS 1 AS topic_is_paused {source}", name)
         if not rows:
             raise _no_schedule(name)
         if db.value(f"SELECT msg_duplicate_of(topic, options) {source}", name):
             return rows[0], False
-        if not db.value(f"SELECT msg_enqueue(topic, value, options) {source}", name):
-            raise _no_schedule(name)
+        unknown = "The job may have been enqueued, so look for it before you run the schedule again."
+        with nullcontext() if db.is_local else db.if_unavailable(unknown):
+            if not db.value(f"SELECT msg_enqueue(topic, value, options) {source}", name):
+                raise _no_schedule(name)
     return rows[0], True
 
 
 def pause_schedule(db: Database, name: str, paused: bool) -> bool:
     """Pause a schedule, or resume it at its next regular tick. Return False if it had that state already."""
-    if db.change("UPDATE msg_schedules SET paused = ?1 WHERE name = ?2 AND paused IS NOT ?1", paused, name):
-        return True
-    if not db.value("SELECT 1 FROM msg_schedules WHERE name = ?", name):
-        raise _no_schedule(name)
-    return False
+    with db.if_unavailable("The schedule was not changed."):
+        changed = db.change("UPDATE msg_schedules SET paused = ?1 WHERE name = ?2 AND paused IS NOT ?1", paused, name)
+        if not changed and not db.value("SELECT 1 FROM msg_schedules WHERE name = ?", name):
+            raise _no_schedule(name)
+    db.require_delivery("operation = 'set schedule' AND value = ?", name)
+    return bool(changed)
 
 
 def _no_schedule(name: str) -> AdminError:

@@ -1,6 +1,5 @@
 """Reading jobs with all that an INSERT needs to copy them."""
 
-from collections import defaultdict
 from collections.abc import Generator
 from contextlib import closing
 
@@ -29,28 +28,29 @@ def job_copies(db: Database, which: Filter) -> Generator[tuple[Row, list[str]]]:
     sql = f"""SELECT {_VALUE_TYPE} AS value_type, id, topic, value, state, {_OPTIONS}, {", ".join(COPY_COLUMNS)},
         {TASK} AS task, {IS_JSON} AS is_json, {matches} AS matches
         FROM msg_jobs WHERE {condition} ORDER BY {"seq" if db.is_local else "timestamp, group_seq, id"}"""
-    steps = None
+    queries = None
     with closing(db.stream(sql, *values, *parameters)) as rows:
         for row in rows:
             if if_matching({**row, "error": row["reason"]}, which):
-                if steps is None:  # While the query of the jobs is open, a file shows the steps of the same moment.
-                    steps = _steps_by_job(db)
-                row["steps"] = steps.pop(row["id"], None)
+                if queries is None:  # While the query of the jobs is open, a file shows the steps of the same moment.
+                    queries = _step_queries(db)
+                steps = [step for query, ids in queries if row["id"] in ids for step in db.rows(query, row["id"])]
+                row["steps"] = steps or None
                 losses = _losses(db, row)
                 del row["task"], row["is_json"], row["matches"]
                 yield row, losses
 
 
-def _steps_by_job(db: Database) -> dict[str, list[Row]]:
-    """Return all steps and signals. One query for each job would cost MongoDB a round trip for each."""
-    found: dict[str, list[Row]] = defaultdict(list)
-    for sql in (
-        "SELECT id, name, result, result_type, recorded_at FROM msg_steps",
-        "SELECT id, name AS signal, value, value_type, sent_at FROM msg_signals",
+def _step_queries(db: Database) -> list[tuple[str, set[str]]]:
+    """Return the queries of one job's steps and signals, each with the jobs for which it is worth a round trip."""
+    queries = []
+    for table, columns in (
+        ("msg_steps", "name, result, result_type, recorded_at"),
+        ("msg_signals", "name AS signal, value, value_type, sent_at"),
     ):
-        for row in db.optional_rows("steps", sql):
-            found[row.pop("id")].append(row)
-    return found
+        ids = {row["id"] for row in db.optional_rows("steps", f"SELECT DISTINCT id FROM {table}")}
+        queries.append((f"SELECT {columns} FROM {table} WHERE id = ?", ids))
+    return queries
 
 
 def _losses(db: Database, job: Row) -> list[str]:

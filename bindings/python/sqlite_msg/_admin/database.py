@@ -87,7 +87,7 @@ class Database:
                     f" Run this as the file's owner, for example with sudo -u '#{os.stat(file).st_uid}'."
                 )
             uri += "?mode=rw" if write else "?mode=ro"
-        self.write = write
+        self.write, self._has_outbox = write, uri != ":memory:"
         self.warning: str | None = None
         self.on_warning: Callable[[str], None] | None = None  # It receives what is added to `warning`.
         with self.errors():
@@ -156,6 +156,16 @@ class Database:
             raise AdminError("A name or value is not valid UTF-8.") from None
 
     @contextmanager
+    def if_unavailable(self, outcome: str) -> Iterator[None]:
+        """Let an outage or a locked file in the body say what has become of the change, unless it does already."""
+        try:
+            yield
+        except AdminError as error:
+            if error.code in ("UNAVAILABLE", "BUSY"):
+                error.outcome = error.outcome or outcome
+            raise
+
+    @contextmanager
     def optional(self, what: str) -> Iterator[None]:
         """End the body with a warning instead of an error if the user may not read `what`."""
         try:
@@ -176,6 +186,20 @@ class Database:
         finally:
             if self.connection.in_transaction:
                 self.connection.rollback()
+
+    def require_delivery(self, condition: str, *parameters: object) -> None:
+        """Raise if committed changes are still in the outbox. The condition selects them from msg_pending."""
+        sql = f"SELECT state FROM msg_pending WHERE {condition}"
+        if pending := [] if self.is_local else [row["state"] for row in self.rows(sql, *parameters)]:
+            is_refused = "refused" in pending
+            raise AdminError(
+                f"{self.name}: MongoDB has {'refused' if is_refused else 'not answered'} the request.",
+                "BACKEND" if is_refused else "UNAVAILABLE",
+                f"The server has not confirmed {len(pending):,} of the changes. They stay in the file's outbox, and"
+                " take effect when it is delivered."
+                if pending[1:]
+                else "The change stays in the file's outbox, and takes effect when that is delivered.",
+            )
 
     def stream(self, sql: str, *parameters: object) -> Generator[Row]:
         """Yield the rows of a query. The read transaction lasts until the generator ends or is closed."""
@@ -204,5 +228,5 @@ class Database:
         """Run a statement that writes, and return the number of its rows."""
         if not self.write:
             raise AdminError(f"{self.name} is open read-only.")
-        with self.errors():
+        with self.if_unavailable("" if self._has_outbox else "The change may have taken effect."), self.errors():
             return self.connection.execute(sql, parameters).rowcount

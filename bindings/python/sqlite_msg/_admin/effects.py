@@ -56,7 +56,7 @@ def apply_with_notes(
 
 def notes_before(db: Database, selection: Selection) -> dict[str, int]:
     """Count the jobs that an operator may expect in the selection, but that it leaves out or may not affect."""
-    which, notes = selection.which, {"changed": len(selection.revived), "waiting": len(selection.waiting)}
+    which, notes = selection.which, {"changed": len(selection.outdated), "waiting": len(selection.waiting)}
     if which.ids is not None:
         return notes
     if selection.action == "retry":
@@ -88,7 +88,7 @@ def _topics_without_history(db: Database, which: Filter) -> list[str]:
 
 def notes_after(db: Database, selection: Selection, changed: int) -> dict[str, int]:
     """Count the jobs on which an action had no effect. Those that `died` are among the `changed`."""
-    expected = selection.confirmed or {*(job.id for job in selection.jobs), *selection.revived}
+    expected = selection.confirmed or {*(job.id for job in selection.jobs), *selection.outdated}
     notes = {"died": 0, "changed": len(expected - set(selection.waiting)) - changed}
     # A job that has died for its set has no attempt, unlike one that a worker has run and rejected.
     sql = "SELECT id FROM msg_jobs WHERE wait_for = ? AND +state = 'dead' AND attempts = 0"

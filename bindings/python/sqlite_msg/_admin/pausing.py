@@ -5,6 +5,7 @@ from collections.abc import Collection
 
 from .database import Database, Row
 from .filters import is_pattern, matching
+from .formatting import quoted
 
 
 def policies(db: Database) -> list[Row]:
@@ -54,5 +55,8 @@ def resume(db: Database, topic: str) -> list[str]:
 
 
 def _call(db: Database, function: str, topic: str, *, commit: bool = True) -> list[str]:
-    with db.transaction(commit=commit):
-        return list(json.loads(db.value(f"SELECT {function}(?)", topic)))
+    with db.if_unavailable(f"Nothing was changed for {quoted(topic)}."), db.transaction(commit=commit):
+        names: list[str] = json.loads(db.value(f"SELECT {function}(?)", topic))
+    if commit:
+        db.require_delivery("operation GLOB '* policy' AND value = ?", topic)
+    return names

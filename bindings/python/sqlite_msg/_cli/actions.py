@@ -60,10 +60,10 @@ def _change_jobs(arguments: argparse.Namespace, action: admin.Action, past: str,
             print(output.as_json({past.lower(): done}) if arguments.json else summary, flush=True)
         ids = {id.strip().lower() for id in arguments.ids}
         said = admin.sentences(notes)
-        if missing := sorted(ids.difference((job.id for job in selection.jobs), selection.waiting, selection.revived)):
+        if missing := sorted(ids.difference((job.id for job in selection.jobs), selection.waiting, selection.outdated)):
             said.append(f"No {kind} job matches {output.counted(len(missing), 'id')}.")
             said.append(admin.why_empty(db, admin.Filter(ids=missing)))
-        elif not (ids or selection.jobs or selection.revived):
+        elif not (ids or selection.jobs or selection.outdated):
             said.insert(0, admin.why_empty(db, selection.which))
     if said:
         output.note(" ".join(said) + (" Add --include-backoff for those in backoff." if notes.get("backoff") else ""))

@@ -37,7 +37,8 @@ def confirm(action: admin.Action) -> str:
         now = max([admin.now_ms(), *newest]) + 1
         which = replace(which, until=now if which.until is None else min(which.until, now))
     limit = None if "exact" in request.args else QUICK_COUNT + 1
-    selection = admin.select(db, action, which, limit=limit, shown_dead=set(request.args.getlist("dead")))
+    dead, unclaimed = (set(request.args.getlist(name)) for name in ("dead", "unclaimed"))
+    selection = admin.select(db, action, which, limit=limit, shown_dead=dead, shown_unclaimed=unclaimed)
     ids = [job.id for job in selection.jobs]
     more = len(ids) == limit
     # A time such as "1h" must not move on while the operator reads the page.
@@ -52,6 +53,7 @@ def confirm(action: admin.Action) -> str:
         states=selection.states,
         confirmed="".join(ids) if len(ids) <= QUICK_COUNT else None,
         dead=[job.id for job in selection.jobs[:QUICK_COUNT] if job.state == "dead"],
+        unclaimed=[job.id for job in selection.jobs[:QUICK_COUNT] if job.state not in ("dead", "claimed")],
         groups=admin.dead_letters(db, which).groups if which.error_groups else [],
         examples=admin.jobs(db, admin.Filter(ids=ids[:_LISTED]), cut=PREVIEW).rows,
         started=admin.jobs_started(db, selection),
@@ -72,7 +74,8 @@ def change_jobs(action: admin.Action) -> ResponseReturnValue:
     confirmed = _ids_in_form("confirmed") if "confirmed" in request.form else None
     if confirmed is None and which.ids is not None:
         confirmed = set(map(admin.job_id, which.ids))
-    selection = admin.select(db, action, which, confirmed=confirmed, shown_dead=_ids_in_form("dead"))
+    dead, unclaimed = _ids_in_form("dead"), _ids_in_form("unclaimed")
+    selection = admin.select(db, action, which, confirmed=confirmed, shown_dead=dead, shown_unclaimed=unclaimed)
     found, counted = len(selection.jobs), request.form.get("count", type=int)
     if counted is not None and found > counted:
         again = link(f"actions.confirm_{action}", **filter_arguments(), exact=1, back=_back())
@@ -149,8 +152,10 @@ def pause() -> ResponseReturnValue:
 @actions.post("/resume")
 def resume() -> ResponseReturnValue:
     name = request.args.get("pattern") or exactly(_required("topic"))
-    ended, left = admin.resume(database(), name), admin.overlapping_pauses(database(), name)
+    ended = admin.resume(database(), name)
     said = [f"The pause of {admin.quoted(name)} {'ended' if ended else 'had ended already'}."]
+    with database().if_unavailable(said[0]):
+        left = admin.overlapping_pauses(database(), name)
     if left:
         names = [*map(admin.quoted, left[:_LISTED]), *([f"and {len(left) - _LISTED} more"] if left[_LISTED:] else [])]
         said.append(f"These pauses remained: {', '.join(names)}.")

@@ -10,6 +10,9 @@ _PAGES_WITH_FILTER = ("pages.jobs", "pages.runs", "pages.dead")
 
 
 def show_refusal(error: HTTPException) -> Response:
+    if error.code == 413:
+        limit = f"{(request.max_content_length or 0) // 2**20} MB"
+        error.description = f"The form has more than {limit}, so nothing was changed. Go back and shorten its text."
     if request.endpoint == "pages.metrics":
         return Response(f"{error.description}\n", error.code, error.get_headers(), mimetype="text/plain")
     return make_response(render_template("error.html", error=error), error.code or 500, error.get_headers())

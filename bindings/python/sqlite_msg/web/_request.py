@@ -42,6 +42,7 @@ def database(**settings: object) -> admin.Database:
         try:
             g.db = site().open({**site().settings, **settings}, write=request.method == "POST")
         except admin.AdminError as error:
+            error.outcome = "Nothing was changed." if request.method == "POST" else ""
             abort(503, describe_outage(error))
     db: admin.Database = g.db
     return db
