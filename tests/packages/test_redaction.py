@@ -25,7 +25,8 @@ def spellings(text):
 
 class Texts(unittest.TestCase):
     def test_only_the_connection_string_is_hidden(self):
-        for url in ("mongodb://me:it's,\"x@h1,h2/app?w=1", "MONGODB+srv://h", "mongodb://me:cut'off", "mongodb://me:a b@h"):
+        urls = "mongodb://me:it's,\"x@h1,h2/app?w=1", "MONGODB+srv://h", "mongodb://me:cut'off", "mongodb://me:a b@h"
+        for url in urls:
             for spelled in spellings(url):
                 for text in SURROUNDINGS:
                     self.assertEqual(admin.redact(text % spelled), text % "[connection string]")
@@ -38,9 +39,9 @@ class Texts(unittest.TestCase):
                     for text in SURROUNDINGS:
                         self.assertEqual(admin.redact(text % spelled), text % hidden)
 
-    def assert_hidden(self, form, *passwords):
+    def assert_hidden(self, url, *passwords):
         for password in passwords:
-            for spelled, hidden in zip(spellings(form % password), spellings(form % "***")):
+            for spelled, hidden in zip(spellings(url % password), spellings(url % "***")):
                 for around in SURROUNDINGS:
                     self.assertEqual(admin.redact(around % spelled), around % hidden)
 
@@ -49,8 +50,8 @@ class Texts(unittest.TestCase):
         self.assert_hidden("http://first.last:%s@h", "1234", "123456/c")
 
     def test_oracles_password_is_hidden(self):
-        for form in "jdbc:oracle:thin:u/%s@h", "oracle+oracledb://u/%s@h", "sqlplus -S u/%s@h", "ORACLE_DSN=u/%s@h":
-            self.assert_hidden(form, "tiger", '"a b@c"')
+        for login in "jdbc:oracle:thin:u/%s@h", "oracle+oracledb://u/%s@h", "sqlplus -S u/%s@h", "ORACLE_DSN=u/%s@h":
+            self.assert_hidden(login, "tiger", '"a b@c"')
         for address in "//h/app", "db.example:1521/app", "(DESCRIPTION=x)":
             self.assert_hidden(f"c##scott/%s@{address}", "tiger")
 
@@ -58,7 +59,7 @@ class Texts(unittest.TestCase):
         self.assert_hidden("jdbc:mysql://h/db?password=%s&ssl=1", "a b c", "true")
         self.assert_hidden("Server=h;Password=%s;User Id=u", "a b")
         self.assert_hidden("odbc:DSN=h;PWD=%s&a=1", "{a b}")
-        self.assert_hidden("https://h/?db_password=%s", "trueish", "10")
+        self.assert_hidden("https://h/?db_password=%s&a=1", "trueish", "10", "1's")
 
     def test_a_percent_encoded_url_is_shown_decoded_without_its_password(self):
         for url in "ftp://u:%s@h/a", "https://h/?password=%s&a=1", "jdbc:oracle:thin:u/%s@h":
@@ -134,10 +135,11 @@ class Local(Operator):
         job = self.get(f"/jobs/{id}")
         addresses = re.findall('href="([^"]*)">ftp:', job)
         topic, members = (self.get(html.unescape(address)) for address in addresses)
-        selected = self.client.get("/confirm/cancel", query_string=[*hidden_fields(topic, 'id="selection"'), ("id", id)])
-        for page in topic, members, selected.text:
+        checked = [*hidden_fields(topic, 'id="selection"'), ("id", id)]
+        selected = self.client.get("/confirm/cancel", query_string=checked).text
+        for page in topic, members, selected:
             self.assertEqual((id in page, other in page), (True, False))
-        pages = [job, topic, members, selected.text, self.get("/"), self.get("/sets"), self.press(job, "Send signal")]
+        pages = [job, topic, members, selected, self.get("/"), self.get("/sets"), self.press(job, "Send signal")]
         self.assertEqual(column(self.db, "SELECT name FROM msg_signals"), [first])
         pages += [paused := self.press(topic, "Pause"), self.press(self.get("/schedules"), "Run now")]
         self.assertEqual(column(self.db, "SELECT topic FROM msg_policies WHERE paused"), [first])

@@ -102,8 +102,8 @@ def shortened(row: Row, length: int | None) -> Row:
         return row
     short = dict(row)
     for name in "value", "call", "result", "error":
-        if isinstance(cell := row.get(name), str | bytes):
-            short[name] = redacted_start(cell, length + 1)
+        if isinstance(row.get(name), str | bytes):
+            short[name] = redacted_start(row[name], length + 1)
     return short
 
 

@@ -27,7 +27,7 @@ _PASSWORD_AFTER_USER = re.compile(
 )
 _PASSWORD_IN_QUERY = re.compile(
     r"""((?:[?&;]|\\u0026)  # Go's JSON escapes each ampersand.
-    (?!\w{1,30}_password=(?:true|false|[01])(?![^\s&"'\\<]))  # This is a flag, such as forgot_password.
+    (?!\w{1,30}_password=(?:true|false|[01])(?![^\s&"'\\<]|'\w))  # This is a flag, such as forgot_password.
     \w{0,30}(?:password|pwd|odbc_connect)=)
     (?:\{[^{}\n]*\}|[^\s&"'\\]|'\w|\\++(?!u0026|["n]))+  # ODBC puts braces around a password with special signs.
     (?:[ ][^\n&;="]*?(?=(?:[&;]|\\u0026)\w[\w ]{0,30}=))?  # It goes on after a space if another parameter follows.
