@@ -17,7 +17,6 @@ trap 'kill $(jobs -p) 2>/dev/null || true; rm -rf "$work"' EXIT
 db=$work/demo.db
 began=$SECONDS
 export MONGOC_DISABLE_SHM=1 # else whoever gets the process id of one that was killed prints a warning
-batch_size=50
 
 bold='' dim='' plain=''
 [[ -t 1 ]] && bold=$'\e[1m' dim=$'\e[2m' plain=$'\e[0m'
@@ -70,12 +69,12 @@ SELECT topic, depth, ready FROM msg_topics;"
 total=$(value 'SELECT count(*) FROM entry')
 check "messages waiting, one an entry" "$(value "SELECT depth FROM msg_topics WHERE topic = 'iso'")" "$total"
 
-title "2. Work: two other processes at the same time, $batch_size messages a batch"
+title "2. Work: two other processes at the same time"
 note "A claim is a lease of 30 s; what is written down and what is acknowledged commit together."
 value 'CREATE TABLE got(worker INTEGER, message TEXT, name TEXT)' # note: no UNIQUE, so that a double would show
 work_sql() { # work_sql WORKER
   echo "SELECT msg_work('iso', 'INSERT INTO got VALUES ($1, :id, :value ->> ''name'')',"
-  echo "                json_object('batch', $batch_size, 'max', $per_sample, 'idle_ms', 0));"
+  echo "                json_object('max', $per_sample, 'idle_ms', 0));"
 }
 per_sample=500
 show "worker 1" "SELECT msg_open('$target');"
@@ -111,7 +110,7 @@ questions=(DEU JPN BRA XXX) # The last one has no name, so its answer is NULL.
 answer="
 SELECT msg_serve('country.name',
                  'SELECT name FROM entry WHERE list = ''3166-1'' AND code = :value',
-                 json_object('batch', 100, 'max', ${#questions[@]}, 'idle_ms', '30s'));"
+                 json_object('max', ${#questions[@]}, 'idle_ms', '30s'));"
 show atlas "SELECT msg_open('$target', '{\"sender_id\":\"atlas\"}');"
 show atlas "$answer"
 {
@@ -182,7 +181,7 @@ for service in billing shipping; do
   run "$service" "
 SELECT msg_work('$service',
                 'INSERT INTO handled VALUES (:topic, :event_id, :event_topic, :value)',
-                json_object('batch', $batch_size, 'idle_ms', 0)) AS handled;"
+                json_object('idle_ms', 0)) AS handled;"
   check "events handled by $service, and different ones" \
     "$(value "SELECT count(*), count(DISTINCT event) FROM handled WHERE service = '$service'")" "$countries|$countries"
 done
