@@ -36,8 +36,7 @@ VALUE = b"x" * 256
 
 
 class Ours:
-    def __init__(self, on_mongodb, **serve_options):
-        self.serve_options = serve_options
+    def __init__(self, on_mongodb):
         self.path = os.path.join(tempfile.mkdtemp(dir=FOLDER), "bus.db")
         self.target = new_database() if on_mongodb else "local"
         with closing(sqlite3.connect(self.path)) as db:
@@ -61,7 +60,7 @@ class Ours:
     async def serve(self, ready):
         await self.connect()
         ready()
-        sqlite_msg.serve(self.db, "echo", "SELECT :value", idle_ms=WAIT_S * 1000, **self.serve_options)
+        sqlite_msg.serve(self.db, "echo", "SELECT :value", idle_ms=WAIT_S * 1000)
 
 
 class OursInSql(Ours):
@@ -215,7 +214,7 @@ def lone_calls_in_turn(*products: Callable[[], Ours | Nats]) -> list[list[float]
 
 
 def bench_bus(on_mongodb=False):
-    ours, batched = partial(Ours, on_mongodb), partial(Ours, on_mongodb, batch=IN_FLIGHT)
+    ours = partial(Ours, on_mongodb)
     in_sql, responder = partial(OursInSql, on_mongodb), partial(OursWithResponder, on_mongodb)
     together = partial(with_responder, call_rate)
     with nats_server() as url:
@@ -224,14 +223,12 @@ def bench_bus(on_mongodb=False):
         calls = lone_calls_in_turn(in_sql, peer)
         report("One msg_call, median : NATS", *map(median, calls), "ms")
         report("One msg_call, 99th percentile : NATS", *(quantiles(times, n=100)[98] for times in calls), "ms")
-        plain_rate, batched_rate, nats_rate = in_turn(together, ours, batched, peer)
-        report("call_async, 100 in flight : NATS", plain_rate, nats_rate, "/s")
-        report("The same with batch 100 : NATS", batched_rate, nats_rate, "/s")
+        report("call_async, 100 in flight : NATS", *in_turn(together, ours, peer), "/s")
         if not VARIANTS:
             return
         report("The same to an async responder : NATS", *in_turn(together, responder, peer), "/s")
-        batched_ms, responder_ms, nats_ms = map(median, lone_calls_in_turn(batched, responder, peer))
-        report("One call_async to msg_serve with batch 100 : NATS", batched_ms, nats_ms, "ms")
+        serve_ms, responder_ms, nats_ms = map(median, lone_calls_in_turn(ours, responder, peer))
+        report("One call_async to msg_serve : NATS", serve_ms, nats_ms, "ms")
         report("One call_async to an async responder : NATS", responder_ms, nats_ms, "ms")
         costs = [in_new_process(listener_costs, product()) for product in (ours, peer)]
     threads, descriptors, memory = zip(*costs, strict=True)

@@ -26,18 +26,17 @@ static sqlite3 *open_filled(const char *name, int jobs) {
   return db;
 }
 
-static void work(sqlite3 *db, const char *handler, int batch, int jobs) {
-  char *sql = sqlite3_mprintf(
-      "SELECT msg_work('orders', %Q, json_object('batch', %d, 'max', %d, 'idle_ms', 0))", handler,
-      batch, jobs);
+static void work(sqlite3 *db, const char *handler, int jobs) {
+  char *sql = sqlite3_mprintf("SELECT msg_work('orders', %Q, json_object('max', %d, 'idle_ms', 0))",
+                              handler, jobs);
   if (bench_int(db, sql) != jobs)
     bench_die("msg_work", "some jobs were not done");
   sqlite3_free(sql);
 }
 
-static double singly(void *db) {
+static double few_with_msg_work(void *db) {
   double start = bench_now();
-  work(db, HANDLER, 1, SINGLES);
+  work(db, HANDLER, SINGLES);
   return SINGLES / (bench_now() - start);
 }
 
@@ -77,14 +76,14 @@ static void compare_singly(void) {
   sqlite3 *ours = bench_open("work-singly.db", "FULL", true);
   sqlite3 *bare = bench_open("work-bare.db", "FULL", false);
   bench_exec(bare, BARE_SHAPE);
-  bench_pair("msg_work, FULL", singly, ours, singly_in_bare_sql, bare, ROUNDS, "/s");
+  bench_pair("msg_work, FULL", few_with_msg_work, ours, singly_in_bare_sql, bare, ROUNDS, "/s");
   bench_close(ours);
   bench_close(bare);
 }
 
 static double with_msg_work(void *db) {
   double start = bench_now();
-  work(db, HANDLER, BATCH, JOBS);
+  work(db, HANDLER, JOBS);
   return JOBS / (bench_now() - start);
 }
 
@@ -142,8 +141,8 @@ void bench_local_work(void) {
   compare_singly();
   sqlite3 *ours = open_filled("work.db", (ROUNDS + 1) * JOBS);
   sqlite3 *loop = open_filled("work-loop.db", (ROUNDS + 1) * JOBS);
-  bench_pair("msg_work with batch 100, NORMAL : a loop of msg_claim", with_msg_work, ours,
-             with_a_loop, loop, ROUNDS, "/s");
+  bench_pair("msg_work, NORMAL : a loop of msg_claim", with_msg_work, ours, with_a_loop, loop,
+             ROUNDS, "/s");
   bench_close(ours);
   bench_close(loop);
   if (!bench_variants)
@@ -153,7 +152,7 @@ void bench_local_work(void) {
   struct memory m = {0};
   sqlite3 *db = open_filled("work-memory.db", BATCH);
   sqlite3_create_function(db, "sample", 0, SQLITE_UTF8, &m, sample, NULL, NULL);
-  work(db, "SELECT sample(), msg_enqueue(:topic, :value)", BATCH, MANY_JOBS);
+  work(db, "SELECT sample(), msg_enqueue(:topic, :value)", MANY_JOBS);
   bench_ratio("msg_work, memory at job 1,000,000 (floor: 100,000)", m.last_mib, m.warm_mib, "MiB");
   bench_close(db);
 }

@@ -115,9 +115,9 @@ def bench_worker():
     db, lite, huey = create("worker.db"), LiteQueue(FOLDER / "worker-lite.db"), open_huey("worker-huey.db")
     jobs = 2000
 
-    def ours(batch):
+    def ours():
         enqueue_together(db, jobs)
-        return rate(jobs, sqlite_msg.Worker(db, "t", lambda job: None, idle_ms=0, batch=batch).run)
+        return rate(jobs, sqlite_msg.Worker(db, "t", lambda job: None, idle_ms=0).run)
 
     def litequeue():
         lite.prune()
@@ -128,8 +128,8 @@ def bench_worker():
         repeat(jobs, lambda: huey.storage.enqueue(VALUE.encode()))
         return rate(jobs, lambda: repeat(jobs, huey.storage.dequeue))
 
-    compare("Worker, empty handler : litequeue", partial(ours, 1), litequeue, "/s")
-    compare("Worker with batch=100 : huey, which has no leases", partial(ours, 100), hueys, "/s")
+    compare("Worker, empty handler : litequeue", ours, litequeue, "/s")
+    compare("The same : huey, which has no leases", ours, hueys, "/s")
 
 
 def cpu_seconds(children):
@@ -206,15 +206,15 @@ def write_p99_ms(backlog, drain):
 
 
 def bench_fairness():
-    def python_worker(batch, name, ready):
-        worker = sqlite_msg.Worker(connect(name), "t", lambda job: None, idle_ms=0, batch=batch)
+    def python_worker(name, ready):
+        worker = sqlite_msg.Worker(connect(name), "t", lambda job: None, idle_ms=0)
         ready()
         worker.run()
 
-    def sql_worker(batch, name, ready):
+    def sql_worker(name, ready):
         db = connect(name)
         ready()
-        sqlite_msg.work(db, "t", "SELECT 1", batch=batch)
+        sqlite_msg.work(db, "t", "SELECT 1")
 
     def huey_worker(name, ready):
         storage = open_huey(name).storage
@@ -229,9 +229,7 @@ def bench_fairness():
         repeat(300000, lambda: storage.enqueue(VALUE.encode()))
     hueys = write_p99_ms("backlog-huey.db", huey_worker)
     for kind, drain in (("Worker", python_worker), ("msg_work", sql_worker)):
-        for batch in (1, 100):
-            ours = write_p99_ms("backlog.db", partial(drain, batch))
-            report(f"a write's p99 beside 4 {kind}, batch={batch} : huey", ours, hueys, "ms")
+        report(f"a write's p99 beside 4 {kind} : huey", write_p99_ms("backlog.db", drain), hueys, "ms")
 
 
 if __name__ == "__main__":

@@ -281,10 +281,10 @@ def bench_mongo_serve():
     for function in "msg_call", "msg_request":
         for callers in 1, 64:
             role = partial(keep_calling, function=function, callers=callers)
-            plain, batched = (
+            plain, single = (
                 measure(new_database(), [(1, partial(serve, options=options)), (1, role)], SHORT_WARM_UP_S)
-                for options in ({}, {"batch": 100})
+                for options in ({}, {"batch": 1})
             )
-            report(f"{function} by {callers}, default : batch 100", plain.rate, batched.rate, "/s")
-            report("  its p99", plain.p99_ms, batched.p99_ms, "ms")
-            report("  commands for an answer", plain.commands, batched.commands, "")
+            report(f"{function} by {callers}, default : batch 1", plain.rate, single.rate, "/s")
+            report("  its p99", plain.p99_ms, single.p99_ms, "ms")
+            report("  commands for an answer", plain.commands, single.commands, "")

@@ -144,16 +144,15 @@ def start_ms(product: Product) -> float:
 
 def bench_tasks() -> None:
     counts = (1, 4) if VARIANTS else ()
-    options = ("--processes 2", "--processes 2 --batch 100", *(f"--processes {count}" for count in counts))
+    options = ("--processes 2", *(f"--processes {count}" for count in counts))
     like_honker = partial(ours, options[0], synchronous="NORMAL")
     products = hueys, honkers, like_honker, *(partial(ours, each) for each in options)
-    huey, honker, normal, two, batch, *others = drain_in_turn(5000, *products)
+    huey, honker, normal, two, *others = drain_in_turn(5000, *products)
     report("Tasks enqueued : huey", two.enqueued, huey.enqueued, "/s")
     report("Tasks enqueued : honker", two.enqueued, honker.enqueued, "/s")
     report("Tasks enqueued, NORMAL : honker", normal.enqueued, honker.enqueued, "/s")
     report("Tasks run by two processes : huey", two.run, huey.run, "/s")
     report("Tasks run by two processes : honker", two.run, honker.run, "/s")
-    report("The same with --batch 100 : huey without", batch.run, huey.run, "/s")
     report("Tasks run by two processes, NORMAL : honker", normal.run, honker.run, "/s")
     for count, other in zip(counts, others, strict=True):
         report(f"Tasks run with --processes {count} : with 2", other.run, two.run, "/s")
@@ -164,11 +163,8 @@ def bench_tasks() -> None:
 
 
 def bench_mongo_tasks() -> None:
-    options = ("--processes 2", "--processes 2 --batch 100")
-    on_mongodb = (partial(ours, each, on_mongodb=True) for each in options)
-    local, two, batch = drain_in_turn(1000, partial(ours, options[0]), *on_mongodb)
+    local, two = drain_in_turn(1000, partial(ours, "--processes 2"), partial(ours, "--processes 2", on_mongodb=True))
     report("tasks run by 2 processes : the local store", two.run, local.run, "/s")
-    report("the same with --batch 100 : without", batch.run, two.run, "/s")
     report("tasks enqueued : the local store", two.enqueued, local.enqueued, "/s")
 
 

@@ -127,7 +127,7 @@ class Local(Operator):
             self.assertIn(url, self.said(*words))
 
     def test_links_and_buttons_work_without_the_passwords_of_their_names(self):
-        first, second = (f"ftp://u:hunter2{n}@h" for n in (1, 2))  # The pages show both in the same way.
+        first, second = "ftp://u:hunter2@one", "ftp://u:hunter2@two"
         other = sqlite_msg.enqueue(self.db, second, 1, part_of=second)
         id = sqlite_msg.enqueue(self.db, first, 1, part_of=first)
         column(self.db, "SELECT msg_snooze(id, '1h', token, NULL, ?1) FROM msg_claim(?1)", first)
@@ -151,6 +151,12 @@ class Local(Operator):
         self.assertEqual(self.states(id, other), [None, "ready"])
         for page in pages:
             self.assertNotIn("hunter2", page)
+
+    def test_a_link_does_not_depend_on_the_password_and_so_refuses_a_second_name(self):
+        ids = [sqlite_msg.enqueue(self.db, f"ftp://u:hunter2{n}@h", 1) for n in (1, 2)]
+        first, second = (re.findall('href="([^"]*)">ftp:', self.get(f"/jobs/{id}")) for id in ids)
+        self.assertEqual(first, second)
+        self.assertIn("differ only in their password", self.get(html.unescape(first[0]), 409))
 
     def test_the_links_of_a_search_for_a_url_select_the_same_jobs(self):
         sqlite_msg.enqueue_many(self.db, "t", ["mongodb://one", "mongodb://two"])

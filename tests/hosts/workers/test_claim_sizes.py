@@ -11,6 +11,7 @@ from support import HOUR_MS, clock, until
 JOBS = 400
 HANDLE = "SELECT handle(:value, :token)"
 RECORD = "INSERT INTO done VALUES (:value)"
+ACK = "INSERT INTO msg_acks(id, token, result) VALUES (?, ?, ?)"
 CLAIM = "SELECT id, token, value, settles_alone FROM msg_claim('t', 100, '1h') WHERE renew = 1 AND slots = ?"
 
 
@@ -105,8 +106,9 @@ class Workers(Case):
         self.assertLess(self.handled.index("urgent"), self.special + 100)
 
     def test_a_failure_of_the_sql_costs_only_its_own_job(self):
-        self.app.rows("CREATE TRIGGER abort BEFORE INSERT ON done WHEN new.value = 30 BEGIN SELECT RAISE(ABORT, 'no'); END")
-        self.app.rows("CREATE TRIGGER undo BEFORE INSERT ON done WHEN new.value = 40 BEGIN SELECT RAISE(ROLLBACK, 'no'); END")
+        for value, how in (30, "ABORT"), (40, "ROLLBACK"):
+            self.app.rows(f"""CREATE TRIGGER refuse_{value} BEFORE INSERT ON done WHEN new.value = {value}
+                BEGIN SELECT RAISE({how}, 'no'); END""")
         self.fill()
         with clock.paused():
             self.assertEqual(self.work(f"{RECORD}; {HANDLE}"), JOBS - 2)
@@ -189,7 +191,7 @@ class Protocol(Case):
     def acknowledge(self, jobs, end="COMMIT"):
         self.me.rows("BEGIN")
         for job in jobs:
-            self.me.rows("INSERT INTO msg_acks(id, token, result) VALUES (?, ?, ?)", job["id"], job["token"], job["value"])
+            self.me.rows(ACK, job["id"], job["token"], job["value"])
         self.me.rows(end)
 
     def grow(self, slots=1):
@@ -230,7 +232,8 @@ class Protocol(Case):
         lost = self.app.claims("t", 3, HOUR_MS)
         self.acknowledge(self.grow(slots=2))
         clock.advance(HOUR_MS + 1000)
-        until(lambda: not self.app.rows("SELECT id FROM msg_claim('t') WHERE value = 'none'") and self.app.state(lost[0]["id"]) == "ready")
+        sweep = "SELECT id FROM msg_claim('t') WHERE value = 'none'"
+        until(lambda: not self.app.rows(sweep) and self.app.state(lost[0]["id"]) == "ready")
         claims = [[(job["value"], job["settles_alone"]) for job in self.me.dicts(CLAIM, 2)] for _ in range(2)]
         self.assertEqual((claims[0], claims[1][0], len(claims[1])), ([(300, 1), (301, 1)], (302, 1), 2))
 

@@ -63,7 +63,7 @@ def run(arguments: argparse.Namespace) -> int:
     app = build_app(arguments.file, arguments.target, settings_of(arguments), guards)
     logging.getLogger("waitress.queue").setLevel(logging.ERROR)  # It warns whenever a request waits for a thread.
     # Waitress stores a request before anybody has signed in. Up to its limit, the dashboard explains its own.
-    options = {"url_prefix": prefix, "max_request_body_size": 8 * app.config["MAX_CONTENT_LENGTH"]}
+    options = {"url_prefix": prefix, "max_request_body_size": 2 * app.config["MAX_CONTENT_LENGTH"]}
     if arguments.trust_proxy:  # Many proxies pass on a client's X-Forwarded-Host, which would evade the check of Host.
         options |= {"trusted_proxy": arguments.trust_proxy, "trusted_proxy_headers": "x-forwarded-proto"}
     server = create_server(app, sockets=[listener], **options)

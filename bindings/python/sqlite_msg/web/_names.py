@@ -20,9 +20,9 @@ _SOURCES = {
 
 
 def alias(argument: str, value: object) -> object:
-    """Return the value as a link or a form may contain it."""
-    if argument in _SOURCES and isinstance(value, str) and admin.redact(value) != value:
-        return "hidden~" + hashlib.sha256(ascii(value).encode()).hexdigest()[:12]
+    """Return the value as a link or a form may contain it. A hash of the password would let its reader guess that."""
+    if argument in _SOURCES and isinstance(value, str) and (shown := admin.redact(value)) != value:
+        return "hidden~" + hashlib.sha256(ascii(shown).encode()).hexdigest()[:12]
     return value
 
 
@@ -30,10 +30,10 @@ def is_alias(argument: str, value: str) -> bool:
     return argument in _SOURCES and bool(re.fullmatch("hidden~[0-9a-f]{12}", value))
 
 
-def resolve(db: admin.Database, argument: str, value: str, job_id: str | None) -> str | None:
-    """Return the name that has this alias. On the page of a job, it is that of a signal."""
+def resolve(db: admin.Database, argument: str, value: str, job_id: str | None) -> set[str]:
+    """Return the names that have this alias. On the page of a job, they are those of signals."""
     names = _signals(db, job_id) if job_id else _names(db, argument)
-    return next((name for name in names if alias(argument, name) == value), None)
+    return {name for name in names if alias(argument, name) == value}
 
 
 def _names(db: admin.Database, argument: str) -> Iterator[str]:

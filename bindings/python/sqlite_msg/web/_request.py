@@ -76,8 +76,10 @@ def resolve_aliases() -> None:
     def real(argument: str, value: str) -> str:
         if not _names.is_alias(argument, value):
             return value
-        name = _names.resolve(database(), argument, value, (request.view_args or {}).get("id"))
-        return name or abort(404, "The topic, set, schedule or signal of this link no longer exists.")
+        names = _names.resolve(database(), argument, value, (request.view_args or {}).get("id"))
+        if len(names) > 1:
+            abort(409, "Several names differ only in their password. Give the whole name to the command sqlite-msg.")
+        return names.pop() if names else abort(404, "The topic, set, schedule or signal of this link no longer exists.")
 
     request.args = ImmutableMultiDict([(name, real(name, value)) for name, value in request.args.items(multi=True)])
 
