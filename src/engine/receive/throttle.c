@@ -254,10 +254,15 @@ static int claim_limited(throttle *t, const msg_claim *query, size_t *allowed, m
                    .query = *query,
                    .before = t->out->n};
 
-  /* A limit counts the jobs that run, so a claim with one of them takes no job ahead. */
-  const size_t slots = t->use->slots;
+  /* A rate is about the starts of jobs, so a claim with such a job takes none ahead. */
+  const size_t slots = c.policy.rate_per_s > 0 ? t->use->slots : 0;
+  if (slots && c.before >= slots) {
+    t->goal = c.before; /* No less urgent job may pass this topic's. */
+    *allowed = 0;
+    return MSG_OK;
+  }
   if (slots && c.before + c.wanted > slots)
-    c.wanted = c.query.count = slots > c.before ? slots - c.before : 0;
+    c.wanted = c.query.count = slots - c.before;
 
   /* Read first, so that a throttled worker does not take the write lock. */
   int rc = MSG_OK;
@@ -503,8 +508,6 @@ static int claim_source(pattern_claim *c, source s, size_t count, int64_t max_pr
   size_t got = c->t->out->n - before;
   if (got > 0 && c->stop_ms == MSG_NEVER)
     c->stop_ms = began_ms + query.lease_ms / 3;
-  if (s.topic && c->t->use->slots && before >= c->t->use->slots)
-    c->t->goal = before; /* No less urgent job may pass this topic's. */
   if (rc != MSG_OK || (got < count && (got == allowed || !bounded)))
     return rc;
   c->lost_races += got == 0;

@@ -155,14 +155,16 @@ class Workers(Case):
         self.assertEqual(self.work(HANDLE, max=30, idle_ms=HOUR_MS), 30)
         self.assertEqual(len(self.claims), 30)
 
-    def test_limited_topics_are_claimed_one_by_one_beside_a_free_one(self):
-        self.app.rows("INSERT INTO msg_policies(topic, max_claimed, rate_per_s) VALUES ('t.a', 50, NULL)")
-        self.app.rows("INSERT INTO msg_policies(topic, max_claimed, rate_per_s) VALUES ('t.b', NULL, 1e6)")
+    def test_no_job_of_a_rate_limit_is_claimed_ahead_and_max_claimed_bounds_a_claim(self):
+        self.app.rows("INSERT INTO msg_policies(topic, max_claimed) VALUES ('t.few', 3)")
+        self.app.rows("INSERT INTO msg_policies(topic, rate_per_s) VALUES ('t.rate', 1e6)")
         topics = {}
         self.me.con.create_function("note", 2, lambda token, topic: topics.setdefault(token, []).append(topic))
-        self.fill(10, "t.a"), self.fill(10, "t.b"), self.fill(JOBS, "t.free")
-        self.assertEqual(self.work("SELECT note(:token, :topic)", "t.*", max=JOBS + 20, idle_ms=HOUR_MS), JOBS + 20)
-        self.assertEqual({topic for claim in topics.values() if len(claim) > 1 for topic in claim}, {"t.free"})
+        self.fill(30, "t.few"), self.fill(10, "t.rate"), self.fill(JOBS, "t.free")
+        self.assertEqual(self.work("SELECT note(:token, :topic)", "t.*", max=JOBS + 40, idle_ms=HOUR_MS), JOBS + 40)
+        self.assertEqual([claim for claim in topics.values() if "t.rate" in claim], [["t.rate"]] * 10)
+        self.assertEqual(max(claim.count("t.few") for claim in topics.values()), 3)
+        self.assertGreater(max(map(len, topics.values())), 10)
 
     def test_groups_keep_their_order(self):
         sql = """INSERT INTO msg_jobs(topic, value, "group") SELECT 't', value, value % 20 FROM json_each(?)"""
