@@ -1,6 +1,7 @@
 // How a worker waits for its connection, the write lock and the server without blocking the event loop.
 "use strict";
 const { setImmediate: nextTurn, setTimeout: sleep } = require("node:timers/promises");
+const { acknowledge } = require("./acknowledge.js");
 const { nowMs } = require("./attempt.js");
 const { Background } = require("./background.js");
 const { filesOf, isFree, isOpen, isTemporary, query, stateOf, storeOf, withoutWaiting } = require("./connection.js");
@@ -58,6 +59,15 @@ class Access {
    */
   query(sql, ...parameters) {
     return this.background?.query(sql, ...parameters) ?? this.whenFree(() => query(this.db, sql, ...parameters));
+  }
+
+  /**
+   * Does what query() does, for the transaction that acknowledges finished jobs.
+   * @param {import("./acknowledge.js").Acknowledgement} message
+   * @param {import("./background.js").OnRows} onRows
+   */
+  acknowledge(message, onRows) {
+    return this.background?.call(message, onRows) ?? this.whenFree(() => onRows(acknowledge(this.db, message), 0));
   }
 
   /**
@@ -170,18 +180,18 @@ class Access {
   /**
    * Begins a transaction once the server answers and the write lock is free. `action` must end it.
    * @template T
-   * @param {import("./attempt.js").Attempt[]} attempts
+   * @param {import("./attempt.js").Attempt} attempt
    * @param {(transaction: Transaction) => T} action
    */
-  transaction(attempts, action) {
-    const isUnstarted = attempts[0].phase === "claimed";
+  transaction(attempt, action) {
+    const isUnstarted = attempt.phase === "claimed";
     const since = isUnstarted ? -Infinity : nowMs();
     const isCancelled = () => isUnstarted && this.#worker.isStopping();
     const run = async () => {
       for (let waitedMs = 0, pauseMs = 1; ; waitedMs += pauseMs, pauseMs = Math.min(2 * pauseMs, POLL_MS)) {
         await this.#ping(since);
         try {
-          const begin = () => withoutWaiting(this.db, () => new Transaction(this.db, attempts));
+          const begin = () => withoutWaiting(this.db, () => new Transaction(this.db, attempt));
           return await this.whenFree(() => action(begin()), isCancelled);
         } catch (error) {
           if (!isTemporary(error) || waitedMs >= query(this.db, "PRAGMA busy_timeout")[0].timeout) throw error;

@@ -16,6 +16,7 @@ const { Steps } = require("./steps.js");
 /** @typedef {import("./transaction.js").Transaction} Transaction */
 
 const FULL_TOPIC_DELAY_MS = 250;
+const NO_TIMEOUT_MS = 2 ** 31 - 1;
 const FRESH_MS = 50; // The extension does not learn of a loss sooner, so a new claim needs no check.
 const NOT_COMMITTED =
   "The handler called job.completeStatement(), but no transaction with that statement has committed. " +
@@ -70,10 +71,10 @@ class Attempt {
   job;
   /** The job may have caused the crash that has ended its previous attempt. */
   runsAlone;
+  /** The job must not run again, so its acknowledgement waits for no other job. */
+  settlesAlone;
   /** The job has a lifetime. */
   expires;
-  /** The handler has called a step, so the job cannot share a transaction. */
-  usesSteps = false;
   /** The handler has called job.completeStatement(), so only that statement can make the job done. */
   isCompleting = false;
   /** @type {Transaction | undefined} The transaction in which the handler is running at this moment. */
@@ -94,6 +95,10 @@ class Attempt {
   #isAskingStore = false;
   #completesWithResult = false;
   #isSuspended = false;
+  /** The extension's timer for the claim is running. */
+  #isTimed = false;
+  /** @type {[string, unknown] | undefined} A later handler may change the object that this one has returned. */
+  #boundResult;
   /** @type {((error: unknown) => void) | undefined} */
   #stopWaiting;
   /** @type {number | undefined} This is infinite during a pause. */
@@ -111,6 +116,7 @@ class Attempt {
     this.#context = context;
     this.#work = work;
     this.runsAlone = Boolean(row.runs_alone);
+    this.settlesAlone = Boolean(row.settles_alone);
     this.expires = row.delete_at !== null;
     this.#claimedAt = nowMs() - ageMs;
     this.#expiresAt = this.#claimedAt + (row.call_timeout_ms ?? Infinity);
@@ -158,6 +164,20 @@ class Attempt {
     return this.#isLost || now >= this.#expiresAt;
   }
 
+  /** Tells whether the job was released or lost before its start, so that there is nothing to settle. */
+  get isSkipped() {
+    return this.phase === "claimed" && this.#isLost;
+  }
+
+  /** Tells whether only a plain acknowledgement is left to do. */
+  get isFinished() {
+    return this.phase === "returned" && !this.isCompleting;
+  }
+
+  get isCall() {
+    return this.answers || this.#expiresAt < Infinity;
+  }
+
   /** Tells whether the result is an answer, which has to commit with the acknowledgement. */
   get answers() {
     return this.#work.answers === true;
@@ -173,13 +193,31 @@ class Attempt {
   }
 
   /** Returns the placeholder and the parameter of the result. An answer is a message, so it takes no tags. */
-  bindResult() {
-    return this.answers ? bind(this.result ?? null, "the responder's answer") : bindJobResult(this.result);
+  #bindResult() {
+    if (this.#boundResult) return this.#boundResult;
+    const [placeholder, value] = this.answers
+      ? bind(this.result ?? null, "the responder's answer")
+      : bindJobResult(this.result);
+    return (this.#boundResult = [placeholder, value instanceof Uint8Array ? Buffer.copyBytesFrom(value) : value]);
+  }
+
+  /**
+   * Describes the acknowledgement of a finished job. Returns undefined if its result cannot be stored.
+   * @returns {import("./acknowledge.js").Finished | undefined}
+   */
+  toFinished() {
+    try {
+      const [placeholder, result] = this.#bindResult();
+      return { id: this.job.id, token: this.job.token, answers: this.answers, placeholder, result };
+    } catch {
+      return undefined;
+    }
   }
 
   /** Awaits the asynchronous parts that come next. */
   async runAsync() {
     try {
+      if (this.phase === "claimed" && !this.#startClock()) return;
       while (this.isAsync) {
         const value = await this.#wait(this.#state.phase === "awaiting" ? this.#state.promise : this.#callHandler());
         if (this.#steps?.isUnfinished) await this.#wait(this.#steps.finish());
@@ -205,7 +243,7 @@ class Attempt {
     this.#steps?.checkOutcome();
     this.transaction = transaction;
     try {
-      if (this.phase === "claimed" && !this.isAsync) this.#advance(this.#callHandler());
+      if (this.phase === "claimed" && this.#startClock()) this.#advance(this.#callHandler());
       if (this.#state.phase === "validated") this.#advance(this.#state.action());
       while (this.#state.phase === "committing") this.#advance(this.#callBack(this.#state.action));
     } finally {
@@ -226,7 +264,7 @@ class Attempt {
       query(db, `INSERT INTO msg_acks(id, token, result) VALUES (?, ?, ${placeholder})`, id, token, result);
     };
     if (this.answers) {
-      const answer = this.bindResult();
+      const answer = this.#bindResult();
       // An exit acknowledges outside of a transaction.
       atomically(db, () => {
         query(db, `SELECT msg_reply(?, ${answer[0]})`, id, answer[1]);
@@ -235,7 +273,7 @@ class Attempt {
       return this.succeed();
     }
     try {
-      insert(this.bindResult());
+      insert(this.#bindResult());
     } catch (error) {
       if (!inTransaction(db) || this.result === undefined || fileCodeOf(error)) throw error;
       insert(this.#replaceResult(error));
@@ -243,7 +281,7 @@ class Attempt {
     return this.succeed();
   }
 
-  /** Notes the acknowledgement. If its transaction does not commit, the attempt is failed or reset after all. */
+  /** Notes the acknowledgement. If its transaction does not commit, the attempt is failed after all. */
   succeed() {
     this.#state = { phase: "ended" };
     this.#ending = { outcome: "done" };
@@ -279,7 +317,7 @@ class Attempt {
     return true;
   }
 
-  /** Lets the handler run again, because the transaction of its batch was rolled back. */
+  /** Lets the job go back as if it had not started, because a stopping worker cannot commit it. */
   reset() {
     this.#state = { phase: "claimed" };
     this.#ending = this.#steps = this.lateError = undefined;
@@ -514,7 +552,6 @@ class Attempt {
   }
 
   #useSteps() {
-    this.usesSteps = true;
     return (this.#steps ??= new Steps(this.#context, this));
   }
 
@@ -537,14 +574,17 @@ class Attempt {
     });
   }
 
+  /** Returns false if the extension has given back the job, because it has waited too long for other jobs. */
+  #startClock() {
+    this.#isTimed = Boolean(this.#setTimeout(this.#work.timeoutMs ?? NO_TIMEOUT_MS));
+    if (this.#isTimed) this.#setDeadline(this.#work.timeoutMs);
+    else this.#isLost = true;
+    return this.#isTimed;
+  }
+
   /** @returns {any} */
   #callHandler() {
-    const { handler, timeoutMs } = this.#work;
-    if (timeoutMs !== undefined) {
-      this.#setDeadline(timeoutMs);
-      // The extension gives back a job that could not start because another one was hanging.
-      if (!this.#setTimeout(timeoutMs)) throw new Snooze(0);
-    }
+    const { handler } = this.#work;
     this.#state = { phase: "running" };
     return handler(this.job);
   }
@@ -602,14 +642,15 @@ class Attempt {
    */
   #pauseClock(isPaused) {
     const { db, access } = this.#context;
-    if (access.isLocal || this.#work.timeoutMs === undefined) return false;
+    if (access.isLocal) return false;
     const leftMs = evaluate(db, "msg_claim_pause(?, ?, ?)", this.job.id, this.job.token, +isPaused);
     if (this.#deadline !== undefined && !this.#isOverdue) this.#setDeadline(leftMs ?? Infinity);
     return true;
   }
 
   #stopClock() {
-    if (this.#deadline === undefined) return;
+    if (!this.#isTimed) return;
+    this.#isTimed = false;
     this.#setDeadline(undefined);
     this.#setTimeout(null);
   }

@@ -9,13 +9,7 @@ const { sourceOf } = require("./drivers/index.js");
 /** @typedef {{resolve: OnRows, reject: (error: unknown) => void, yields: boolean}} Call */
 /** @typedef {{message: string, fields: object}} Failure An error on its way from a thread. */
 /** @typedef {{sql: string, parameters: unknown[]}} Statement */
-/**
- * @typedef {object} Acknowledgement One transaction of a worker, which fails unless it acknowledges all its jobs.
- * @property {Statement[]} acks
- * @property {boolean} isLocal
- * @property {Statement} [claim] Its rows are the reply.
- * @property {number} [busyMs] The worker has had a backlog for this long.
- */
+/** @typedef {import("./acknowledge.js").Acknowledgement} Acknowledgement */
 /**
  * @typedef {object} Calls One transaction that sends remote calls. Each gets a row, with an `id` or an `error` if any.
  * @property {Array<{topic: string, payload: [string, unknown], options: string, endsAt: number}>} calls
@@ -153,6 +147,14 @@ class Background {
       this.#updateRef();
       if (last?.yields) this.wake();
     });
+  }
+
+  /**
+   * Lets the thread settle a finished call by itself unless the acknowledgement follows soon. It sends no reply.
+   * @param {import("./acknowledge.js").Finished} finishedCall
+   */
+  noteFinishedCall(finishedCall) {
+    this.#port.postMessage({ finishedCall });
   }
 
   /** Takes the thread's messages without waiting for the event loop. */

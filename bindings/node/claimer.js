@@ -1,37 +1,51 @@
-// When a worker claims, how many jobs, and when it leaves the write lock to other connections.
+// When a worker claims, and when it leaves the write lock to other connections.
 "use strict";
 const { Attempt, nowMs } = require("./attempt.js");
 const { inTransaction, query } = require("./connection.js");
 const { COLUMNS } = require("./received.js");
 
-const BEGIN_TRIES = 4;
-const CLAIM = `SELECT ${COLUMNS}, token, attempts, "key", "group", runs_alone, event_id, event_topic, call_timeout_ms,
-  delete_at FROM msg_claim(?, ?, ?, ?) WHERE isolate = ? AND prefetch = ? AND renew = 1 AND release_on_hang = ?`;
+const MAX_JOBS = 1000;
+const CLAIM = `SELECT ${COLUMNS}, token, attempts, "key", "group", runs_alone, settles_alone, event_id, event_topic,
+  call_timeout_ms, delete_at FROM msg_claim(?, ?, ?, ?)
+  WHERE slots = ? AND prefetch = ? AND renew = 1 AND release_on_hang = ?`;
 
 class Claimer {
   /** @type {Attempt[]} The jobs that are claimed and not started, in order. */
   waiting = [];
+  /** @type {Attempt[]} The finished jobs that have left their slots. They are settled before the next claim. */
+  deferred = [];
+  /** A transaction that acknowledges jobs is claiming others. */
+  isPrefetching = false;
   /** @type {Set<Attempt>} All jobs that are claimed and not settled. */
   attempts = new Set();
   #context;
   #plan;
-  /** The next claim asks for at most this many jobs. */
-  #limit = Infinity;
-  #beginTries = 0;
-  /** @type {number | undefined} The worker has had a backlog since this time. */
+  #slotsAfter;
+  /** @type {number | undefined} The worker has had a backlog on the local store since this time. */
   #busySince;
 
   /**
    * @param {import("./attempt.js").Context} context
    * @param {import("./run.js").Plan} plan
+   * @param {(attempts: Attempt[]) => number} slotsAfter Counts the slots to claim for, once these jobs are settled.
    */
-  constructor(context, plan) {
+  constructor(context, plan, slotsAfter) {
     this.#context = context;
     this.#plan = plan;
+    this.#slotsAfter = slotsAfter;
   }
 
   /**
-   * Claims one batch, or one job for each of `room` concurrent handlers. Returns how many jobs it has got.
+   * Tells whether the job's acknowledgement should wait for those of the other jobs of its claim.
+   * @param {Attempt} attempt
+   */
+  defers(attempt) {
+    if (attempt.settlesAlone || (attempt.isCall && !this.#context.access.background)) return false;
+    return this.waiting.length > 0 ? !this.waiting[0].runsAlone : this.deferred.length > 0;
+  }
+
+  /**
+   * Claims for `room` free slots, and returns how many jobs it has got. The extension chooses that number.
    * @param {number} room
    * @param {number} waitMs
    */
@@ -47,22 +61,26 @@ class Claimer {
   }
 
   /**
-   * Plans the claim that replaces this many jobs in the transaction that acknowledges them.
+   * Plans the claim that replaces these jobs in the transaction that acknowledges them.
    * Only a local store has such a transaction.
-   * @param {number} count
+   * @param {Attempt[]} attempts
    */
-  prefetch(count) {
-    const { access, isStopping } = this.#context;
+  prefetch(attempts) {
     const busyMs = this.#busyMs();
-    if (!access.isLocal || busyMs === undefined || isStopping() || this.waiting.length > 0) return { add() {} };
-    const { add, ...claim } = this.#statement(count, 0, true);
+    const hasJobs = this.waiting.length > 0 || this.deferred.length > 0;
+    const room = busyMs === undefined || this.#context.isStopping() || hasJobs ? 0 : this.#slotsAfter(attempts);
+    if (room === 0) return { add() {} };
+    const { add, ...claim } = this.#statement(room, 0, true);
     return { claim, busyMs, add };
   }
 
-  /** Commits acknowledgements on the application's connection, with the next claim of a worker that has one slot. */
-  commit() {
+  /**
+   * Commits an acknowledgement on the application's connection, with the next claim of a worker that has one slot.
+   * @param {Attempt} attempt
+   */
+  commit(attempt) {
     const { db } = this.#context;
-    const { claim, add } = this.prefetch(1);
+    const { claim, add } = this.prefetch([attempt]);
     /** @type {any[] | undefined} */
     let rows;
     try {
@@ -89,13 +107,6 @@ class Claimer {
     return busyMs === undefined ? 0 : query(this.#context.db, "SELECT msg_yield_ms(?) AS ms", busyMs)[0].ms;
   }
 
-  /** Tells whether a batch gives back the write lock, because it came during a pause that it could fill. */
-  givesLockBack() {
-    if (++this.#beginTries < BEGIN_TRIES && this.pauseMs() > 0) return true;
-    this.#beginTries = 0;
-    return false;
-  }
-
   #busyMs() {
     return this.#busySince === undefined ? undefined : Math.floor(nowMs() - this.#busySince);
   }
@@ -107,30 +118,25 @@ class Claimer {
    * @param {boolean} isPrefetch
    */
   #statement(room, waitMs, isPrefetch) {
-    const { pattern, onlyTopics = [], batch, concurrency, hasTimeouts } = this.#plan;
-    const count = Math.min(room * batch, this.#limit);
-    // A crash costs the whole of a batch an attempt. Concurrent jobs share that risk however they were claimed.
-    const isolate = concurrency > 1 ? this.#plan.isolate : +(batch > 1);
+    const { pattern, onlyTopics = [], batch, hasTimeouts } = this.#plan;
+    const most = Math.min(room * batch, MAX_JOBS);
     return {
       sql: onlyTopics.length > 0 ? `${CLAIM} AND topic IN (${onlyTopics.map(() => "?")})` : CLAIM,
-      parameters: [pattern, count, this.#context.leaseMs, waitMs, isolate, +isPrefetch, +hasTimeouts, ...onlyTopics],
-      add: (/** @type {any[]} */ rows, ageMs = 0) => this.#add(rows, count, ageMs),
+      parameters: [pattern, most, this.#context.leaseMs, waitMs, room, +isPrefetch, +hasTimeouts, ...onlyTopics],
+      add: (/** @type {any[]} */ rows, ageMs = 0) => this.#add(rows, ageMs),
     };
   }
 
   /**
    * @param {any[]} rows
-   * @param {number} count How many jobs the claim asked for.
-   * @param {number} ageMs How long ago that was.
+   * @param {number} ageMs How long ago they were claimed.
    */
-  #add(rows, count, ageMs) {
+  #add(rows, ageMs) {
     if (rows.length === 0) {
       this.#busySince = undefined;
       return 0;
     }
-    if (this.#context.access.isLocal || this.#plan.batch > 1) this.#busySince ??= nowMs();
-    // A claim that isolates a job has to give back the others, so the next one asks for few.
-    this.#limit = Math.max(2 * rows.length, rows.length < count ? 0 : this.#limit);
+    if (this.#context.access.isLocal) this.#busySince ??= nowMs();
     for (const row of rows) {
       const attempt = new Attempt(this.#context, this.#plan.handlerOf(row.topic), row, ageMs);
       this.attempts.add(attempt);
@@ -141,3 +147,4 @@ class Claimer {
 }
 
 exports.Claimer = Claimer;
+exports.MAX_JOBS = MAX_JOBS;

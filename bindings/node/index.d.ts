@@ -157,13 +157,8 @@ export interface WorkerOptions {
   /** How many async handlers run at once, up to 1,000. The default is 1. */
   concurrency?: number;
   /**
-   * Which jobs a concurrent worker runs alone after a crash: all "lost" ones (the default), or only the
-   * "suspect" ones, which are in their third attempt or later, or have fewer than three left.
-   */
-  isolate?: "lost" | "suspect";
-  /**
-   * How many jobs share a claim and, if quick, a commit: 1 (the default) to 1,000. It needs a synchronous
-   * handler, and excludes `timeoutMs` and `concurrency`.
+   * The most jobs that a claim takes for each free slot, up to 1,000. The default is 100. Below this limit the
+   * worker chooses the number, and takes more than it can start only while it has a backlog of quick jobs.
    */
   batch?: number;
   /** Stop on SIGINT, SIGTERM and Ctrl-Break. The default is true. */
@@ -500,11 +495,7 @@ export function defineSubscriber<Data = never>(
 
 /** Runs a handler for each job of a topic or pattern, or runs the jobs of some tasks, responders and subscribers. */
 export class Worker {
-  constructor(
-    db: Connection,
-    tasks: readonly (Task<never, unknown> | Service<any>)[],
-    options?: Omit<WorkerOptions, "batch">,
-  );
+  constructor(db: Connection, tasks: readonly (Task<never, unknown> | Service<any>)[], options?: WorkerOptions);
   constructor(db: Connection, topic: string, handler: Handler, options?: WorkerOptions);
   /**
    * Works until stopped or idle, and resolves to the number of acknowledged jobs. It rejects if its

@@ -27,8 +27,7 @@ const { Transaction } = require("./transaction.js");
  * @property {number} [leaseMs]
  * @property {number} idleMs
  * @property {number} concurrency
- * @property {number} batch
- * @property {"lost" | "suspect"} isolate
+ * @property {number} batch A claim takes at most this many jobs for each free slot.
  * @property {(error: unknown, job?: Job) => void} onError
  */
 
@@ -70,7 +69,7 @@ class Run {
   #leaseMs;
   /** @type {unknown[]} An error that ends the run lets the running jobs finish first. */
   #errors = [];
-  /** @type {Set<Attempt[]>} Each slot that is in use has one job, or one batch. */
+  /** @type {Set<Attempt[]>} Each slot that is in use runs one job, or settles several. */
   #slots = new Set();
   /** @type {Map<string, number>} When each lost job was first postponed, by its id and attempt. */
   #postponed = new Map();
@@ -96,11 +95,12 @@ class Run {
     this.#idleAt = performance.now() + plan.idleMs;
     const access = (this.#access = new Access(db, { onError: plan.onError, isStopping }));
     const pause = () => this.#pause();
-    this.#claimer = new Claimer({ db, access, leaseMs: this.#leaseMs, isStopping, pause }, plan);
+    const context = { db, access, leaseMs: this.#leaseMs, isStopping, pause };
+    this.#claimer = new Claimer(context, plan, (attempts) => this.#slotsAfter(attempts));
     this.#settler = new Settler(access, this.#claimer, { isStopped, onError: plan.onError });
   }
 
-  /** Keeps up to `concurrency` jobs, or one batch, in progress. Returns the number of jobs done. */
+  /** Keeps up to `concurrency` jobs in progress. Returns the number of jobs done. */
   async work() {
     const checks = setInterval(() => this.#check(), Math.min(CHECK_MS, this.#leaseMs / 6));
     runs.add(this);
@@ -109,6 +109,7 @@ class Run {
       await declarePolicies(this.#access, this.#plan);
       for (;;) {
         this.#startWaitingJobs();
+        this.#settleDeferredJobs();
         this.#claimForFreeSlots();
         if (this.#slots.size === 0 && !this.#isClaiming) break;
         await new Promise((resolve) => (this.#wake = () => resolve(undefined)));
@@ -149,12 +150,24 @@ class Run {
 
   // --- Claim ---
 
+  /** Only one claim is under way at a time, because the jobs of a second one would wait behind its jobs. */
   #claimForFreeSlots() {
     const room = this.#plan.concurrency - this.#slots.size;
-    const isBlocked = this.#claimer.waiting.length > 0 || this.#runsLostJob;
+    const isBlocked = this.#claimer.waiting.length > 0 || this.#claimer.isPrefetching || this.#runsLostJob;
     if (room === 0 || isBlocked || this.#isClaiming || this.#isIdle || this.#isStopping) return;
     this.#isClaiming = true;
     this.#follow(this.#claim(room), () => (this.#isClaiming = false));
+  }
+
+  /**
+   * Counts the slots that the transaction which acknowledges these jobs may claim for.
+   * @param {Attempt[]} attempts
+   */
+  #slotsAfter(attempts) {
+    if (this.#isClaiming) return 0;
+    const settled = new Set(attempts);
+    const busy = [...this.#slots].filter((slot) => !slot.every((attempt) => settled.has(attempt)));
+    return Math.max(0, this.#plan.concurrency - busy.length);
   }
 
   /** @param {number} room */
@@ -186,7 +199,7 @@ class Run {
     const { waiting } = this.#claimer;
     while (waiting.length > 0 && this.#slots.size < this.#plan.concurrency && !this.#runsLostJob && !this.#isStopping) {
       if (waiting[0].runsAlone && this.#slots.size > 0 && !this.#postpone(waiting[0])) return;
-      this.#occupySlot(waiting.splice(0, this.#plan.batch), (attempts) => this.#process(attempts));
+      this.#occupySlot(waiting.splice(0, 1), ([attempt]) => this.#process(attempt));
     }
     if (waiting.length > 0 && this.#isStopping) this.#occupySlot(waiting.splice(0), (all) => this.#release(all));
   }
@@ -225,68 +238,62 @@ class Run {
   }
 
   /**
-   * Runs the handlers of one job, or of as much of a batch as one transaction takes, and settles those jobs.
-   * @param {Attempt[]} attempts
+   * Runs the handler of a job, and settles the job or defers that.
+   * @param {Attempt} attempt
    */
-  async #process(attempts) {
-    const [isPostponed, { waiting }] = [attempts[0].outcome === "failed", this.#claimer];
-    let hasPaused = false;
+  async #process(attempt) {
+    const isPostponed = attempt.outcome === "failed";
+    let [hasLocked, isDeferred, hasPaused] = [false, false, false];
     try {
-      if (attempts.length > 1 && (await this.#commit(attempts, attempts))) {
-        // A job that has called a step stays, and runs again alone.
-        const unstarted = attempts.findIndex((job) => job.phase === "claimed" && !job.usesSteps && !job.isObsolete());
-        if (unstarted >= 0) waiting.push(...attempts.splice(unstarted));
-      }
-      for (const attempt of attempts) await this.#haltForFault(attempt);
-      for (const attempt of attempts.filter(({ outcome }) => outcome !== "failed")) {
-        hasPaused = await this.#execute(attempt, attempts);
-        await this.#haltForFault(attempt);
+      hasLocked = await this.#execute(attempt);
+      if (attempt.isFinished) {
+        await this.#access.untilTransactionEnds(); // The handler's writes may be part of that transaction.
+        isDeferred = this.#settler.defer(attempt);
+        hasPaused = !isDeferred && (await this.#acknowledge([attempt]));
       }
     } finally {
-      await this.#settle(attempts);
+      if (!isDeferred) await this.#settle([attempt]);
     }
     if (isPostponed) this.#dueAt = performance.now() + POSTPONE_MS + POLL_MS;
     if (hasPaused) return;
     // A signal that came during a synchronous handler is seen in the next poll phase, which lies
     // between two turns of the event loop.
     await nextTurn();
-    await this.#pause();
+    await (isDeferred && !hasLocked ? nextTurn() : this.#pause());
   }
 
   /**
-   * Runs the parts of a handler. No transaction stays open across an await, where it would take in the
-   * application's writes. Returns true if the second connection has acknowledged the job.
+   * Runs the parts of a handler, and returns whether one of them has needed a transaction. No transaction stays open
+   * across an await, where it would take in the application's writes.
    * @param {Attempt} attempt
-   * @param {Attempt[]} batch
    */
-  async #execute(attempt, batch) {
+  async #execute(attempt) {
+    let hasLocked = false;
     while (attempt.isActive || (attempt.phase === "claimed" && !this.#isStopping && !attempt.isObsolete())) {
       if (attempt.isAsync) {
         const startedAt = nowMs();
         await attempt.runAsync();
         if (nowMs() - startedAt >= SLOW_MS) this.#claimer.noteFreeLock();
-      } else if (attempt.awaitsCompletion) break;
-      else if (attempt.phase === "returned" && (await this.#settler.acknowledge(attempt))) return true;
-      else if ((await this.#commit([attempt], batch)) === undefined) attempt.reset();
+      } else if (attempt.awaitsCompletion || attempt.isFinished) break;
+      else {
+        hasLocked = true;
+        await this.#commit(attempt);
+      }
     }
-    return false;
+    return hasLocked;
   }
 
   /**
-   * Runs the synchronous parts of these jobs in a transaction on the application's connection.
-   * @param {Attempt[]} attempts
-   * @param {Attempt[]} batch
+   * Runs the synchronous parts of a job in a transaction on the application's connection.
+   * @param {Attempt} attempt
    */
-  #commit(attempts, batch) {
+  async #commit(attempt) {
     const claimer = this.#claimer;
-    const isDone = () => batch.every(({ outcome }) => outcome === "done");
-    const worker = {
-      isBatch: this.#plan.batch > 1,
-      isStopped: () => this.#isStopping,
-      claimer,
-      commit: () => (isDone() ? claimer.commit() : query(this.#db, "COMMIT")),
-    };
-    return this.#access.transaction(attempts, (transaction) => transaction.run(worker));
+    const commitDone = () => claimer.commit(attempt);
+    const outcome = await this.#access.transaction(attempt, (transaction) => {
+      return transaction.run({ defers: !attempt.isFinished && claimer.defers(attempt), commitDone });
+    });
+    if (outcome === undefined) attempt.reset();
   }
 
   /**
@@ -300,13 +307,32 @@ class Run {
 
   // --- Settle ---
 
+  /** The deferred jobs take a slot until they are settled, so that no lost job runs beside them. */
+  #settleDeferredJobs() {
+    const { deferred, waiting } = this.#claimer;
+    if (deferred.length === 0 || waiting.length > 0 || this.#slots.size >= this.#plan.concurrency) return;
+    this.#occupySlot(deferred.splice(0), async (attempts) => {
+      await this.#acknowledge(attempts).finally(() => this.#settle(attempts));
+    });
+  }
+
+  /**
+   * Acknowledges finished jobs. Returns true if the second connection has done that, and so has made the pause.
+   * @param {Attempt[]} attempts
+   */
+  async #acknowledge(attempts) {
+    if (await this.#settler.acknowledge(attempts)) return this.#access.background !== undefined;
+    for (const attempt of attempts) if (attempt.isFinished) await this.#commit(attempt);
+    return false;
+  }
+
   /**
    * Ends the run if the attempt has met an error that would fail every other job too.
    * @param {Attempt} attempt
    */
   async #haltForFault(attempt) {
     const error = attempt.fileError;
-    if (!error || !(await this.#settler.isFaultOfFile(error))) return;
+    if (!(await this.#settler.isFaultOfFile(error))) return;
     attempt.haltWorker();
     this.#errors.push(error);
   }
@@ -319,11 +345,12 @@ class Run {
     /** @type {Array<[unknown, Job]>} These are reported last, because onError may throw. */
     const failures = [];
     for (const attempt of attempts) {
+      if (attempt.fileError) await this.#haltForFault(attempt);
       if (attempt.isCompleting) await this.#access.when(() => attempt.endCompletion());
       if (attempt.outcome === "done") {
         this.#done++;
         if (attempt.lateError) failures.push([attempt.lateError, attempt.job]);
-      } else {
+      } else if (!attempt.isSkipped) {
         const isSettled = await this.#settler.giveBack(attempt).catch((e) => void failures.push([e, attempt.job]));
         if (!isSettled) attempt.abandon();
         if (!attempt.isPostponed) failures.push([attempt.error, attempt.job]);
@@ -348,6 +375,12 @@ class Run {
   /** @param {number} code */
   settleAtExit(code) {
     const error = new Error(`The process exited with code ${code} during the job.`);
+    try {
+      this.#settler.settleAtExit();
+    } catch (failure) {
+      // After any other failure, the jobs are settled one by one.
+      if (isTemporary(failure)) return this.#plan.onError(failure);
+    }
     for (const attempt of this.#claimer.attempts) {
       try {
         if (attempt.isCompleting) attempt.endCompletion();

@@ -2,44 +2,18 @@
 "use strict";
 const { setImmediate: nextTurn, setTimeout: sleep } = require("node:timers/promises");
 const { inTurns } = require("./access.js");
+const { acknowledge, claimsOf } = require("./acknowledge.js");
 const { nowMs } = require("./attempt.js");
-const { isOpen, isOutage, isTemporary, query, withoutWaiting } = require("./connection.js");
+const { evaluate, isFree, isOpen, isOutage, isTemporary, query, withoutWaiting } = require("./connection.js");
 const { FILE_CODES, fileCodeOf } = require("./drivers/index.js");
 const { Snooze } = require("./handler.js");
 /** @typedef {import("./attempt.js").Attempt} Attempt */
-/** @typedef {{attempt: Attempt, placeholder: string, result: unknown}} Finished */
+/** @typedef {{attempt: Attempt, job: import("./acknowledge.js").Finished}} Finished */
 
-const MAX_RESULTS = 100; // SQLite may limit a call to 127 arguments.
 const FULL_DISK_MS = 500;
 const SLOW_MS = 30_000; // The server can end a transaction before a long timeout does.
 const REMEMBER_MS = 300_000; // A timeout limits the groups for this long.
-
-/** @param {Attempt[]} attempts */
-function claimsOf(attempts) {
-  return JSON.stringify(attempts.map(({ job }) => ({ id: job.id, token: job.token })));
-}
-
-/**
- * Returns the statements that answer and acknowledge these jobs. They fail if a claim is lost.
- * @param {Finished[]} group
- */
-function acknowledgements(group) {
-  const replies = group.filter(({ attempt }) => attempt.answers).map(({ attempt, placeholder, result }) => {
-    return { sql: `SELECT msg_reply(?, ${placeholder})`, parameters: [attempt.job.id, result] };
-  });
-  // With one kind of placeholder in each statement, only few statements have to be compiled.
-  const acks = ["?", "json(?)"].flatMap((kind) => {
-    const statements = [];
-    for (const rest = group.filter(({ placeholder }) => placeholder === kind); rest.length > 0; ) {
-      const part = rest.splice(0, MAX_RESULTS);
-      const claims = claimsOf(part.map(({ attempt }) => attempt));
-      const sql = `SELECT msg_ack_results(?, NULL, ${part.map(() => kind)})`;
-      statements.push({ sql, parameters: [claims, ...part.map(({ result }) => result)] });
-    }
-    return statements;
-  });
-  return [...replies, ...acks];
-}
+const RELEASE = "SELECT msg_release(?, NULL, NULL, 1)";
 
 class Settler {
   #access;
@@ -63,32 +37,59 @@ class Settler {
   }
 
   /**
-   * Acknowledges a job that has no commit callback, and returns whether that has worked. Otherwise the
-   * job needs a transaction of its own, which also finds out what is wrong.
+   * Puts off the acknowledgement of a finished job while others of its claim have yet to finish, and returns whether
+   * it has done so. If those take long, a thread acknowledges the job meanwhile.
    * @param {Attempt} attempt
    */
-  async acknowledge(attempt) {
+  defer(attempt) {
     const { db, background } = this.#access;
-    let placeholder, result;
+    const job = this.#claimer.defers(attempt) && attempt.toFinished();
+    if (!job) return false;
     try {
-      [placeholder, result] = attempt.bindResult();
+      if (attempt.isCall) background?.noteFinishedCall(job);
+      else if (!evaluate(db, `msg_claim_finish(?, ?, ${job.placeholder})`, job.id, job.token, job.result)) return false;
     } catch {
-      return false;
+      return false; // The job's own acknowledgement finds out what is wrong with its result.
     }
-    // The handler's writes may be part of a transaction that is still open.
-    if (!background || !(await this.#access.untilTransactionEnds()) || !isOpen(db)) return false;
+    this.#claimer.deferred.push(attempt);
+    return true;
+  }
+
+  /**
+   * Acknowledges finished jobs, and returns whether that has worked for all. Each other job needs a transaction of
+   * its own, which also finds out what is wrong.
+   * @param {Attempt[]} attempts
+   */
+  async acknowledge(attempts) {
+    const finished = attempts.flatMap((attempt) => {
+      const job = attempt.toFinished();
+      return job ? { attempt, job } : [];
+    });
+    if (finished.length === 0 || !isOpen(this.#access.db)) return false;
     if (!this.#next) {
       /** @type {Finished[]} */
       const group = [];
       const send = () => {
         this.#next = undefined;
-        return this.#send(background, group);
+        return this.#send(group);
       };
       this.#next = { group, sent: this.#inTurn(() => nextTurn().then(send)) };
     }
-    this.#next.group.push({ attempt, placeholder, result });
+    this.#next.group.push(...finished);
     await this.#next.sent;
-    return attempt.outcome === "done";
+    return attempts.every(({ outcome }) => outcome === "done");
+  }
+
+  /** Settles the deferred and the waiting jobs in bulk, as the process exits. */
+  settleAtExit() {
+    const { db, isLocal } = this.#access;
+    const { attempts, deferred, waiting } = this.#claimer;
+    if (deferred.length > 0 && isFree(db)) {
+      acknowledge(db, { jobs: deferred.flatMap((attempt) => attempt.toFinished() ?? []), isLocal });
+      for (const attempt of deferred) attempt.succeed();
+    }
+    if (waiting.length > 0) query(db, RELEASE, claimsOf(waiting.map(({ job }) => job)));
+    for (const attempt of waiting) attempts.delete(attempt);
   }
 
   /**
@@ -123,7 +124,7 @@ class Settler {
    * @param {Attempt[]} attempts
    */
   async release(attempts) {
-    const release = () => this.#access.query("SELECT msg_release(?, NULL, NULL, 1)", claimsOf(attempts));
+    const release = () => this.#access.query(RELEASE, claimsOf(attempts.map(({ job }) => job)));
     return Boolean(await this.#inTurn(() => this.#access.persist(() => this.#withSpace(release))));
   }
 
@@ -157,35 +158,32 @@ class Settler {
     return rows.then(([{ found }]) => found === 1, () => false);
   }
 
-  /**
-   * @param {import("./background.js").Background} background
-   * @param {Finished[]} finished
-   */
-  async #send(background, finished) {
+  /** @param {Finished[]} finished */
+  async #send(finished) {
     /** @param {unknown} error */
     const skipUnlessTemporary = (error) => isTemporary(error) && Promise.reject(error);
     for (let start = 0, group = finished; start < finished.length; start += group.length) {
       const outcome = await this.#access.persist(() => {
         group = finished.slice(start, start + this.#groupLimit);
-        return this.#sendGroup(background, group).catch(skipUnlessTemporary);
+        return this.#sendGroup(group).catch(skipUnlessTemporary);
       });
       if (outcome === undefined) return;
-      if (outcome === false && group.length > 1) for (const each of group) await this.#send(background, [each]);
+      if (outcome === false && group.length > 1) for (const each of group) await this.#send([each]);
     }
   }
 
   /**
    * A group that times out may be too large for the link to the server, so the next ones are half its size.
    * The limit shrinks and grows like that of the outbox's deliveries (src/engine/outbox/retry.c).
-   * @param {import("./background.js").Background} background
    * @param {Finished[]} group
    */
-  async #sendGroup(background, group) {
-    const { claim, busyMs, add } = this.#claimer.prefetch(group.length);
-    const message = { acks: acknowledgements(group), claim, busyMs, isLocal: this.#access.isLocal };
+  async #sendGroup(group) {
+    const { claim, busyMs, add } = this.#claimer.prefetch(group.map(({ attempt }) => attempt));
+    const message = { jobs: group.map(({ job }) => job), claim, busyMs, isLocal: this.#access.isLocal };
     const began = nowMs();
+    this.#claimer.isPrefetching = claim !== undefined;
     try {
-      await background.call(message, (rows, ageMs) => {
+      await this.#access.acknowledge(message, (rows, ageMs) => {
         for (const { attempt } of group) attempt.succeed();
         add(rows, ageMs);
       });
@@ -195,6 +193,8 @@ class Settler {
         [this.#groupLimit, this.#timeout] = [Math.ceil(group.length / 2), { tookMs, at: began + tookMs }];
       }
       throw error;
+    } finally {
+      this.#claimer.isPrefetching = false;
     }
     if (nowMs() - this.#timeout.at >= REMEMBER_MS) this.#groupLimit = Infinity;
     else if (group.length === this.#groupLimit && nowMs() - began < this.#timeout.tookMs / 2) this.#groupLimit *= 2;

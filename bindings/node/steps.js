@@ -501,7 +501,7 @@ class Steps {
     const { access } = this.#context;
     const outcome = await this.#attempt
       .withoutTimeout((resume) =>
-        access.transaction([this.#attempt], (transaction) => {
+        access.transaction(this.#attempt, (transaction) => {
           resume();
           return this.#commit(transaction, step, action);
         }),

@@ -1,9 +1,13 @@
 // The program of a background thread: it runs the statements that background.js sends.
 "use strict";
 const { workerData } = require("node:worker_threads");
+const { acknowledge } = require("./acknowledge.js");
 const { BUSY, IDLE, PHASE, SERIAL, TAKEN, UNSENT } = require("./background.js");
 const { inTransaction, isTemporary, load, query, stateOf, storeOf } = require("./connection.js");
 const { open } = require("./drivers/index.js");
+/** @typedef {import("./acknowledge.js").Finished} Finished */
+
+const OVERDUE_MS = 50; // The answer to a call waits this long for those that would share its commit.
 
 /** @type {import("node:worker_threads").MessagePort} */
 const port = workerData.port;
@@ -11,6 +15,15 @@ const port = workerData.port;
 const shared = workerData.shared;
 /** @type {(import("./index.js").Connection & {close(): void}) | undefined} */
 let connection;
+/** @type {Map<string, Finished>} The worker has not yet asked to acknowledge these calls. */
+const finishedCalls = new Map();
+/** @type {Set<string>} These calls were overdue, so the thread has settled them already. */
+const settledCalls = new Set();
+/** @type {NodeJS.Timeout | undefined} */
+let overdueTimer;
+
+/** @param {Finished} job */
+const keyOf = ({ id, token }) => `${id} ${token}`;
 
 function unreachable() {
   const error = new Error(
@@ -53,18 +66,40 @@ function connect() {
  * @param {import("./index.js").Connection} db
  * @param {import("./background.js").Acknowledgement} message
  */
-function acknowledge(db, { acks, isLocal, claim, busyMs }) {
+function acknowledgeAfterPause(db, { jobs, isLocal, claim, busyMs }) {
+  for (const job of jobs) finishedCalls.delete(keyOf(job));
   const pauseMs = busyMs === undefined ? 0 : query(db, "SELECT msg_yield_ms(?) AS ms", busyMs)[0].ms;
   if (pauseMs > 0) Atomics.wait(shared, PHASE, BUSY, pauseMs);
-  // Without the write lock, a commit goes straight to MongoDB.
-  query(db, isLocal ? "BEGIN IMMEDIATE" : "BEGIN");
+  const rows = acknowledge(db, { jobs: jobs.filter((job) => !settledCalls.has(keyOf(job))), isLocal, claim });
+  for (const job of jobs) settledCalls.delete(keyOf(job));
+  return rows;
+}
+
+/**
+ * The extension acknowledges overdue jobs, but sends no answers. This timer runs even if a handler blocks the
+ * application's event loop.
+ * @param {Finished} job
+ */
+function noteFinishedCall(job) {
+  if (finishedCalls.size === 0) {
+    clearTimeout(overdueTimer);
+    overdueTimer = setTimeout(unlessExiting, OVERDUE_MS, () => settleOverdue([...finishedCalls.values()])).unref();
+  }
+  finishedCalls.set(keyOf(job), job);
+}
+
+/**
+ * A call that cannot be settled here is left to the worker, which reports the error.
+ * @param {Finished[]} jobs
+ */
+function settleOverdue(jobs) {
+  finishedCalls.clear();
+  if (!connection || jobs.length === 0) return;
   try {
-    for (const { sql, parameters } of acks) query(db, sql, ...parameters);
-    const rows = claim ? query(db, claim.sql, ...claim.parameters) : [];
-    query(db, "COMMIT");
-    return rows;
-  } finally {
-    if (inTransaction(db)) query(db, "ROLLBACK");
+    acknowledge(connection, { jobs, isLocal: workerData.store.isLocal });
+    for (const job of jobs) settledCalls.add(keyOf(job));
+  } catch (error) {
+    if (jobs.length > 1 && !isTemporary(error)) for (const job of jobs) settleOverdue([job]);
   }
 }
 
@@ -108,7 +143,7 @@ function answer(message) {
   try {
     const db = (connection ??= connect());
     let rows;
-    if ("acks" in message) rows = acknowledge(db, message);
+    if ("jobs" in message) rows = acknowledgeAfterPause(db, message);
     else if ("calls" in message) rows = sendCalls(db, message);
     else rows = query(db, message.sql, ...message.parameters);
     return { rows, at: Date.now() };
@@ -117,17 +152,23 @@ function answer(message) {
   }
 }
 
-port.on("message", (message) => {
+/** @param {() => void} action The process's exit waits for its end. */
+function unlessExiting(action) {
   if (Atomics.compareExchange(shared, PHASE, IDLE, BUSY) !== IDLE) return;
   try {
-    if (message === "close") {
-      connection?.close();
-      port.close();
-    } else {
-      port.postMessage(answer(message));
-    }
+    action();
   } finally {
     Atomics.store(shared, PHASE, IDLE);
     Atomics.notify(shared, PHASE);
   }
+}
+
+function close() {
+  connection?.close();
+  port.close();
+}
+
+port.on("message", (message) => {
+  if (message.finishedCall) noteFinishedCall(message.finishedCall);
+  else unlessExiting(message === "close" ? close : () => port.postMessage(answer(message)));
 });

@@ -1,16 +1,13 @@
-// The transaction in which handlers write and their jobs are acknowledged, or in which a step is recorded.
+// The transaction in which a handler writes and its job is acknowledged, or in which a step is recorded.
 "use strict";
-const { nowMs } = require("./attempt.js");
 const { evaluate, inTransaction, query } = require("./connection.js");
 const { adapterOf } = require("./drivers/index.js");
 const { recordIterators } = require("./drivers/iterators.js");
 const { isPromise } = require("./handler.js");
 /** @typedef {import("./attempt.js").Attempt} Attempt */
-/** @typedef {import("./claimer.js").Claimer} Claimer */
 
 // The drivers have no rollback hook. A temporary row tells whether a handler's transaction committed.
 const CREATE_MARKER = "CREATE TEMP TABLE IF NOT EXISTS _msg_marker(k PRIMARY KEY, n) WITHOUT ROWID";
-const BATCH_MS = 3; // A transaction starts no further handler after this time.
 const ENDED = "The handler ended the worker's transaction. Leave the commit to the worker.";
 let markers = 0;
 
@@ -18,62 +15,49 @@ class Transaction {
   /** @type {Transaction | undefined} The transaction whose handler is running, if there is one. */
   static inHandler;
   #db;
-  #attempts;
+  #attempt;
   #marker = 0;
   /** The value of total_changes() for as long as the handler has written nothing. */
   #changes = 0;
 
   /**
-   * Begins the transaction. If this throws, no attempt has changed.
+   * Begins the transaction. If this throws, the attempt has not changed.
    * @param {import("./index.js").Connection} db
-   * @param {Attempt[]} attempts
+   * @param {Attempt} attempt
    */
-  constructor(db, attempts) {
+  constructor(db, attempt) {
     this.#db = db;
-    this.#attempts = attempts;
+    this.#attempt = attempt;
     adapterOf(db).observeIterators?.();
     query(db, CREATE_MARKER);
     query(db, "BEGIN IMMEDIATE");
   }
 
   /**
-   * Runs the synchronous parts of each attempt that there is time for, and commits. Returns false
-   * after a rollback.
-   * @param {{isBatch: boolean, isStopped: () => boolean, claimer: Claimer, commit: () => unknown}} worker
+   * Runs the synchronous parts of the attempt, and commits. Returns false after a rollback.
+   * @param {object} worker
+   * @param {boolean} worker.defers A job that writes nothing is acknowledged later, together with others.
+   * @param {() => unknown} worker.commitDone Commits the transaction if it has acknowledged the job.
    */
-  run({ isBatch, isStopped, claimer, commit }) {
-    const endsAt = nowMs() + BATCH_MS;
+  run({ defers, commitDone }) {
+    const attempt = this.#attempt;
     try {
-      const starting = this.#isShared && claimer.givesLockBack() ? [] : this.#attempts;
-      for (const attempt of starting) {
-        if (attempt.phase === "claimed" && isStopped()) break;
-        if (attempt.isObsolete()) continue;
+      if (!attempt.isObsolete()) {
         attempt.checkIfOld();
-        this.#runInSavepoint(attempt, isBatch);
-        if (isBatch && (attempt.usesSteps || attempt.fileError || nowMs() >= endsAt || claimer.pauseMs() > 0)) break;
+        this.#runInSavepoint(defers);
       }
-      this.#commit(commit);
+      this.#commit(attempt.outcome === "done" ? commitDone : undefined);
       return true;
     } catch (error) {
       this.#rollBack();
-      // A refused commit does not name the job at fault, so each job of a batch has to run alone.
-      for (const attempt of this.#attempts.filter(({ outcome }) => outcome !== "failed")) {
-        if (this.#isShared) attempt.reset();
-        else attempt.failAfterSteps(error);
-      }
+      if (attempt.outcome !== "failed") attempt.failAfterSteps(error);
       return false;
     }
   }
 
-  /** Undoes the running handler's writes and commits the jobs before it, as the process exits. */
+  /** Undoes the running handler's writes, as the process exits. */
   abandon() {
-    try {
-      this.#despiteIterators(() => query(this.#db, "ROLLBACK TO msg_job"));
-      this.#commit();
-    } catch {
-      this.#rollBack();
-      for (const attempt of this.#attempts) if (attempt.outcome === "done") attempt.reset();
-    }
+    this.#rollBack();
   }
 
   /**
@@ -81,7 +65,6 @@ class Transaction {
    * @param {string} name
    */
   checkStep(name) {
-    if (this.#isShared) throw new Error(`Step '${name}' cannot commit a batch, so its job will run again alone.`);
     if (!inTransaction(this.#db)) throw new Error(ENDED);
     if (this.#totalChanges() === this.#changes) return;
     throw new Error(
@@ -141,30 +124,25 @@ class Transaction {
     }
   }
 
-  get #isShared() {
-    return this.#attempts.length > 1;
-  }
-
   /**
-   * A failure undoes only this attempt. It throws if the whole transaction is lost.
-   * @param {Attempt} attempt
-   * @param {boolean} isBatch
+   * A failure undoes the handler's writes. This throws if the whole transaction is lost.
+   * @param {boolean} defers
    */
-  #runInSavepoint(attempt, isBatch) {
-    const db = this.#db;
+  #runInSavepoint(defers) {
+    const [db, attempt] = [this.#db, this.#attempt];
     /** @type {Iterator<unknown>[]} */
     const iterators = [];
     this.#setSavepoint();
     try {
+      const versions = defers && this.#schemaVersions();
+      const hasWritten = () => this.#totalChanges() !== this.#changes || this.#schemaVersions() !== versions;
       Transaction.inHandler = this;
       recordIterators(db, iterators, () => attempt.runSync(this));
-      if (isBatch && attempt.isAsync) {
-        throw new TypeError("The handler of a batch returned a promise. Make it synchronous.");
-      }
-      this.#releaseSavepoint(() => attempt.isAsync || attempt.acknowledge());
+      this.#releaseSavepoint(() => {
+        if (attempt.phase === "returned" && (!defers || attempt.isCompleting || hasWritten())) attempt.acknowledge();
+      });
     } catch (error) {
-      if (this.#isShared && attempt.usesSteps) attempt.reset();
-      else attempt.failAfterSteps(error);
+      attempt.failAfterSteps(error);
       this.#despiteIterators(() => {
         query(db, "ROLLBACK TO msg_job");
         query(db, "RELEASE msg_job");
@@ -179,10 +157,8 @@ class Transaction {
   #setSavepoint() {
     this.#marker = ++markers;
     this.#despiteIterators(() => {
-      if (!this.#isShared) {
-        query(this.#db, "REPLACE INTO temp._msg_marker VALUES (0, ?)", this.#marker);
-        this.#changes = this.#totalChanges();
-      }
+      query(this.#db, "REPLACE INTO temp._msg_marker VALUES (0, ?)", this.#marker);
+      this.#changes = this.#totalChanges();
       query(this.#db, "SAVEPOINT msg_job");
     });
   }
@@ -214,14 +190,21 @@ class Transaction {
     return evaluate(this.#db, "total_changes()");
   }
 
+  /** A change of a schema is a write that total_changes() does not count. */
+  #schemaVersions() {
+    /** @param {{name: string}} file */
+    const versionOf = ({ name }) => query(this.#db, `PRAGMA "${name.replaceAll('"', '""')}".schema_version`)[0];
+    return JSON.stringify(query(this.#db, "PRAGMA database_list").map(versionOf));
+  }
+
   #rollBack() {
     this.#despiteIterators(() => inTransaction(this.#db) && query(this.#db, "ROLLBACK"));
   }
 
   /** @param {() => unknown} commit */
   #commit(commit = () => query(this.#db, "COMMIT")) {
-    // The write lock has kept the extension's thread from renewing the other leases. A check does it.
-    this.#attempts.find(({ outcome }) => outcome !== "done")?.checkIfOld();
+    // The write lock has kept the extension's thread from renewing the leases. A check does it.
+    if (this.#attempt.outcome !== "done") this.#attempt.checkIfOld();
     this.#despiteIterators(commit);
   }
 

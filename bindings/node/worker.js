@@ -1,6 +1,7 @@
 // The class Worker with its options, and the handlers in SQL. run.js has the pipeline.
 "use strict";
 const { isAsyncFunction } = require("node:util/types");
+const { MAX_JOBS } = require("./claimer.js");
 const { inTransaction, milliseconds, query } = require("./connection.js");
 const { encodeOptions } = require("./convert.js");
 const { detailOf } = require("./errors.js");
@@ -12,7 +13,7 @@ const { definitionsOf, patternOf, skippingFormerEvents } = require("./task.js");
 /** @typedef {import("./index.js").Connection} Connection */
 /** @typedef {import("./index.js").Job} Job */
 
-const MAX_JOBS = 1000;
+const DEFAULT_BATCH = 100;
 const MAX_TIMER_MS = 2 ** 31 - 1;
 
 /** @type {(error: unknown, job?: Job) => void} */
@@ -62,15 +63,13 @@ function readDuration(db, name, given, most) {
  * @param {import("./index.js").WorkerOptions} given
  */
 function readOptions(db, given) {
-  const { idleMs = Infinity, concurrency, batch, isolate = "lost", handleSignals = true } = given;
-  if (!["lost", "suspect"].includes(isolate)) throw new TypeError('The option isolate must be "lost" or "suspect".');
+  const { idleMs = Infinity, concurrency, batch, handleSignals = true } = given;
   const options = {
     leaseMs: readDuration(db, "leaseMs", given.leaseMs, Number.MAX_SAFE_INTEGER),
     idleMs: milliseconds(db, "idleMs", idleMs),
     timeoutMs: readDuration(db, "timeoutMs", given.timeoutMs, MAX_TIMER_MS),
     concurrency: checkRange("concurrency", concurrency, MAX_JOBS) ?? 1,
-    batch: checkRange("batch", batch, MAX_JOBS) ?? 1,
-    isolate,
+    batch: checkRange("batch", batch, MAX_JOBS) ?? DEFAULT_BATCH,
     handleSignals,
     onError: given.onError ?? printError,
   };
@@ -89,12 +88,6 @@ function planForHandler(db, pattern, handler, given = {}) {
   checkHandler(handler);
   const { timeoutMs, ...options } = readOptions(db, given);
   const [isAsync, hasTimeouts] = [isAsyncFunction(handler), timeoutMs !== undefined];
-  if (options.batch > 1 && (hasTimeouts || options.concurrency > 1 || isAsync)) {
-    throw new TypeError(
-      "batch runs quick handlers in one transaction, so it cannot be combined with timeoutMs, " +
-        "concurrency or an async handler.",
-    );
-  }
   return { ...options, pattern, handlerOf: () => ({ handler, timeoutMs }), isAsync, hasTimeouts };
 }
 
@@ -105,14 +98,11 @@ function planForHandler(db, pattern, handler, given = {}) {
 function planForTasks(db, tasks, given = {}) {
   if (typeof given !== "object") throw new TypeError("Tasks have their own handlers. Put the options after them.");
   const { timeoutMs, ...options } = readOptions(db, given);
-  if (options.batch > 1) throw new TypeError("batch cannot be combined with tasks. Use concurrency.");
   const entries = Array.from(definitionsOf(tasks), ([name, task]) => {
     const ownMs = readDuration(db, `timeoutMs of task '${name}'`, task.timeoutMs, MAX_TIMER_MS);
     return { ...task, name, handler: skippingFormerEvents(db, name, task), timeoutMs: ownMs ?? timeoutMs };
   });
   const hasTimeouts = entries.some((entry) => entry.timeoutMs !== undefined);
-  // When one job hangs, the extension tells the running ones from the others by their clocks.
-  if (hasTimeouts) for (const entry of entries) entry.timeoutMs ??= MAX_TIMER_MS;
   const byName = new Map(entries.map((entry) => [entry.name, entry]));
   const retried = entries.filter(({ answers }) => !answers);
   const taskPolicies = new Map(retried.map((task) => [task.name, retryColumnsOf(db, task.name, task.options)]));
