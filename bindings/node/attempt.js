@@ -164,11 +164,6 @@ class Attempt {
     return this.#isLost || now >= this.#expiresAt;
   }
 
-  /** Tells whether the job was released or lost before its start, so that there is nothing to settle. */
-  get isSkipped() {
-    return this.phase === "claimed" && this.#isLost;
-  }
-
   /** Tells whether only a plain acknowledgement is left to do. */
   get isFinished() {
     return this.phase === "returned" && !this.isCompleting;

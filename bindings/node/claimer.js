@@ -12,7 +12,7 @@ const CLAIM = `SELECT ${COLUMNS}, token, attempts, "key", "group", runs_alone, s
 class Claimer {
   /** @type {Attempt[]} The jobs that are claimed and not started, in order. */
   waiting = [];
-  /** @type {Attempt[]} The finished jobs that have left their slots. They are settled before the next claim. */
+  /** @type {Attempt[]} These jobs were finished or skipped, and are settled together before the next claim. */
   deferred = [];
   /** A transaction that acknowledges jobs is claiming others. */
   isPrefetching = false;

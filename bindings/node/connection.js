@@ -43,7 +43,8 @@ function query(db, sql, ...parameters) {
   const run = statements.getOrInsertComputed(db, () => new Map()).getOrInsertComputed(sql, adapter.prepare);
   const rows = run(parameters.map((p) => (Number.isSafeInteger(p) ? BigInt(Number(p)) : p)));
   for (const row of rows) {
-    for (const [name, value] of Object.entries(row)) {
+    for (const name in row) {
+      const value = row[name];
       if (typeof value === "bigint" && Number.isSafeInteger(Number(value))) row[name] = Number(value);
     }
   }

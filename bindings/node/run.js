@@ -243,13 +243,17 @@ class Run {
    */
   async #process(attempt) {
     const isPostponed = attempt.outcome === "failed";
-    let [hasLocked, isDeferred, hasPaused] = [false, false, false];
+    const startedAt = nowMs();
+    let [isDeferred, hasPaused] = [false, false];
     try {
-      hasLocked = await this.#execute(attempt);
+      await this.#execute(attempt);
       if (attempt.isFinished) {
         await this.#access.untilTransactionEnds(); // The handler's writes may be part of that transaction.
         isDeferred = this.#settler.defer(attempt);
         hasPaused = !isDeferred && (await this.#acknowledge([attempt]));
+      } else if (attempt.phase === "claimed") {
+        isDeferred = true;
+        this.#claimer.deferred.push(attempt);
       }
     } finally {
       if (!isDeferred) await this.#settle([attempt]);
@@ -259,28 +263,24 @@ class Run {
     // A signal that came during a synchronous handler is seen in the next poll phase, which lies
     // between two turns of the event loop.
     await nextTurn();
-    await (isDeferred && !hasLocked ? nextTurn() : this.#pause());
+    // Quick jobs that share an acknowledgement also share the pause before it.
+    await (isDeferred && nowMs() - startedAt < SLOW_MS ? nextTurn() : this.#pause());
   }
 
   /**
-   * Runs the parts of a handler, and returns whether one of them has needed a transaction. No transaction stays open
-   * across an await, where it would take in the application's writes.
+   * Runs the parts of a handler. No transaction stays open across an await, where it would take in the
+   * application's writes.
    * @param {Attempt} attempt
    */
   async #execute(attempt) {
-    let hasLocked = false;
     while (attempt.isActive || (attempt.phase === "claimed" && !this.#isStopping && !attempt.isObsolete())) {
       if (attempt.isAsync) {
         const startedAt = nowMs();
         await attempt.runAsync();
         if (nowMs() - startedAt >= SLOW_MS) this.#claimer.noteFreeLock();
       } else if (attempt.awaitsCompletion || attempt.isFinished) break;
-      else {
-        hasLocked = true;
-        await this.#commit(attempt);
-      }
+      else await this.#commit(attempt);
     }
-    return hasLocked;
   }
 
   /**
@@ -307,12 +307,21 @@ class Run {
 
   // --- Settle ---
 
-  /** The deferred jobs take a slot until they are settled, so that no lost job runs beside them. */
+  /**
+   * The deferred jobs take a slot until they are settled, so that no lost job runs beside them. The extension's thread
+   * may still be waiting to release a skipped job, and the next claim must find that job in its old place.
+   */
   #settleDeferredJobs() {
     const { deferred, waiting } = this.#claimer;
     if (deferred.length === 0 || waiting.length > 0 || this.#slots.size >= this.#plan.concurrency) return;
     this.#occupySlot(deferred.splice(0), async (attempts) => {
-      await this.#acknowledge(attempts).finally(() => this.#settle(attempts));
+      const { claimed: skipped, returned: finished = [] } = Object.groupBy(attempts, ({ phase }) => phase);
+      try {
+        if (skipped) await this.#release(skipped);
+        await this.#acknowledge(finished);
+      } finally {
+        await this.#settle(finished);
+      }
     });
   }
 
@@ -350,7 +359,7 @@ class Run {
       if (attempt.outcome === "done") {
         this.#done++;
         if (attempt.lateError) failures.push([attempt.lateError, attempt.job]);
-      } else if (!attempt.isSkipped) {
+      } else {
         const isSettled = await this.#settler.giveBack(attempt).catch((e) => void failures.push([e, attempt.job]));
         if (!isSettled) attempt.abandon();
         if (!attempt.isPostponed) failures.push([attempt.error, attempt.job]);

@@ -15,6 +15,18 @@ const SLOW_MS = 30_000; // The server can end a transaction before a long timeou
 const REMEMBER_MS = 300_000; // A timeout limits the groups for this long.
 const RELEASE = "SELECT msg_release(?, NULL, NULL, 1)";
 
+/**
+ * Chooses the jobs that can share an acknowledgement.
+ * @param {Attempt[]} attempts
+ * @returns {Finished[]}
+ */
+function finishedOf(attempts) {
+  return attempts.flatMap((attempt) => {
+    const job = attempt.isFinished && attempt.toFinished();
+    return job ? { attempt, job } : [];
+  });
+}
+
 class Settler {
   #access;
   #claimer;
@@ -61,10 +73,7 @@ class Settler {
    * @param {Attempt[]} attempts
    */
   async acknowledge(attempts) {
-    const finished = attempts.flatMap((attempt) => {
-      const job = attempt.toFinished();
-      return job ? { attempt, job } : [];
-    });
+    const finished = finishedOf(attempts);
     if (finished.length === 0 || !isOpen(this.#access.db)) return false;
     if (!this.#next) {
       /** @type {Finished[]} */
@@ -80,16 +89,18 @@ class Settler {
     return attempts.every(({ outcome }) => outcome === "done");
   }
 
-  /** Settles the deferred and the waiting jobs in bulk, as the process exits. */
+  /** Acknowledges the finished jobs together and releases the unstarted ones, as the process exits. */
   settleAtExit() {
     const { db, isLocal } = this.#access;
-    const { attempts, deferred, waiting } = this.#claimer;
-    if (deferred.length > 0 && isFree(db)) {
-      acknowledge(db, { jobs: deferred.flatMap((attempt) => attempt.toFinished() ?? []), isLocal });
-      for (const attempt of deferred) attempt.succeed();
+    const { attempts } = this.#claimer;
+    const finished = finishedOf([...attempts]);
+    if (finished.length > 0 && isFree(db)) {
+      acknowledge(db, { jobs: finished.map(({ job }) => job), isLocal });
+      for (const { attempt } of finished) attempts.delete(attempt);
     }
-    if (waiting.length > 0) query(db, RELEASE, claimsOf(waiting.map(({ job }) => job)));
-    for (const attempt of waiting) attempts.delete(attempt);
+    const unstarted = [...attempts].filter(({ phase }) => phase === "claimed");
+    if (unstarted.length > 0) query(db, RELEASE, claimsOf(unstarted.map(({ job }) => job)));
+    for (const attempt of unstarted) attempts.delete(attempt);
   }
 
   /**

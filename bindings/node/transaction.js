@@ -134,12 +134,11 @@ class Transaction {
     const iterators = [];
     this.#setSavepoint();
     try {
-      const versions = defers && this.#schemaVersions();
-      const hasWritten = () => this.#totalChanges() !== this.#changes || this.#schemaVersions() !== versions;
+      const hasWritten = defers ? this.#watchWrites() : () => true;
       Transaction.inHandler = this;
       recordIterators(db, iterators, () => attempt.runSync(this));
       this.#releaseSavepoint(() => {
-        if (attempt.phase === "returned" && (!defers || attempt.isCompleting || hasWritten())) attempt.acknowledge();
+        if (attempt.phase === "returned" && (attempt.isCompleting || hasWritten())) attempt.acknowledge();
       });
     } catch (error) {
       attempt.failAfterSteps(error);
@@ -190,11 +189,13 @@ class Transaction {
     return evaluate(this.#db, "total_changes()");
   }
 
-  /** A change of a schema is a write that total_changes() does not count. */
-  #schemaVersions() {
-    /** @param {{name: string}} file */
-    const versionOf = ({ name }) => query(this.#db, `PRAGMA "${name.replaceAll('"', '""')}".schema_version`)[0];
-    return JSON.stringify(query(this.#db, "PRAGMA database_list").map(versionOf));
+  /** Returns a function that tells whether the handler has written. total_changes() misses a change of a schema. */
+  #watchWrites() {
+    const db = this.#db;
+    const names = query(db, "PRAGMA database_list").map(({ name }) => name.replaceAll('"', '""'));
+    const readVersions = () => `${names.map((name) => query(db, `PRAGMA "${name}".schema_version`)[0].schema_version)}`;
+    const versions = readVersions();
+    return () => this.#totalChanges() !== this.#changes || readVersions() !== versions;
   }
 
   #rollBack() {
