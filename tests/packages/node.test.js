@@ -392,9 +392,7 @@ test("misuse is refused before a claim", async () => {
   for (const options of [{ timeoutMs: new Date() }, { timeoutMs: "soon" }, { concurrency: 0 }, { batch: 1.5 }]) {
     assert.throws(() => worker(record, options), RegExp(Object.keys(options)[0]));
   }
-  assert.throws(() => worker(record, { batch: 2, timeoutMs: "1s" }), /cannot be combined/);
-  assert.throws(() => worker(record, { batch: 2, concurrency: 2 }), /cannot be combined/);
-  assert.throws(() => worker(async () => {}, { batch: 2 }), /cannot be combined/);
+  assert.throws(() => worker(record, { isolate: "suspect" }), /'isolate' is not an option/);
   db.exec("BEGIN");
   await assert.rejects(worker(record).run(), /Commit first/);
   db.exec("COMMIT");
@@ -636,73 +634,17 @@ for (const file of ["a file", "memory"]) {
   });
 }
 
-/** Stops the clock of this thread. The returned function moves it. */
-function stopClock(t) {
-  let now = process.hrtime.bigint();
-  t.mock.method(process.hrtime, "bigint", () => now);
-  return (ms) => (now += BigInt(ms * 1e6));
-}
-
-/** Replaces msg_yield_ms. `pauseMs` learns whether the worker's transaction is open. */
-function replacePauses(pauseMs) {
-  const prepare = db.prepare.bind(db);
-  let inTransaction;
-  db.function("msg_yield_ms", (_busyMs) => pauseMs(inTransaction));
-  // Bun does not answer this question inside an SQL function, so it is asked before the statement runs.
-  db.prepare = (sql) => {
-    const statement = prepare(sql);
-    const all = statement.all.bind(statement);
-    statement.all = (...parameters) => {
-      inTransaction = driver.inTransaction(db);
-      return all(...parameters);
-    };
-    return statement;
-  };
-}
-
-test("a backlog pauses for as long as the extension says", async (t) => {
-  let paused = false;
-  stopClock(t);
-  replacePauses((inTransaction) => {
-    if (inTransaction) return 0;
-    setTimeout(() => (paused = true), 10);
-    return 50;
+if (target === "local") {
+  test("a backlog pauses for as long as the extension says", async () => {
+    let paused = false;
+    db.function("msg_yield_ms", (_busyMs) => {
+      setTimeout(() => (paused = true), 10);
+      return 50;
+    });
+    msg.enqueueMany(db, topic, [1, 2]);
+    assert.equal(await worker((job) => record(job) && assert.equal(paused, job.value === 2)).run(), 2);
   });
-  msg.enqueueMany(db, topic, [1, 2, 3]);
-  assert.equal(await worker((job) => assert.equal(paused, job.value === 3), { batch: 2 }).run(), 3);
-});
-
-test("a pause ends a batch's transaction, or makes it give the lock back, but not for ever", async (t) => {
-  let asked = 0;
-  stopClock(t);
-  replacePauses((inTransaction) => (inTransaction ? ++asked : 0));
-  msg.enqueueMany(db, topic, [1, 2]);
-  const committed = connect(t).prepare("SELECT count(*) AS count FROM done");
-  const seen = [];
-  await worker((job) => record(job) && seen.push(asked, committed.get().count), { batch: 2 }).run();
-  assert.deepEqual(seen, [3, 0, 4, 1]);
-});
-
-test("a slow handler ends the transaction of its batch", async (t) => {
-  const [advance, seen, tokens] = [stopClock(t), [], new Set()];
-  const committed = connect(t).prepare("SELECT count(*) AS count FROM done");
-  msg.enqueueMany(db, topic, [1, 2, 3, 4]);
-  const handler = (job) => {
-    record(job);
-    seen.push(committed.get().count);
-    tokens.add(job.token);
-    if (job.value === 2) advance(11);
-  };
-  assert.deepEqual([await worker(handler, { batch: 4 }).run(), seen, tokens.size], [4, [0, 0, 2, 2], 1]);
-});
-
-test("a job that was delivered before is not part of a batch", async () => {
-  msg.enqueueMany(db, topic, [1, 2, 3, 4]);
-  column("SELECT id FROM msg_claim(?, 2)", topic).forEach((id) => column("SELECT msg_release(?)", id));
-  const claims = {};
-  assert.equal(await worker((job) => void (claims[job.token] ??= []).push(job.value), { batch: 4 }).run(), 4);
-  assert.deepEqual(Object.values(claims), [[1], [2], [3, 4]]);
-});
+}
 
 test("a refused commit and a stop cost the next job nothing", async () => {
   db.exec("PRAGMA foreign_keys = on");
@@ -714,33 +656,6 @@ test("a refused commit and a stop cost the next job nothing", async () => {
   });
   assert.equal(await stopped.run(), 1);
   assert.deepEqual(jobs("state || attempts"), ["dead1", "ready0"]);
-});
-
-test("a batch shares one claim and one commit, and a stop refunds the rest", async (t) => {
-  const committed = connect(t).prepare("SELECT count(*) AS count FROM done");
-  stopClock(t);
-  policy({ backoff_ms: "1h" });
-  msg.enqueueMany(db, topic, ["a", "bad", "c", "d"]);
-  const tokens = new Set();
-  const handler = (job) => {
-    tokens.add(job.token);
-    assert.equal(committed.get().count, 0);
-    if (job.value === "c") batched.stop();
-    recordUnlessBad(job);
-  };
-  const batched = worker(handler, { batch: 10 });
-  assert.deepEqual([await batched.run(), tokens.size], [2, 1]);
-  assert.deepEqual(column("SELECT value FROM done"), ["a", "c"]);
-  assert.deepEqual(jobs("state || attempts"), ["delayed1", "ready0"]);
-});
-
-test("a batch survives a handler that loses its transaction or returns a promise", async (t) => {
-  stopClock(t);
-  policy({ backoff_ms: "1h" });
-  msg.enqueueMany(db, topic, [1, 2, 3, 4]);
-  const steps = { 2: () => sleep(1), 3: () => db.exec("ROLLBACK") };
-  assert.equal(await worker((job) => record(job) && steps[job.value]?.(), { batch: 4 }).run(), 2);
-  assertState([1, 4], ["delayed", "delayed"]);
 });
 
 test("results keep their type, and an error its causes", async () => {
@@ -792,24 +707,21 @@ test("a rejected job is undone, and is a dead letter at once", async () => {
 });
 
 const FILL = "INSERT INTO done VALUES (zeroblob(10000000))";
-for (const [kind, [handler, options]] of Object.entries({
-  "a synchronous handler": [() => db.exec(FILL)],
-  "a batch": [() => db.prepare(FILL).run(), { batch: 3 }],
-  "an async handler": [async () => db.prepare(FILL).run()],
-  "a commit callback that wraps the error": [
-    async () => () => {
-      try {
-        db.exec(FILL);
-      } catch (cause) {
-        throw new Error("The query failed.", { cause });
-      }
-    },
-  ],
+for (const [kind, handler] of Object.entries({
+  "a synchronous handler": () => db.exec(FILL),
+  "an async handler": async () => db.prepare(FILL).run(),
+  "a commit callback that wraps the error": async () => () => {
+    try {
+      db.exec(FILL);
+    } catch (cause) {
+      throw new Error("The query failed.", { cause });
+    }
+  },
 })) {
   test(`a full disk ends the worker and costs no attempt: ${kind}`, async () => {
     msg.enqueueMany(db, topic, [1, 2, 3], { maxAttempts: 2 });
     db.exec("PRAGMA max_page_count = 500");
-    await assert.rejects(worker(handler, options).run(), (error) => codeOf(error) === "SQLITE_FULL");
+    await assert.rejects(worker(handler).run(), (error) => codeOf(error) === "SQLITE_FULL");
     assert.deepEqual([jobs("state || attempts"), errors], [["ready0", "ready0", "ready0"], []]);
     await worker(record).run();
     assertState([2, 3, 1], []);
@@ -835,8 +747,8 @@ test("a full database of the handler's own fails only its job", async () => {
   assert.deepEqual([jobs("state"), errors.map(codeOf)], [["dead", "dead"], ["SQLITE_FULL", "SQLITE_FULL"]]);
 });
 
-test("lost jobs run alone, and ordinary retries together", async () => {
-  policy({ backoff_ms: 0 });
+test("suspect lost jobs run alone, and ordinary retries together", async () => {
+  policy({ backoff_ms: 0, max_attempts: 3 });
   msg.enqueueMany(db, topic, ["retried 1", "retried 2", "lost 1", "lost 2"]);
   const claims = db.prepare("SELECT id, token, value FROM msg_claim(?, 4, ?)").all(topic, PATIENCE_MS);
   for (const { id, token, value } of claims) {

@@ -35,17 +35,29 @@ const open = (file, options = driver.options) => new driver.Database(file, optio
 // A released library has no controllable clock, so there the tests wait out a short lease in real time.
 const hasClock = fs.readFileSync(getLoadablePath()).includes("MSG_TEST_CLOCK");
 const LEASE_MS = hasClock ? 600_000 : 4000;
-const OFFSETS = { shift_ms: 0, skipped_ms: 16 }; // These are members of struct shared_clock.
+const OFFSETS = { shift_ms: 0, paused_at_ms: 8, skipped_ms: 16 }; // These are members of struct shared_clock.
 
+const readSystemClock = process.hrtime.bigint;
 const block = (ms) => Atomics.wait(new Int32Array(new SharedArrayBuffer(4)), 0, 0, ms);
 
-function addToClock(member, ms) {
+function changeClock(member, change) {
   const [file, value] = [fs.openSync(process.env.MSG_TEST_CLOCK, "r+"), new BigInt64Array(1)];
   const bytes = new Uint8Array(value.buffer);
   fs.readSync(file, bytes, 0, bytes.length, OFFSETS[member]);
-  value[0] += BigInt(ms);
+  value[0] = change(value[0]);
   fs.writeSync(file, bytes, 0, bytes.length, OFFSETS[member]);
   fs.closeSync(file);
+}
+
+const addToClock = (member, ms) => changeClock(member, (value) => value + BigInt(ms));
+
+/** Stops the extension's monotonic clock, also in child processes. It catches up when it resumes. */
+function pauseClock() {
+  changeClock("paused_at_ms", () => readSystemClock() / 1_000_000n);
+}
+
+function resumeClock() {
+  changeClock("paused_at_ms", () => 0n);
 }
 
 /** Moves the monotonic clock that the package reads in this thread. Timers do not notice that. */
@@ -110,8 +122,10 @@ module.exports = {
   LEASE_MS,
   advance,
   block,
+  pauseClock,
   randomFrom,
   recordLate,
+  resumeClock,
   skip,
   skipOwnClock,
   name,

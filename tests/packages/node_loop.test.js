@@ -241,7 +241,7 @@ if (!isLocal) {
 }
 
 test("a busy worker postpones a lost job for free, and drains for it after a minute", async () => {
-  const lostId = msg.enqueue(db, topic, "lost");
+  const lostId = msg.enqueue(db, topic, "lost", { maxAttempts: 3 });
   const [token] = column("SELECT token FROM msg_claim(?, 1, ?)", topic, PATIENCE_MS);
   msg.enqueue(db, topic, "long");
   const [seen, running] = [[], new Set()];
@@ -266,7 +266,7 @@ test("a busy worker postpones a lost job for free, and drains for it after a min
   assert.deepEqual(seen, [["long", 1, 1], ["quick", 1, 2], ["lost", 2, 1], ["late", 1, 1]]);
 });
 
-test("with isolate, lost jobs resume together unless they are suspect", async () => {
+test("lost jobs resume together unless they are suspect", async () => {
   for (const [value, maxAttempts] of [["a", 4], ["b", 4], ["last", 3]]) msg.enqueue(db, topic, value, { maxAttempts });
   for (const { id, token } of db.prepare("SELECT id, token FROM msg_claim(?, 3, '1h')").all(topic)) {
     column("SELECT msg_extend(?, 1, ?)", id, token);
@@ -281,14 +281,13 @@ test("with isolate, lost jobs resume together unless they are suspect", async ()
     running.delete(value);
     if (Object.keys(company).length === 3) tested.stop();
   };
-  const tested = worker(handler, { concurrency: 5, isolate: "suspect", idleMs: PATIENCE_MS });
+  const tested = worker(handler, { concurrency: 5, idleMs: PATIENCE_MS });
   assert.deepEqual([await tested.run(), company], [3, { a: 2, b: 2, last: 1 }]);
-  assert.throws(() => worker(handler, { isolate: true }), /"lost" or "suspect"/);
 });
 
 test("a worker that only postpones lost jobs does not count as busy", async () => {
   db.prepare("UPDATE msg_policies SET backoff_ms = 0 WHERE topic = ?").run(topic);
-  msg.enqueueMany(db, topic, ["first", "second"]);
+  msg.enqueueMany(db, topic, ["first", "second"], { maxAttempts: 3 });
   const claims = other.prepare("SELECT id, token FROM msg_claim(?, 2, '1h')").all(topic);
   const lose = async ({ id, token }) => {
     column("SELECT msg_extend(?, 1, ?)", id, token);

@@ -691,26 +691,6 @@ slowTest("after its timeout a hung step keeps neither its job nor the worker", a
   assert.deepEqual(jobs("state"), ["dead"]);
 });
 
-test("a job with a step leaves its batch for free, even if it catches that", async (t) => {
-  const now = process.hrtime.bigint();
-  t.mock.method(process.hrtime, "bigint", () => now); // No batch ends because of its time.
-  const values = ["a", "b step", "c", "d step", "e step", "f", "g", "h", "i", "j"];
-  msg.enqueueMany(db, topic, values, { maxAttempts: 2 });
-  const calls = [];
-  const handler = (job) => {
-    calls.push(job.value[0]);
-    assert.equal(job.attempts, 1);
-    assert.ok(db.prepare("SELECT count(*) AS n FROM msg_locks WHERE topic = ?").get(topic).n <= 8);
-    try {
-      if (job.value.endsWith("step")) job.step("a", write, job.value);
-    } catch {}
-    write(job.value[0]);
-  };
-  assert.deepEqual([await run(handler, { batch: 4 }), errors], [values.length, []]);
-  assert.equal(calls.join(""), "abbcddeefghij");
-  assert.equal(written().join(), "a,b step,b,c,d step,d,e step,e,f,g,h,i,j");
-});
-
 slowTest("a full disk in a step ends the worker and costs no attempt", async () => {
   enqueue();
   db.exec("PRAGMA max_page_count = 500");

@@ -211,7 +211,7 @@ test("a wrong definition, payload or worker is refused", () => {
   assert.throws(() => run([]), /1 to 1000 tasks/);
   assert.throws(() => run([task, handler]), /Element 1/);
   assert.throws(() => run([task, task]), /two tasks/);
-  assert.throws(() => run([task], { batch: 2 }), /batch/);
+  assert.throws(() => run([task], { batch: 0 }), /batch/);
   assert.throws(() => run([msg.defineTask(name, { timeoutMs: "soon" }, handler)]), /timeoutMs of task/);
   assert.throws(() => new msg.Worker(db, task), /an array of tasks/);
   assert.deepEqual(jobs("id"), []);

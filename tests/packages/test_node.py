@@ -30,6 +30,10 @@ class Local(Case):
     def test_event_loop(self):
         self.check("node_loop.test.js")
 
+    @needs("clock")
+    def test_claims(self):
+        self.check("node_claims.test.js")
+
     def check(self, name, **environment):
         shutil.copy(SOURCE / "tests/packages/node_driver.js", self.folder)
         tests = shutil.copy(SOURCE / "tests/packages" / name, self.folder)
