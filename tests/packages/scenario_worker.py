@@ -21,9 +21,6 @@ from pathlib import Path
 
 import sqlite_msg as msg
 from sqlite_msg._tasks.worker import TaskWorker
-from sqlite_msg._work import batch as _batch
-
-_batch._QUICK_NEEDED = 0  # Jobs that write share a transaction from the start.
 
 kind, spec = sys.argv[1], json.loads(sys.argv[2])
 topic = spec["topic"]
@@ -147,9 +144,17 @@ def snooze_once():
 
 
 def cancel_c(db):
-    sql = "SELECT id, token FROM msg_locks WHERE id IN (SELECT id FROM msg_jobs WHERE topic = ? AND value = 'c')"
-    cancelled.extend(db.execute(sql, [topic]).fetchone())
-    db.execute("DELETE FROM msg_jobs WHERE id = ?", cancelled[:1])
+    """Cancels the job "c", and notes its claim if it has one."""
+    [(id,)] = db.execute("SELECT id FROM msg_jobs WHERE topic = ? AND value = 'c'", [topic]).fetchall()
+    cancelled.extend(db.execute("SELECT id, token FROM msg_locks WHERE id = ?", [id]).fetchone() or ())
+    db.execute("DELETE FROM msg_jobs WHERE id = ?", [id])
+
+
+def await_sole_claim(job):
+    """Waits, without the write lock, until no other job of the topic is claimed."""
+    with closing(connect()) as other:
+        while other.execute("SELECT id FROM msg_locks WHERE topic = ?", [topic]).fetchall() != [(job.id,)]:
+            time.sleep(0.01)
 
 
 def complete(job, real, end):
@@ -265,7 +270,8 @@ def take_step(step, job, db, real=None):
         "outage": linger,
         "signal": lambda: elsewhere(job, "SELECT msg_signal(:id, 'go', 1)"),
         "cancel_c": lambda: cancel_c(db),
-        "await_loss_of_c": lambda: await_signal(PlainJob("c", *cancelled)),
+        "await_loss_of_c": lambda: cancelled and await_signal(PlainJob("c", *cancelled)),
+        "await_sole_claim": lambda: await_sole_claim(job),
     }
     results = {"return": 42, "unstorable": {"tags": {"a"}}}
     if step in actions:
@@ -283,11 +289,11 @@ def steps_of(job):
 
 
 def handle(job):
-    return [take_step(step, job, db) for step in steps_of(job)][-1]
+    return [None, *(take_step(step, job, db) for step in steps_of(job))][-1]
 
 
 async def handle_async(job):
-    steps = steps_of(job)
+    steps, result = steps_of(job), None
     for step in steps:
         await asyncio.sleep(0)
         while step == "await_signal" and not job.cancelled:
@@ -372,7 +378,7 @@ def django_task(name):
 
     job = current_job()
     plain = PlainJob(name, job.id, job.token)
-    steps = steps_of(plain)
+    steps, result = steps_of(plain), None
     for step in steps:
         result = None
         if step == "await_signal":

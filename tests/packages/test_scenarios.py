@@ -1,10 +1,12 @@
 """Runs worker_scenarios.json against every kind of worker on both stores.
 
-The table checks "States and endings" in docs/jobs/workers.md. Workers that have the option `batch`
-also run each scenario with it, and only they run those that set it. A scenario has:
+The table checks "States and endings" in docs/jobs/workers.md. Workers that size their claims
+also run most scenarios behind a backlog of quick jobs, so that the scenario's jobs share a claim with a finished job.
+The size of a claim depends on the machine's speed, so no expectation may depend on it. A scenario has:
 
 jobs        For each job's value, the steps of its handler. scenario_worker.py shows what they do.
 options     The worker's options.
+backlog     The scenario runs only behind that backlog, and only with those workers.
 outlasts_lease   The clock moves beyond the lease: during the step "linger" or "hang", during "pause" with
             the process stopped, or after "kill". Such a scenario runs alone, because all share the clock.
 deliveries  The worker stops after this many. The default is the number of jobs.
@@ -14,7 +16,7 @@ late        The record of an earlier attempt reaches MongoDB while the worker ru
 max_attempts, rate_per_s   The topic's policy.
 on_full     The policy of the topic that "send" sends to, which is then full.
 only        The workers that have what the scenario uses. The default is all.
-except      The workers that cannot run the scenario, and why. "node with batch" runs it only without.
+except      The workers that cannot run the scenario, and why.
 expect      What differs from NOTHING below. `left` has the state, the attempts and a pattern of
             the reason of each unfinished job, and `runs` the outcomes in msg_runs. `effects` has what the
             handlers have done outside the database.
@@ -54,7 +56,8 @@ HERE = SOURCE / "tests/packages"
 SCENARIOS = json.loads((HERE / "worker_scenarios.json").read_text())
 NOTHING = {"exit": 0, "count": 0, "written": [], "sent": [], "effects": [], "left": {}, "runs": {}, "results": {}}
 OUTAGE_S = 1.5
-WITH_BATCH = ("c", "python", "asyncio", "node")
+WITH_BATCH = ("c", "python", "asyncio", "django", "node")
+BACKLOG = [f"quick{n}" for n in range(6)]  # The claims take 1 and 4 of these, and then the last with all other jobs.
 # A framework wraps a job's value in a message of its own, and its worker program sends the jobs.
 WRAPPED = {"django": "value ->> '$.args[0]'", "celery": "value ->> '$.headers.id'"}
 SCHEMA = """
@@ -69,6 +72,17 @@ def outages_of(scenario):
     return sum(steps.count("outage") for steps in scenario["jobs"].values())
 
 
+def behind_backlog(scenario: dict) -> dict:
+    expect, extra = scenario["expect"], len(BACKLOG)
+    runs = {name: ["done"] for name in BACKLOG} | expect.get("runs", {})
+    return scenario | {
+        "jobs": {name: [] for name in BACKLOG} | scenario["jobs"],
+        "deliveries": scenario.get("deliveries", len(scenario["jobs"])) + extra,
+        "deliveries_of": {kind: count + extra for kind, count in scenario.get("deliveries_of", {}).items()},
+        "expect": expect | {"runs": runs, "count": 0 if "exit" in expect else expect.get("count", 0) + extra},
+    }
+
+
 class Scenarios(Case):
     def check_javascript(self, *runtime):
         shutil.copy(HERE / "node_driver.js", self.folder)
@@ -77,15 +91,16 @@ class Scenarios(Case):
     def check_table(self, kind, *command):
         chosen = {name: each for name, each in SCENARIOS.items() if kind not in each.get("except", {})}
         for name, scenario in list(chosen.items()):
-            options = scenario.get("options", {})
             needs_server = outages_of(scenario) or "late" in scenario
             if kind not in scenario.get("only", [kind]) or (self.target == "local" and needs_server):
                 del chosen[name]
             elif kind not in WITH_BATCH:
-                if "batch" in options:
+                if "backlog" in scenario:
                     del chosen[name]
-            elif "batch" not in options and f"{kind} with batch" not in scenario.get("except", {}):
-                chosen[f"{name}, with batch"] = scenario | {"options": options | {"batch": 100}}
+            elif "backlog" in scenario:
+                chosen[name] = behind_backlog(scenario)
+            elif "outlasts_lease" not in scenario and "exit" not in scenario["expect"]:
+                chosen[f"{name}, behind a backlog"] = behind_backlog(scenario)
         alone = {name: chosen.pop(name) for name in list(chosen) if chosen[name].get("outlasts_lease")}
         with ThreadPoolExecutor(6) as pool:  # Most of a scenario's time is spent waiting.
             checks = {name: pool.submit(self.check, kind, scenario, command) for name, scenario in chosen.items()}
@@ -181,7 +196,7 @@ class Scenarios(Case):
     def wait_for_the_lease(self, db, topic):
         outlast_lease()
         deadline = time.monotonic() + PATIENCE_S
-        while not column(db, "SELECT id FROM msg_runs WHERE topic = ?", topic):
+        while not column(db, "SELECT id FROM msg_runs WHERE topic = ? AND outcome <> 'done'", topic):
             self.assertLess(time.monotonic(), deadline)
             column(db, "SELECT msg_claim('none', 1, 1000, 50)")  # A claim sweeps.
 
