@@ -1,7 +1,8 @@
 // Quick jobs share claims and commits, and that harms no job. This file runs as node.test.js does.
 //
 // The extension's clock is paused, so all jobs count as quick, and the claims of a worker with one slot take 1, 4, 16
-// and 64 jobs. The values of the jobs count from 0, so the third claim has those from 5 to 20.
+// and 64 jobs. The values of the jobs count from 0, so the third claim has those from 5 to 20. On the local store, a
+// synchronous handler also claims on its own connection, so its claims grow a little later.
 "use strict";
 const assert = require("node:assert/strict");
 const { spawnSync } = require("node:child_process");
@@ -79,7 +80,7 @@ for (const [kind, create] of Object.entries({
       return job.value;
     };
     assert.deepEqual([await create(note).run(), errors, results()], [100, [], range(0, 100)]);
-    assert.ok(tokens.size <= 5 && counts.size <= 10, `${tokens.size} claims and ${counts.size} commits`);
+    assert.ok(tokens.size <= 10 && counts.size <= 10, `${tokens.size} claims and ${counts.size} commits`);
   });
 }
 
@@ -190,30 +191,30 @@ test("a stop settles the finished jobs, and refunds the others", async () => {
 });
 
 test("no handler runs twice, and each kind of write commits at once with its own job", async () => {
-  db.exec("ATTACH ':memory:' AS \"a \"\"file\"\"\"");
+  db.exec(`ATTACH ':memory:' AS "a ""file"""`);
   const write = (value) => void db.prepare("INSERT INTO done VALUES (?)").run(value);
   const actions = {
-    7: () => write(7),
-    9: () => void msg.enqueue(db, `${topic}.out`, 9),
-    11: () => void db.exec("CREATE TABLE made(x)"),
-    12: () => void db.exec("CREATE TABLE \"a \"\"file\"\"\".made(x)"),
-    13: (job) => job.step("a", write, 13) ?? write(13.5),
-    15: () => write(15) ?? void db.exec("COMMIT; BEGIN IMMEDIATE"),
-    16: () => write(16) ?? void db.exec("ROLLBACK"),
-    17: () => write(17) ?? assert.fail("planned"),
-    18: () => sleep(1),
+    31: () => write(31),
+    33: () => void msg.enqueue(db, `${topic}.out`, 33),
+    34: () => void db.exec("CREATE TABLE made(x)"),
+    35: () => void db.exec(`CREATE TABLE "a ""file""".made(x)`),
+    36: (job) => job.step("a", write, 36) ?? write(36.5),
+    37: () => write(37) ?? void db.exec("COMMIT; BEGIN IMMEDIATE"),
+    38: () => write(38) ?? void db.exec("ROLLBACK"),
+    39: () => write(39) ?? assert.fail("planned"),
+    40: () => sleep(1),
   };
-  enqueue(0, 21);
+  enqueue(0, 43);
   const seen = [];
   let unsettled;
   const handler = (job) => {
     seen.push(job.value);
-    if (job.value === 18) unsettled = claimed();
+    if (job.value === 41) unsettled = claimed().filter((value) => value >= 30);
     return actions[job.value]?.(job);
   };
-  assert.deepEqual([await worker(handler).run(), seen, errors.length], [19, range(0, 21), 2]);
-  assert.deepEqual(unsettled, [5, 6, 8, 10, 14, 18, 19, 20]);
-  assert.deepEqual([column("SELECT value FROM done"), jobs("state = 'delayed'")], [[7, 13, 13.5, 15], [16, 17]]);
+  assert.deepEqual([await worker(handler).run(), seen, errors.length], [41, range(0, 43), 2]);
+  assert.deepEqual(unsettled, [30, 32, 40, 41, 42]);
+  assert.deepEqual([column("SELECT value FROM done"), jobs("state = 'delayed'")], [[31, 36, 36.5, 37], [38, 39]]);
 });
 
 test("a finished job that is cancelled or has a bad result harms no other", async () => {

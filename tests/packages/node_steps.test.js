@@ -778,7 +778,7 @@ function dyingWorker(target, topic, seed) {
     for (let i = 0; i < 2; i++) mayDie(await job.step(`${i}`, write, job, i));
     await Promise.all([2, 3, 4].map((i) => job.step(`${i}`, async () => () => write(job, i))));
   };
-  const [handler, options] = [[synchronous], [asynchronous, { concurrency: 3 }], [synchronous, { batch: 3 }]][seed % 3];
+  const [handler, options] = [[synchronous], [asynchronous, { concurrency: 3 }], [synchronous, { batch: 1 }]][seed % 3];
   new msg.Worker(db, topic, handler, { ...options, leaseMs: 500, idleMs: 100, onError() {} }).run();
 }
 

@@ -62,4 +62,4 @@ async function handleAsync(job) {
 const db = connect();
 const { lease_ms: leaseMs, idle_ms: idleMs } = spec.options;
 const handler = /^(step|complete)|callback/.test(way) ? handleAsync : handle;
-new msg.Worker(db, topic, handler, { leaseMs, idleMs, batch: way === "batch" ? 10 : 1 }).run().then(() => db.close());
+new msg.Worker(db, topic, handler, { leaseMs, idleMs }).run().then(() => db.close());

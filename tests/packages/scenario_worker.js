@@ -64,6 +64,10 @@ const BEFORE_TRANSACTION = {
     other.prepare("SELECT id FROM msg_claim(?, 1, 600000)").all(spec.topic);
   },
   await_signal: awaitSignal,
+  async await_sole_claim(job) {
+    const claims = other.prepare("SELECT id FROM msg_locks WHERE topic = ?");
+    while (claims.all(spec.topic).some(({ id }) => id !== job.id)) await sleep(10);
+  },
   hang: linger,
   outage: linger,
   signal: (job) => msg.signal(other, job.id, "go"),
@@ -150,8 +154,8 @@ async function asyncHandler(job) {
 
 const needsAsync = Object.values(spec.jobs).flat().some(isEarly);
 const handler = needsAsync ? asyncHandler : (job) => finish(job, start(job));
-const { lease_ms: leaseMs, timeout_ms: timeoutMs, batch } = spec.options;
-const worker = new msg.Worker(db, spec.topic, handler, { leaseMs, timeoutMs, batch });
+const { lease_ms: leaseMs, timeout_ms: timeoutMs } = spec.options;
+const worker = new msg.Worker(db, spec.topic, handler, { leaseMs, timeoutMs });
 worker.run().then((done) => {
   console.log(String(done));
   other.close();

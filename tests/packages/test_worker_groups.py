@@ -53,7 +53,7 @@ async function handle(job) {{
   return "result-" + job.value;
 }}
 load(db, process.env.MSG_TARGET);
-new Worker(db, process.argv[1], handle, {{ concurrency: {SLOTS}, idleMs: 0, leaseMs: "1h" }}).run();
+new Worker(db, process.argv[1], handle, {{ concurrency: {SLOTS}, batch: 1, idleMs: 0, leaseMs: "1h" }}).run();
 """
 
 
