@@ -78,6 +78,7 @@ class Run {
   #idleAt;
   #isIdle = false;
   #isClaiming = false;
+  #isSettlingDeferred = false;
   #done = 0;
   #wake = () => {};
 
@@ -153,7 +154,8 @@ class Run {
   /** Only one claim is under way at a time, because the jobs of a second one would wait behind its jobs. */
   #claimForFreeSlots() {
     const room = this.#plan.concurrency - this.#slots.size;
-    const isBlocked = this.#claimer.waiting.length > 0 || this.#claimer.isPrefetching || this.#runsLostJob;
+    const { waiting, isPrefetching } = this.#claimer;
+    const isBlocked = waiting.length > 0 || isPrefetching || this.#isSettlingDeferred || this.#runsLostJob;
     if (room === 0 || isBlocked || this.#isClaiming || this.#isIdle || this.#isStopping) return;
     this.#isClaiming = true;
     this.#follow(this.#claim(room), () => (this.#isClaiming = false));
@@ -308,18 +310,20 @@ class Run {
   // --- Settle ---
 
   /**
-   * The deferred jobs take a slot until they are settled, so that no lost job runs beside them. The extension's thread
-   * may still be waiting to release a skipped job, and the next claim must find that job in its old place.
+   * Settles the deferred jobs before the next claim. The extension's thread may still be waiting to release a skipped
+   * job, and that claim must find the job in its old place.
    */
   #settleDeferredJobs() {
     const { deferred, waiting } = this.#claimer;
     if (deferred.length === 0 || waiting.length > 0 || this.#slots.size >= this.#plan.concurrency) return;
+    this.#isSettlingDeferred = true;
     this.#occupySlot(deferred.splice(0), async (attempts) => {
       const { claimed: skipped, returned: finished = [] } = Object.groupBy(attempts, ({ phase }) => phase);
       try {
         if (skipped) await this.#release(skipped);
         await this.#acknowledge(finished);
       } finally {
+        this.#isSettlingDeferred = false;
         await this.#settle(finished);
       }
     });

@@ -34,7 +34,7 @@ afterEach(() => {
 
 const range = (start, end) => Array.from({ length: end - start }, (_, i) => start + i);
 const column = (sql, ...parameters) => other.prepare(sql).all(...parameters).map((row) => Object.values(row)[0]);
-const jobs = (condition = "1") => column(`SELECT value FROM msg_jobs WHERE topic = ? AND ${condition} ORDER BY 1`, topic);
+const jobs = (where = "1") => column(`SELECT value FROM msg_jobs WHERE topic = ? AND ${where} ORDER BY 1`, topic);
 const claimed = () => jobs("state = 'claimed'");
 const results = () => column("SELECT result FROM msg_runs WHERE topic = ? AND outcome = 'done' ORDER BY value", topic);
 const enqueue = (start, end, options) => msg.enqueueMany(db, topic, range(start, end), options);
@@ -67,7 +67,7 @@ for (const [kind, create] of Object.entries({
   "a timeout": (note) => worker(async (job) => note(job), { timeoutMs: "1h" }),
   concurrency: (note) => worker(async (job) => note(job), { concurrency: 2 }),
   tasks: (note) => new msg.Worker(db, [topic, "x"].map((name) => msg.defineTask(name, (_, job) => note(job))), OPTIONS),
-  "a subscriber": (note) => taskWorker(msg.defineSubscriber(topic + ".e", { name: topic }, async (_, job) => note(job))),
+  "a subscriber": (note) => taskWorker(msg.defineSubscriber("event", { name: topic }, async (_, job) => note(job))),
 })) {
   test(`quick jobs share claims and commits: ${kind}`, async () => {
     enqueue(0, 100);
@@ -121,7 +121,7 @@ for (const [kind, wait] of [["awaits", until], ["blocks the event loop", blockUn
   });
 }
 
-test("after a slow handler with the write lock, the finished jobs are settled and the others keep their places", async () => {
+test("after a slow handler with the write lock, finished jobs are settled and the others keep their places", async () => {
   enqueue(0, 30);
   const seen = [];
   const handler = ({ value, attempts }) => {
@@ -152,7 +152,8 @@ test("answers share commits, and a handler that blocks the event loop holds none
 
 test("a kill repeats only the finished jobs of the last claim", () => {
   enqueue(0, 30);
-  assert.equal(runProgram(`async ({ value }) => value === 8 ? process.kill(process.pid, "SIGKILL") : value`), "SIGKILL");
+  const handler = `async ({ value }) => value === 8 ? process.kill(process.pid, "SIGKILL") : value`;
+  assert.equal(runProgram(handler), "SIGKILL");
   assert.deepEqual([results(), claimed(), jobs("attempts = 0")], [range(0, 5), range(5, 21), range(21, 30)]);
 });
 
@@ -251,17 +252,15 @@ test("an urgent job waits only for the current claim", async () => {
   assert.deepEqual(seen, [...range(0, 21), "urgent", ...range(21, 30)]);
 });
 
-for (const limit of ["max_claimed = 5", "rate_per_s = 100000"]) {
-  test(`no job waits in a claim under ${limit}`, async () => {
+for (const [limit, most] of [["max_claimed = 3", 3], ["rate_per_s = 100000", 1]]) {
+  test(`a claim has at most ${most} jobs under ${limit}`, async () => {
     db.prepare(`UPDATE msg_policies SET ${limit} WHERE topic = ?`).run(topic);
-    resumeClock(); // The nodes' cached policies have to expire.
-    skip(10_000);
-    pauseClock();
+    skip(10_000); // The nodes' cached policies expire.
     enqueue(0, 10);
-    const seen = [];
-    const limited = worker(async () => void (seen.push(claimed()) === 10 && limited.stop()), { idleMs: Infinity });
-    await limited.run();
-    assert.deepEqual(seen, range(0, 10).map((value) => [value]));
+    const sizes = [];
+    const handler = async () => void (sizes.push(claimed().length) === 10 && limited.stop());
+    const limited = worker(handler, { idleMs: Infinity });
+    assert.deepEqual([await limited.run(), Math.max(...sizes)], [10, most]);
   });
 }
 

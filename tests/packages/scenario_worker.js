@@ -53,7 +53,7 @@ const effect = (job) => note(job.value);
 const charge = (job) => effect(job) ?? write;
 const awaitSignal = ({ signal }) => signal.aborted || once(signal, "abort");
 let hasSnoozed = false;
-let cancelled;
+let claimOfC; // The job has none unless it shares a claim with the job that cancels it.
 
 // These steps need the write lock to be free, so they run in an async handler.
 const BEFORE_TRANSACTION = {
@@ -120,11 +120,12 @@ const IN_TRANSACTION = {
   },
   cancel_c(job) {
     const { id } = db.prepare("SELECT id FROM msg_jobs WHERE topic = ? AND value = 'c'").get(job.topic);
-    cancelled = [id, db.prepare("SELECT token FROM msg_locks WHERE id = ?").get(id).token];
+    claimOfC = db.prepare("SELECT id, token FROM msg_locks WHERE id = ?").get(id);
     db.prepare("DELETE FROM msg_jobs WHERE id = ?").run(id);
   },
   await_loss_of_c() {
-    while (db.prepare("SELECT msg_claim_state(?, ?) AS state").get(...cancelled).state === "held") block(10);
+    const read = db.prepare("SELECT msg_claim_state(?, ?) AS state");
+    while (claimOfC && read.get(claimOfC.id, claimOfC.token).state === "held") block(10);
   },
   return: () => 42,
   unstorable: () => new Set([1]),
