@@ -37,7 +37,6 @@ const hasClock = fs.readFileSync(getLoadablePath()).includes("MSG_TEST_CLOCK");
 const LEASE_MS = hasClock ? 600_000 : 4000;
 const OFFSETS = { shift_ms: 0, paused_at_ms: 8, skipped_ms: 16 }; // These are members of struct shared_clock.
 
-const readSystemClock = process.hrtime.bigint;
 const block = (ms) => Atomics.wait(new Int32Array(new SharedArrayBuffer(4)), 0, 0, ms);
 
 function changeClock(member, change) {
@@ -53,7 +52,8 @@ const addToClock = (member, ms) => changeClock(member, (value) => value + BigInt
 
 /** Stops the extension's monotonic clock, also in child processes. It catches up when it resumes. */
 function pauseClock() {
-  changeClock("paused_at_ms", () => readSystemClock() / 1_000_000n);
+  // Bun cannot read the system's monotonic clock, so test_node.py says when that clock began.
+  changeClock("paused_at_ms", () => BigInt(Date.now() - Number(process.env.MSG_TEST_CLOCK_START_MS)));
 }
 
 function resumeClock() {

@@ -2,6 +2,7 @@
 
 import os
 import shutil
+import time
 
 from installed import MONGODB, SOURCE, Case, needs
 
@@ -32,7 +33,8 @@ class Local(Case):
 
     @needs("clock")
     def test_claims(self):
-        self.check("node_claims.test.js")
+        start_ms = (time.time_ns() - time.monotonic_ns()) // 1_000_000 + 1
+        self.check("node_claims.test.js", MSG_TEST_CLOCK_START_MS=str(start_ms))
 
     def check(self, name, **environment):
         shutil.copy(SOURCE / "tests/packages/node_driver.js", self.folder)
