@@ -37,6 +37,7 @@ const column = (sql, ...parameters) => other.prepare(sql).all(...parameters).map
 const jobs = (where = "1") => column(`SELECT value FROM msg_jobs WHERE topic = ? AND ${where} ORDER BY 1`, topic);
 const claimed = () => jobs("state = 'claimed'");
 const results = () => column("SELECT result FROM msg_runs WHERE topic = ? AND outcome = 'done' ORDER BY value", topic);
+const answersTo = (id) => db.prepare("SELECT value FROM msg_answers(?, 0)").all(id).map(({ value }) => value);
 const enqueue = (start, end, options) => msg.enqueueMany(db, topic, range(start, end), options);
 const worker = (handler, options) => new msg.Worker(db, topic, handler, { ...OPTIONS, ...options });
 const taskWorker = (task) => new msg.Worker(db, [task], OPTIONS);
@@ -146,7 +147,18 @@ test("answers share commits, and a handler that blocks the event loop holds none
   assert.deepEqual([await taskWorker(responder).run(), errors], [21, []]);
   assert.ok(new Set(counts).size < counts.length, `${counts}`);
   resumeClock();
-  const answersTo = (id) => db.prepare("SELECT value FROM msg_answers(?, 0)").all(id).map(({ value }) => value);
+  assert.deepEqual(ids.map(answersTo), range(0, 21).map((value) => [value]));
+});
+
+test("calls that a slow handler has held up are answered once all the same", async () => {
+  enqueue(0, 21, { callTimeoutMs: PATIENCE_MS });
+  const ids = column("SELECT id FROM msg_jobs WHERE topic = ? ORDER BY value", topic);
+  const handler = ({ id, value }) => {
+    if (value === 12) skip(1000);
+    msg.reply(db, id, value);
+  };
+  assert.deepEqual([await worker(handler).run(), errors], [21, []]);
+  resumeClock();
   assert.deepEqual(ids.map(answersTo), range(0, 21).map((value) => [value]));
 });
 
