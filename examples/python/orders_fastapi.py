@@ -45,7 +45,7 @@ async def ship(order_id: int) -> None:
 async def lifespan(app: FastAPI) -> AsyncIterator[None]:
     async with engine.begin() as connection:
         await connection.run_sync(Base.metadata.create_all)
-    async with tasks.worker(concurrency=10, isolate="suspect"):
+    async with tasks.worker(concurrency=10):
         yield
     await engine.dispose()
 

@@ -34,8 +34,6 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
 
 
 def run(arguments: argparse.Namespace) -> int:
-    if refusal := startup.refusal(vars(arguments)):
-        raise UsageError(refusal)
     sys.path.insert(0, os.getcwd())  # A console script does not look there by itself.
     if not arguments.reload:
         return _supervise(arguments)

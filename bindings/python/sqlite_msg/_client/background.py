@@ -51,15 +51,11 @@ def call_in_thread[T](function: Callable[[], T], name: str) -> Future[T]:
 
 
 class ConnectionThread:
-    """A thread with a connection of its own, which `connect` opens there for the first call.
-
-    The first call also starts the thread, which from then on runs `timer` whenever it has been idle for WAIT_MS.
-    """
+    """A thread with a connection of its own, which `connect` opens there for the first call."""
 
     def __init__(self, connect: Callable[[], sqlite3.Connection]) -> None:
         self._connect = connect
         self._db: sqlite3.Connection | None = None
-        self.timer: Call[None] | None = None
         self._calls: queue.SimpleQueue[tuple[Call[Any], Future[Any]] | None] = queue.SimpleQueue()
         # An executor would refuse calls once the main thread has ended.
         self._thread = threading.Thread(target=self._serve, name="sqlite-msg", daemon=True)
@@ -103,12 +99,7 @@ class ConnectionThread:
 
     def _next(self) -> tuple[Call[Any], Future[Any]] | None:
         """Wait for a call to run, or return None after close()."""
-        while True:
-            try:
-                return self._calls.get(timeout=WAIT_MS / 1000 if self.timer else None)
-            except queue.Empty:
-                if self.timer and self._db:
-                    self.timer(self._db)
+        return self._calls.get()
 
     def _fail(self, future: Future[Any], error: BaseException) -> None:
         future.set_exception(error)

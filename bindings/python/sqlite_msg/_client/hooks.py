@@ -36,6 +36,7 @@ def around_send[H: EnqueueHook](hook: H) -> H:
 def around_run[H: RunHook](hook: H) -> H:
     """Wrap each attempt in `hook(job)`, from before its handler until it is settled and logged.
 
+    If the attempt succeeds in a batch, the hook ends before the next job begins, and so before the shared commit.
     The attempt's exception is raised at the hook's `yield`. Catching it does not change the job's ending.
     """
     run_hooks[hook] = _as_manager(hook)

@@ -40,7 +40,6 @@ _HELD_BACK_MS = 250  # A burst waits this long for a limit to lift before it loo
 # A process reports the start of its worker, its first job, and how its worker has ended. A "spent" one is to be
 # replaced. A "failed" worker has raised an error, and an "exited" one has obeyed a task's sys.exit().
 Report = Literal["ready", "working", "finished", "spent", "exited", "failed", "damaged"]
-Isolation = Literal["lost", "suspect"]
 
 
 class Limits(NamedTuple):
@@ -54,14 +53,14 @@ class Limits(NamedTuple):
 class _RunningOnBoard(NamedTuple):
     """Encloses a job's own code. A wait for the write lock may be the fault of another process."""
 
-    writer: board.Writer
+    child: Child
     job: Job
 
     def __enter__(self) -> None:
-        self.writer.set_running(self.job, True)
+        self.child.board.set_running(self.job, True)
 
     def __exit__(self, *_: object) -> None:
-        self.writer.set_running(self.job, False)
+        self.child.note_return(self.job)
 
 
 @dataclass(eq=False)
@@ -69,12 +68,10 @@ class SupervisedWorker(Worker):
     """The worker of tasks. It logs every attempt, and tells its supervisor, if any, which jobs it holds and runs.
 
     threads: how many sync tasks run at a time, beside up to `concurrency` async ones.
-    isolate: which jobs a concurrent worker runs alone after a crash: all "lost" ones, or only the "suspect" ones.
     """
 
     threads: int | None = field(default=None, kw_only=True)
     concurrency: int = field(default=1, kw_only=True)
-    isolate: Isolation = field(default="lost", kw_only=True)
     _shares_connection: ClassVar[bool] = False
     _child: Child | None = field(default=None, init=False)
     _loop: HandlerLoop = field(init=False)  # The async tasks run on this.
@@ -84,11 +81,6 @@ class SupervisedWorker(Worker):
         if self.threads is not None:
             check_count("threads", self.threads)
         check_count("concurrency", self.concurrency)
-        if self.isolate not in ("lost", "suspect"):
-            raise ValueError(f"isolate must be 'lost' or 'suspect', not {self.isolate!r}.")
-        if self.batch > 1 and self._slots() > 1:
-            option = "concurrency" if self.concurrency > 1 else "threads"
-            raise ValueError(f"batch cannot be combined with {option}, which claims several jobs by itself.")
 
     def run(self) -> int:
         try:
@@ -105,9 +97,6 @@ class SupervisedWorker(Worker):
         if self.threads and self.concurrency > 1:
             return min(self.threads + self.concurrency, MAX_JOBS)
         return self.threads or self.concurrency
-
-    def _isolation(self) -> str | bool:
-        return self.isolate if self._slots() > 1 else super()._isolation()
 
     def _new_executors(self, scope: Scope) -> Sequence[Executor]:
         if self._slots() == 1:
@@ -138,7 +127,7 @@ class SupervisedWorker(Worker):
             for attempt in attempts:
                 self._child.board.add(attempt.job)
 
-    def _postponed(self, job: Job) -> None:
+    def _given_back(self, job: Job) -> None:
         if self._child:
             self._child.board.remove(job)
 
@@ -155,11 +144,11 @@ class SupervisedWorker(Worker):
             self._child.board.move_deadline(job, deadline)
 
     def _around(self, job: Job) -> AbstractContextManager[object]:
-        return _RunningOnBoard(self._child.board, job) if self._child else super()._around(job)
+        return _RunningOnBoard(self._child, job) if self._child else super()._around(job)
 
     def _ended(self, job: Job, outcome: Outcome, error: BaseException | None) -> None:
         if self._child:
-            self._child.note_end(job)
+            self._child.board.remove(job)
         name, seconds = self._name_of(job), job._attempt.elapsed_s()
         line = "%s %s (attempt %d) %s after %.3f s"
         self._log_attempt(job, name, outcome, error, line, name, job.id, job.attempts, outcome, seconds)
@@ -197,7 +186,7 @@ class Child:
         """Run `worker` until it is stopped or spent, or in a burst until no job is left for it."""
         configure_logging()
         follow_sqlalchemy(has_no_queries=True)
-        worker._child, worker.isolate = self, "suspect"
+        worker._child = self
         if self._limits.burst:
             worker.idle_ms = 0
         self.on_stop(worker.stop)
@@ -225,8 +214,9 @@ class Child:
             self._is_working = True
             self._report("working")
 
-    def note_end(self, job: Job) -> None:
-        self.board.remove(job)
+    def note_return(self, job: Job) -> None:
+        """Count the job before it is settled, because more jobs of its claim would start by then."""
+        self.board.set_running(job, False)
         if next(self._ended_jobs) == self._limits.max_tasks:
             self._retire()
 

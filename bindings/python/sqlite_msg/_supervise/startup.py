@@ -10,6 +10,7 @@ from typing import Any
 
 from .._client.background import call_in_thread
 from .._client.connection import is_temporary
+from .._work.base import DEFAULT_BATCH
 from .child import Limits
 from .signals import reap_orphans
 from .supervisor import POLL_S
@@ -22,18 +23,10 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
     _add_count(parser, "--processes", 256, 1, "run N worker processes (default: 1)")
     _add_count(parser, "--threads", 1000, None, "run N sync tasks at a time in each process (default: 1)")
     _add_count(parser, "--concurrency", 1000, 1, "run N async tasks at a time in each process (default: 1)")
-    _add_count(parser, "--batch", 1000, 1, "claim N jobs at a time, which is faster for short tasks (default: 1)")
+    _add_count(parser, "--batch", 1000, DEFAULT_BATCH, "claim at most N jobs for each slot (default: %(default)s)")
     _add_count(parser, "--max-tasks", 10**9, None, "replace a process after N jobs (default: never)")
     parser.add_argument("--burst", action="store_true", help="exit when no job is ready")
     parser.add_argument("--reload", action="store_true", help="restart when a Python file changes, for development")
-
-
-def refusal(flags: Mapping[str, Any]) -> str | None:
-    """Return why these flags cannot be combined, or None."""
-    for name in ("threads", "concurrency"):
-        if flags["batch"] > 1 and (flags[name] or 1) > 1:
-            return f"--batch cannot be combined with --{name}, which claims several jobs by itself."
-    return None
 
 
 def worker_options(flags: Mapping[str, Any]) -> dict[str, Any]:

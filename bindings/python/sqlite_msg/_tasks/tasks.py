@@ -7,8 +7,8 @@ from weakref import WeakSet
 
 from .._client.messages import Message
 from .._client.options import Duration
-from .._supervise.child import Isolation
 from .._work.attempt import Job
+from .._work.base import DEFAULT_BATCH
 from .database import shares_queue
 from .embedded import EmbeddedWorker
 from .receivers import Handler, Receiver, Responder, Subscriber, checked_patterns
@@ -200,14 +200,12 @@ class Tasks(Registry):
         *,
         threads: int | None = None,
         concurrency: int = 1,
-        batch: int = 1,
+        batch: int = DEFAULT_BATCH,
         only: str | Sequence[str] = (),
-        isolate: Isolation = "lost",
     ) -> EmbeddedWorker:
         """Return a worker that runs in a thread of this process during a `with` or `async with` block.
 
         With `async with`, the async tasks run on the caller's event loop. Leaving the block waits for
-        the running jobs. `isolate` says which jobs run alone after a crash: all "lost" ones, or only the "suspect"
-        ones. The other arguments are the flags of the worker command.
+        the running jobs. The arguments are the flags of the worker command.
         """
-        return EmbeddedWorker(self, threads=threads, concurrency=concurrency, batch=batch, only=only, isolate=isolate)
+        return EmbeddedWorker(self, threads=threads, concurrency=concurrency, batch=batch, only=only)

@@ -71,8 +71,6 @@ class Completer(Protocol):
 class JobScope(Protocol):
     """What a job needs from its Scope in scopes.py, which imports this module."""
 
-    is_shared: bool
-
     @property
     def db(self) -> sqlite3.Connection: ...
     @property
@@ -100,7 +98,6 @@ class JobClaimer(Protocol):
     is_local: bool
     outbox_file: str | None
     is_stopped: Callable[[], bool]
-    release_on_hang: bool
     renewed_by: int | None
 
     @property
@@ -205,8 +202,8 @@ class Job(_Claimed):
 _FIELDS = [column.name for column in fields(Job)]
 _COLUMNS = ", ".join(f'"{name}"' for name in _FIELDS)
 CLAIM = (
-    f"SELECT {_COLUMNS}, {CONTENT_COLUMNS}, delete_at, event_id, event_topic, call_timeout_ms, runs_alone "
-    "FROM msg_claim(?, ?, ?, ?, NULL, ?, ?, ?) WHERE release_on_hang = ?"
+    f"SELECT {_COLUMNS}, {CONTENT_COLUMNS}, delete_at, event_id, event_topic, call_timeout_ms, runs_alone, "
+    "settles_alone FROM msg_claim(?, ?, ?, ?) WHERE slots = ? AND prefetch = ? AND renew = ? AND release_on_hang = ?"
 )
 
 
@@ -232,11 +229,14 @@ class Attempt:
     result: Any = None
     kept_result: tuple[str, Value] | None = None
     is_answering = False  # The job is a request, and `kept_result` is its answer.
+    is_deferred = False  # The job has left its slot to the next one, and is acknowledged later.
+    _deferred_at = 0.0
     _is_async: bool | None = None
     _is_lost = False
     _deadline: float | None = None  # This is infinite during a pause.
     _blocked_loop: asyncio.AbstractEventLoop | None = None  # This loop was running when the handler began.
     _hooks: EnteredHooks | None = None
+    _hooks_context: Context  # A job with hooks has this.
 
     def __init__(self, row: tuple[Any, ...], claimer: JobClaimer) -> None:
         job = self.job = object.__new__(Job)  # The constructor of a frozen dataclass is slow.
@@ -244,10 +244,11 @@ class Attempt:
         object.__setattr__(job, "_attempt", self)
         job._set_content(row[len(_FIELDS) :])
         self.claimer = claimer
-        self.has_lifetime = row[-5] is not None
-        self.event: tuple[str | None, ...] = row[-4:-2]  # A subscription has copied the event with this id and topic.
-        self._call_timeout_ms: int | None = row[-2]  # If the job is a call, its caller waits this long after the claim.
-        self.runs_alone: int = row[-1]  # The job may have caused the crash that has ended its previous attempt.
+        self.has_lifetime = row[-6] is not None
+        self.event: tuple[str | None, ...] = row[-5:-3]  # A subscription has copied the event with this id and topic.
+        self._call_timeout_ms: int | None = row[-3]  # If the job is a call, its caller waits this long after the claim.
+        self.runs_alone: int = row[-2]  # The job may have caused the crash that has ended its previous attempt.
+        self._settles_alone: int = row[-1]  # The job is on its last attempt, or its previous attempt was lost.
         self._claimed_at = self._started_at = time.monotonic()
 
     @property
@@ -261,9 +262,7 @@ class Attempt:
 
     def assign(self, scope: JobScope) -> Context:
         """Note whose connection the job uses from now on, and return the job's context."""
-        self.scope = scope
-        if self.context is None:
-            self.context = copy_context()
+        self.scope, self.context = scope, copy_context()
         return self.context
 
     def start(self, timeout_ms: int | None) -> None:
@@ -272,11 +271,8 @@ class Attempt:
         self.loaded, self._blocked_loop = [], running_loop()
         loaded_by_job.set(self.loaded)
         clock_ms = timeout_ms and min(timeout_ms + self.claimer.worker._grace_ms(), MAX_DURATION_MS)
-        if self.claimer.release_on_hang:  # While another job hangs, only a running clock keeps the claim.
-            if not self._set_clock(clock_ms or _NO_TIMEOUT_MS):
-                raise NotStarted(0)  # The engine has given the job back.
-        elif clock_ms is not None:
-            self._set_clock(clock_ms)
+        if not self._set_clock(clock_ms or _NO_TIMEOUT_MS) and self.claimer.renewed_by:
+            raise NotStarted  # The engine has given the job back.
         self._deadline = None if timeout_ms is None else self._started_at + timeout_ms / 1000
         self.phase = "running"
 
@@ -291,14 +287,32 @@ class Attempt:
 
     def stop_clock(self) -> None:
         """The wait for the commit is not part of the timeout."""
-        if (self._deadline is not None or self.claimer.release_on_hang) and not self.timed_out():
+        if not self.timed_out():
             self._deadline = None
             self._set_clock(None)
 
-    def reset(self) -> None:
-        """Let the handler run again, because the transaction of its batch was rolled back."""
-        self.phase = "claimed"
-        self.ending = self.steps = self.completion = self.loop = None
+    def defer(self, may_hold_answer: bool) -> bool:
+        """Put off the acknowledgement of a job that has succeeded, and tell whether that is allowed.
+
+        The engine makes it if the worker is late. It cannot answer a call, so `may_hold_answer` promises to be in time.
+        """
+        if self.ending or self._settles_alone or self.timed_out():
+            return False
+        is_call = self.is_answering or self._call_timeout_ms is not None
+        if not (may_hold_answer if is_call else self._finish_claim()):
+            return False
+        self.is_deferred, self._deferred_at = True, time.monotonic()
+        if self._hooks:  # They may still be ending in another thread when the job is logged.
+            self.context = self._hooks_context.copy()
+        return True
+
+    def _finish_claim(self) -> bool:
+        placeholder, result = self.kept_result or ("?", None)
+        sql = f"SELECT msg_claim_finish(?, ?, {placeholder})"
+        try:
+            return bool(ask_engine(sql, self.job.id, self.job.token, result))
+        except (ValueError, OverflowError, sqlite3.Error):  # The acknowledgement replaces a result that SQLite refuses.
+            return False
 
     def forget(self) -> None:
         """Note that the job is settled, or is no longer this worker's."""
@@ -337,7 +351,7 @@ class Attempt:
         """Tell the worker and the hooks how the settled job has ended."""
         ending = self.ending or Ending("released")
         if (error := ending.error) is None:
-            self.in_context(ended, self.job, ending.outcome, None)
+            self._in_context(ended, self.job, ending.outcome, None)
         else:
             self.ending = ending._replace(error=None)  # Its traceback has the handler's variables.
             if not isinstance(error, NotStarted):
@@ -345,8 +359,8 @@ class Attempt:
                 try:
                     raise error  # The receivers of Django's signal find the error in sys.exc_info().
                 except BaseException:
-                    self.in_context(ended, self.job, ending.outcome, error.with_traceback(frames))
-        if self._hooks:
+                    self._in_context(ended, self.job, ending.outcome, error.with_traceback(frames))
+        if not self.is_deferred:
             self.leave_hooks(error)
 
     # --- What the handler uses ---
@@ -392,15 +406,15 @@ class Attempt:
         query(db, "SELECT msg_progress(?, ?, NULL)", self.job.id, self.job.token)
 
     def enter_hooks(self) -> None:
-        if not self._hooks:
-            self._hooks = EnteredHooks()
-            self._hooks.enter(run_hooks, self.job)
+        assert self.context is not None
+        self._hooks, self._hooks_context = EnteredHooks(), self.context
+        self._hooks.enter(run_hooks, self.job)
 
     def leave_hooks(self, error: BaseException | None) -> None:
         if self._hooks:
-            self.in_context(self._hooks.leave, error)
+            self._hooks_context.run(self._hooks.leave, error)
 
-    def in_context(self, function: Callable[..., object], *arguments: object) -> None:
+    def _in_context(self, function: Callable[..., object], *arguments: object) -> None:
         if self.context is None:
             function(*arguments)
         else:
@@ -409,8 +423,8 @@ class Attempt:
     # --- The timeout and the claim ---
 
     def elapsed_s(self) -> float:
-        """Return the time since the handler began."""
-        return time.monotonic() - self._started_at
+        """Return the time since the handler began, without that of later jobs for which it has waited."""
+        return (self._deferred_at or time.monotonic()) - self._started_at
 
     def left_s(self) -> float:
         """Return the time until the timeout."""

@@ -16,6 +16,7 @@ from .steps import Steps
 _log = logging.getLogger("sqlite_msg")
 
 MAX_JOBS = 1000
+DEFAULT_BATCH = 100
 
 _NO_CONTEXT = nullcontext()
 
@@ -39,7 +40,7 @@ class BaseWorker:
     lease_ms: Duration | None = None
     idle_ms: Duration | None = None
     timeout_ms: Duration | None = None
-    batch: int = 1
+    batch: int = DEFAULT_BATCH
     handle_signals: bool = True
     _stopped: bool = field(default=False, init=False, repr=False)
     _warned_of_discards: set[str] = field(default_factory=set, init=False, repr=False)  # These are topics.
@@ -60,8 +61,8 @@ class BaseWorker:
         """Return how many jobs may be under way at a time."""
         return 1
 
-    def _isolation(self) -> str | bool:
-        """Return which lost jobs have to run alone. A crash costs each job of a batch an attempt."""
+    def _may_defer(self) -> bool:
+        """Tell whether _ended() may be called for a successful job only after later jobs have run."""
         return self.batch > 1
 
     def _is_async_job(self, job: Job) -> bool:
@@ -90,7 +91,7 @@ class BaseWorker:
     def _claimed(self, attempts: Sequence[Attempt]) -> None:
         """The worker has claimed these jobs, in a transaction that may still be open."""
 
-    def _postponed(self, job: Job) -> None:
+    def _given_back(self, job: Job) -> None:
         """The worker has given this job back without starting it."""
 
     def _started(self, job: Job, timeout_ms: int | None) -> None:

@@ -1,4 +1,4 @@
-"""When a worker claims, how many jobs, and when it leaves the write lock to other connections."""
+"""When a worker claims, for how many free slots, and when it leaves the write lock to other connections."""
 
 import json
 import logging
@@ -25,7 +25,7 @@ _POSTPONE_FOR_S = 60  # After doing so for this long, it waits for its running j
 _DUE_AFTER_S = 1.05  # By then the store has certainly ended that snooze.
 _MOST_POSTPONED = 4096
 
-Room = tuple[int, bool | None]  # This is a number of jobs, and their kind unless any will do.
+Room = tuple[int, bool | None]  # This is a number of free slots, and their kind unless any will do.
 
 
 class Postponements:
@@ -64,20 +64,15 @@ class Claimer:
         self._held: dict[Attempt, None] = {}
         self.worker, self._slots, self.is_local, self.is_stopped = worker, worker._slots(), is_local, is_stopped
         self._kinds = worker._kinds() if self._slots > 1 else {}
-        if self._kinds:
-            self._slots = max(self._slots, min(sum(kind.size for kind in self._kinds.values()), MAX_JOBS))
         self._backlog_kind: bool | None = None  # The last claim was for all kinds, and has found only this one.
         self._lease_ms = duration_ms("lease_ms", worker.lease_ms) if worker.lease_ms else None
-        self._most = self._count = worker.batch * self._slots
-        self._isolate = worker._isolation()
         # The engine of this process renews the leases, until their jobs are settled or their connection closes.
         self.renewed_by = os.getpid() if worker._renews_leases else None
-        self.release_on_hang = self._most > 1 and worker._renews_leases and worker._may_hang()
+        self._release_on_hang = worker.batch * self._slots > 1 and worker._renews_leases and worker._may_hang()
         keeps_connection = worker._keeps_connection or self._slots > 1
         # The next jobs are claimed in the transaction that acknowledges the last ones.
-        self._prefetches = is_local and keeps_connection
-        # The worker would hold the file's write lock for most of the time if it never paused.
-        self._yields = (is_local or worker.batch > 1) and keeps_connection
+        # Such a worker would hold the file's write lock for most of the time if it never paused.
+        self._claims_in_commit = is_local and keeps_connection
         self._busy_since: float | None = None  # The worker has had a backlog since this time.
         self._least_pause_ms = 0
         self.outbox_file: str | None = None  # On MongoDB, a step is in this file until the server has it.
@@ -90,18 +85,19 @@ class Claimer:
     def room(self, settled: Sequence[Attempt] = ()) -> Room:
         """Return what may be claimed, if these of the held jobs count as settled."""
         asked, asked_kind = self.pending_room if self.pending else (0, None)
-        free = self._slots - len(self._held) + len(settled) - asked
-        if free <= 0 or (asked and asked_kind is None):
+        if (asked and asked_kind is None) or (len(self.waiting) >= self._slots and len(self._kinds) < 2):
             return 0, None
-        if self._slots == 1:
-            return self._most, None
         held = self.held()
-        if any(attempt.runs_alone for attempt in held):
+        if self._slots > 1 and any(attempt.runs_alone for attempt in held):
             return 0, None
-        rooms = {key: kind.size for key, kind in self._kinds.items() if key is not asked_kind}
-        for attempt in set(held).difference(settled) if rooms else ():
-            if attempt.is_async in rooms:
-                rooms[attempt.is_async] -= 1
+        occupants = [attempt for attempt in set(held).difference(settled) if not attempt.is_deferred]
+        if not self._kinds:
+            return max(self._slots - len(occupants), 0), None
+        # The prefetched jobs of one kind must not take the slots of the other.
+        taken = {key: min(sum(each.is_async is key for each in occupants), kind.size) for key, kind in self._kinds.items()}
+        if (free := MAX_JOBS - asked - sum(taken.values())) <= 0:
+            return 0, None
+        rooms = {key: kind.size - taken[key] for key, kind in self._kinds.items() if key is not asked_kind}
         rooms = {key: min(room, free) for key, room in rooms.items() if room > 0}
         if len(rooms) < len(self._kinds):
             return next(((room, key) for key, room in rooms.items()), (0, None))
@@ -114,24 +110,22 @@ class Claimer:
     ) -> list[Attempt]:
         if (self._busy_since is not None) if kind is None else kind is self._backlog_kind:
             wait_ms = 0  # Only an empty claim shows that the backlog has ended.
-        worker, count = self.worker, min(room, self._count)
+        worker, most = self.worker, min(room * self.worker.batch, MAX_JOBS)
         pattern, topics = (worker.topic, worker._only_topics) if kind is None else self._kinds[kind][1:]
         sql = f"{CLAIM} AND topic IN ({', '.join('?' * len(topics))})" if topics else CLAIM
-        options = self._isolate, prefetch, worker._renews_leases, self.release_on_hang, *topics
-        rows = query_messages(db, sql, pattern, count, self._lease_ms, wait_ms, *options)
+        options = room, prefetch, worker._renews_leases, self._release_on_hang, *topics
+        rows = query_messages(db, sql, pattern, most, self._lease_ms, wait_ms, *options)
         attempts = [Attempt(row, self) for row in rows]
         if len(self._kinds) > 1:
             found = {attempt.is_async for attempt in attempts}
-            self._backlog_kind = found.pop() if kind is None and len(attempts) == count and len(found) == 1 else None
+            self._backlog_kind = found.pop() if kind is None and len(attempts) >= room and len(found) == 1 else None
         if not attempts:
             if kind is None:
-                self._busy_since, self._count = None, self._most
+                self._busy_since = None
             return attempts
         self._held.update(dict.fromkeys(attempts))
         worker._claimed(attempts)
-        # A claim that isolates a job has to give back the others, so the next one asks for few.
-        self._count = min(self._most, 2 * (len(attempts) if len(attempts) < count else self._count))
-        if self._yields and self._busy_since is None:
+        if self._claims_in_commit and self._busy_since is None:
             self._busy_since = time.monotonic()
         return attempts
 
@@ -153,6 +147,8 @@ class Claimer:
         """Return jobs to their places in the queue at no cost of an attempt."""
         if not attempts:
             return
+        given_back = set(attempts)
+        self.waiting = deque(attempt for attempt in self.waiting if attempt not in given_back)
         claims = json.dumps([{"id": attempt.job.id, "token": attempt.job.token} for attempt in attempts])
         try:
             query(db, "SELECT msg_release(?, NULL, NULL, 1)", claims)
@@ -160,6 +156,7 @@ class Claimer:
             self.abandon(attempts, error)
         for attempt in attempts:
             self.forget(attempt)
+            self.worker._given_back(attempt.job)
 
     def postpone(self, db: sqlite3.Connection, attempt: Attempt) -> None:
         """Snooze a waiting job for a moment, at no cost of an attempt."""
@@ -167,13 +164,13 @@ class Claimer:
         self.postponements.due_at = time.monotonic() + _DUE_AFTER_S
         self.waiting.remove(attempt)
         self.forget(attempt)
-        self.worker._postponed(attempt.job)
+        self.worker._given_back(attempt.job)
 
     def commit(self, db: sqlite3.Connection, settled: Sequence[Attempt]) -> None:
         """Commit the acknowledgement of these jobs on the worker's own connection, with the next claim."""
         attempts = []
         try:
-            if self._prefetches and not self.is_stopped() and (room := self.room(settled))[0]:
+            if self._claims_in_commit and not self.is_stopped() and (room := self.room(settled))[0]:
                 attempts = self.claim(db, room[0], 0, room[1], prefetch=True)
         except sqlite3.Error:
             # The loop meets the error again. It is the job's only if it has ended the transaction.

@@ -45,8 +45,8 @@ class NamedSnooze(Snooze):
         self.names = signal, sleep
 
 
-class NotStarted(Snooze):
-    """The worker could not start the job's handler."""
+class NotStarted(Exception):
+    """The worker could not start the job's handler, so the job returns to its place without losing an attempt."""
 
 
 class UnknownTask(Snooze):

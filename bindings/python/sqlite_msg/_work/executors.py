@@ -34,6 +34,10 @@ class Executor:
         """The job is settled. Tell its hooks and the log, and free its place."""
         attempt.report(self._state.worker._ended)
 
+    def defer(self, attempt: Attempt) -> None:
+        """The job is settled later. End its hooks, so that they do not enclose the next job, and free its place."""
+        attempt.leave_hooks(None)
+
     def check(self) -> None:
         """Finish the jobs that can no longer finish by themselves."""
 
@@ -52,7 +56,8 @@ class Inline(Executor):
         return not self._state.finished
 
     def start(self, attempt: Attempt) -> None:
-        self._state.finished.update(dict.fromkeys(self._scope.run(attempt)))
+        self._scope.run(attempt)
+        self._state.finished[attempt] = None
 
 
 class Threads(Executor):
@@ -66,7 +71,7 @@ class Threads(Executor):
         self._new_scope = new_scope
         self._threads: list[threading.Thread] = []
         self._jobs: queue.SimpleQueue[tuple[Attempt, threading.Event] | None] = queue.SimpleQueue()
-        self._reporting: set[Attempt] = set()  # These jobs are settled, and still occupy their threads.
+        self._reporting: set[Attempt] = set()  # These jobs are settled or deferred, and still occupy their threads.
 
     def start(self, attempt: Attempt) -> None:
         if len(self._threads) < min(self._size, len(self.running) + len(self._reporting) + 1):
@@ -74,12 +79,14 @@ class Threads(Executor):
             thread = threading.Thread(target=copy_context().run, args=[self._serve], name=name, daemon=True)
             thread.start()
             self._threads.append(thread)
-        settled = self.running[attempt] = threading.Event()
-        self._jobs.put((attempt, settled))
+        may_leave = self.running[attempt] = threading.Event()
+        self._jobs.put((attempt, may_leave))
 
     def conclude(self, attempt: Attempt) -> None:
         self._reporting.add(attempt)
         self.running.pop(attempt).set()
+
+    defer = conclude
 
     def close(self) -> None:
         for _ in self._threads:
@@ -91,7 +98,7 @@ class Threads(Executor):
         """A job stays in one thread from its first hook to its last, because hooks may keep thread-local state."""
         state, scope = self._state, None
         while job := self._jobs.get():
-            attempt, settled = job
+            attempt, may_leave = job
             try:
                 scope = scope or self._new_scope()
                 scope.run(attempt)
@@ -100,12 +107,12 @@ class Threads(Executor):
                 if not state.is_original_process():
                     _exit_forked_child(error)
                 if attempt.phase == "claimed":
-                    attempt.fail(NotStarted(0))
+                    attempt.fail(NotStarted())
                 state.end_with(error)
             state.finish(attempt)
-            settled.wait()
+            may_leave.wait()
             try:
-                super().conclude(attempt)
+                (super().defer if attempt.is_deferred else super().conclude)(attempt)
             except BaseException as error:
                 state.end_with(error)
             self._reporting.discard(attempt)
@@ -135,6 +142,10 @@ class EventLoop(Executor):
         self.running.pop(attempt).close()
         super().conclude(attempt)
 
+    def defer(self, attempt: Attempt) -> None:
+        self.running.pop(attempt).close()
+        super().defer(attempt)
+
     def check(self) -> None:
         if self._loop.is_closed():
             for attempt in self.running.keys() - self._state.finished.keys():
@@ -151,7 +162,7 @@ class EventLoop(Executor):
 
     def _finish(self, attempt: Attempt) -> None:
         if attempt.phase == "claimed":  # Its task was cancelled, or its loop closed, before the handler began.
-            attempt.fail(NotStarted(0))
+            attempt.fail(NotStarted())
         self._state.finish(attempt)
 
 

@@ -63,8 +63,8 @@ def _warn_of_discarded_writes(state: RunState, attempt: Attempt, decision: BaseE
 async def _call(state: RunState, attempt: Attempt, may_await: bool) -> None:
     worker, claimer, job = state.worker, state.claimer, attempt.job
     timeout_ms = worker._timeout_of(job)
-    worker._started(job, timeout_ms)
     attempt.start(timeout_ms)
+    worker._started(job, timeout_ms)
     started_at, cause = time.perf_counter(), None
     try:
         with worker._around(job):

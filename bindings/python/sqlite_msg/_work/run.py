@@ -1,6 +1,8 @@
 """The pipeline of every worker: claim, execute, commit, settle.
 
-Two things vary: the executor (executors.py) and the transaction scope (scopes.py and batch.py).
+Two things vary: the executor (executors.py) and the transaction scope (scopes.py).
+The engine decides how many jobs a claim takes. While some of them wait, the worker defers the acknowledgements of those
+that have succeeded, and then makes them in one commit.
 """
 
 import logging
@@ -22,6 +24,7 @@ from .write_locks import LockWatcher
 _log = logging.getLogger("sqlite_msg")
 
 _BUSY_WAIT_MS = 100  # While jobs run, a claim waits at least this long, whatever `idle_ms` says.
+_DEFER_S = 0.05  # A worker whose own thread is free settles the deferred jobs after this long.
 
 
 class Run:
@@ -38,6 +41,7 @@ class Run:
         self._idle_ms = None if worker.idle_ms is None else duration_ms("idle_ms", worker.idle_ms)
         self._was_idle = self._is_idle = False  # The former says that the last claim began with no job left.
         self._last_runs_alone = False  # This is about the job that started last.
+        self._settle_by = 0.0  # The deferred jobs are due at this time.
         self._kept: Attempt | None = None  # The worker waits for its running jobs instead of postponing this one.
         self._locks = LockWatcher(state.claimer.held, worker._name_of)
         # A claim must not block a settlement while it waits for jobs.
@@ -53,8 +57,6 @@ class Run:
             stack.enter_context(self._locks)
             if state.worker.handle_signals:
                 stack.enter_context(on_shutdown_signal(state.worker.stop))
-            if state.background.timer and not state.background.refusal:
-                state.background.submit(lambda _: None).result()  # Fail before claiming, if at all.
             self._work()
         if state.exit is not None:
             raise state.exit
@@ -68,7 +70,7 @@ class Run:
                     self._postpone_lost_job()
                     self._claim()
                 self._execute()
-                if state.finished:
+                if state.finished or (state.deferred and self._are_deferred_due()):
                     self._settler.settle(self._conclude)
                     self._yield_write_lock()
             except BaseException as error:  # The jobs that are running still have to be settled.
@@ -81,7 +83,7 @@ class Run:
         return not self._claimer.pending or state.exit is not None
 
     def _is_running(self) -> bool:
-        return any(executor.running for executor in self._executors)
+        return bool(self._state.deferred) or any(executor.running for executor in self._executors)
 
     # --- Claim ---
 
@@ -122,7 +124,7 @@ class Run:
                 self._receive(lambda: claimer.claim(self._scope.db, room, 0, kind))
                 longest_s = POLL_S
         if not (state.finished or self._is_idle or self._next() or (claimer.pending and claimer.pending.done())):
-            state.wait(longest_s)
+            state.wait(min(longest_s, self._settle_by - time.monotonic()) if state.deferred else longest_s)
             for executor in self._executors:
                 executor.check()
         if (pending := claimer.pending) and pending.done():
@@ -152,14 +154,40 @@ class Run:
     # --- Execute and commit ---
 
     def _execute(self) -> None:
+        self._defer_finished_jobs()
         while attempt := self._next():
-            self._claimer.waiting.remove(attempt)
             if attempt.is_obsolete():
-                self._claimer.release(self._scope.db, [attempt])  # The engine remembers a claim until it is settled.
-                attempt.leave_hooks(None)
-            else:
-                self._last_runs_alone = bool(attempt.runs_alone)
-                self._executors[self._has_kinds and attempt.is_async].start(attempt)
+                # The engine remembers a claim until it is settled, also if it has given the job back itself.
+                self._claimer.release(self._scope.db, [each for each in self._claimer.waiting if each.is_obsolete()])
+                continue
+            self._claimer.waiting.remove(attempt)
+            self._last_runs_alone = bool(attempt.runs_alone)
+            self._executor_of(attempt).start(attempt)
+            self._defer_finished_jobs()
+
+    def _executor_of(self, attempt: Attempt) -> Executor:
+        return self._executors[self._has_kinds and attempt.is_async]
+
+    def _defer_finished_jobs(self) -> None:
+        """Give the slots of jobs that have succeeded to the waiting jobs, without a commit in between."""
+        state = self._state
+        if not (state.finished and self._claimer.waiting and state.worker._may_defer()):
+            return
+        for attempt in list(state.finished):
+            if self._has_successor(attempt) and attempt.defer(may_hold_answer=not self._may_block):
+                if not state.deferred:
+                    self._settle_by = time.monotonic() + _DEFER_S
+                del state.finished[attempt]
+                state.deferred[attempt] = None
+                self._executor_of(attempt).defer(attempt)
+
+    def _has_successor(self, attempt: Attempt) -> bool:
+        """Tell whether one of the waiting jobs can take this job's slot."""
+        waiting = self._claimer.waiting
+        return not self._has_kinds or any(each.is_async is attempt.is_async and not each.runs_alone for each in waiting)
+
+    def _are_deferred_due(self) -> bool:
+        return not self._claimer.waiting or self._state.stopped or time.monotonic() >= self._settle_by
 
     def _next(self) -> Attempt | None:
         """Return the first waiting job that may start now."""
@@ -170,7 +198,7 @@ class Run:
         for attempt in self._claimer.waiting:
             if (attempt.runs_alone or self._last_runs_alone) and self._is_running():
                 break  # A lost job may crash the process again, so it runs alone.
-            if self._executors[self._has_kinds and attempt.is_async].has_room():
+            if self._executor_of(attempt).has_room():
                 return attempt
             if not self._has_kinds:
                 break
@@ -179,7 +207,10 @@ class Run:
     # --- After the settlement ---
 
     def _conclude(self, attempt: Attempt) -> None:
-        self._executors[self._has_kinds and attempt.is_async].conclude(attempt)
+        if attempt.is_deferred:
+            attempt.report(self._state.worker._ended)
+        else:
+            self._executor_of(attempt).conclude(attempt)
 
     def _yield_write_lock(self) -> None:
         """Let other connections write, although the worker has a backlog."""
@@ -193,8 +224,6 @@ class Run:
             return
         for executor in self._executors:
             executor.close()
-        for attempt in claimer.held():  # A batch may have started it, and rolled it back.
-            attempt.leave_hooks(None)
         with suppress(sqlite3.ProgrammingError):  # A handler may have closed the connection.
             if self._scope.is_free():
                 claimer.release(self._scope.db, claimer.held())

@@ -31,8 +31,6 @@ _log = logging.getLogger("sqlite_msg")
 class Scope:
     """The worker's own connection. If the handler shares it, a transaction begins at the handler's first write."""
 
-    is_shared = False  # The running handler is in the transaction of earlier jobs of its batch.
-
     def __init__(self, state: RunState) -> None:
         self.state = state
         self._changes = 0  # This was the connection's total_changes before the job's transaction.
@@ -64,8 +62,8 @@ class Scope:
             return bool((db := self.handler_db) and db.in_transaction and db.total_changes != self._changes)
         return False
 
-    def run(self, attempt: Attempt) -> list[Attempt]:
-        """Execute the job, and commit it if it has to. Return the jobs that are finished, even if they have failed."""
+    def run(self, attempt: Attempt) -> None:
+        """Execute the job, and commit it if it has written on this connection."""
         try:
             self._execute(attempt)
             if attempt.completion:  # Its own transaction has made the job done, so this one must not commit.
@@ -74,7 +72,6 @@ class Scope:
                 attempt.keep_result()
         except BaseException as error:
             self._fail(attempt, error)
-        return [attempt]
 
     async def run_on_loop(self, attempt: Attempt) -> None:
         """Execute an async task in the running event loop, and leave its commit to the worker."""
@@ -112,10 +109,9 @@ class Scope:
         reset_cursors(self.db)
         return not has_open_cursor(self.db)
 
-    def acknowledge(self, attempt: Attempt, changes: int) -> None:
-        """Acknowledge the job in a transaction. `changes` is total_changes before that transaction."""
+    def _acknowledge(self, attempt: Attempt) -> None:
         db = self.db
-        has_written = db.in_transaction and db.total_changes != changes
+        has_written = db.in_transaction and db.total_changes != self._changes
         for tries in itertools.count():
             if tries:
                 self._wait_for_server()
@@ -144,7 +140,7 @@ class Scope:
         run_blocking(call_handler(self.state, self, attempt, may_await=False))
 
     def _commit(self, attempt: Attempt) -> None:
-        self.acknowledge(attempt, self._changes)
+        self._acknowledge(attempt)
         self.state.claimer.commit(self.db, [attempt])
         attempt.end(DONE)
 

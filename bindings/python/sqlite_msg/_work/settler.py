@@ -44,7 +44,7 @@ class Settler:
 
         Failed jobs need a commit each. They have a turn of their own, so that the claim for a group need not wait.
         """
-        finished = list(self._state.finished)
+        finished = [*self._state.deferred, *self._state.finished]
         if len(finished) > 1:
             are_single = _needs_own_commit(finished[0])
             finished = [each for each in finished if _needs_own_commit(each) == are_single]
@@ -53,7 +53,7 @@ class Settler:
                 with suppress(Exception):  # Each job meets the error again, where it is waited out or reported.
                     self._acknowledge_in_groups(group)
         for attempt in finished:
-            del self._state.finished[attempt]
+            del (self._state.deferred if attempt.is_deferred else self._state.finished)[attempt]
             try:
                 if self._given_up and (failure := self._given_up.pop(attempt, None)):
                     self._claimer.abandon([attempt], failure)
@@ -137,6 +137,8 @@ class Settler:
         self._scope.reset_cursors()
         if failure.stops_worker or (error := failure.error) is None:
             return
+        if isinstance(error, NotStarted):  # The waiting jobs are as late, and one call gives them all back.
+            return self._claimer.release(self._scope.db, [attempt, *self._claimer.waiting])
         is_final = failure.is_final or self._state.worker._is_final(attempt.job, error)
         ending = ending_of(self._scope.db, error, is_final, was_full=attempt in self._met_full_disk)
         attempt.end(settled := self._write_ending(attempt, ending))
@@ -163,7 +165,7 @@ class Settler:
                 if self._state.stopped or not is_temporary(error):
                     self._claimer.abandon([attempt], error)
                     if is_temporary(error):
-                        finished = list(self._state.finished)
+                        finished = [*self._state.deferred, *self._state.finished]
                         self._given_up |= {each: error for each in finished if each.ending is not DONE}
                     return Ending("lost", ending.error)
                 _log.warning("The release of job %s failed and will be repeated: %s", job.id, error)

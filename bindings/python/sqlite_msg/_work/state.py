@@ -21,6 +21,8 @@ class RunState:
         self.claimer = Claimer(worker, self.background.is_local, lambda: self.stopped)
         # These jobs wait for the stage that settles them, in order. Threads change it only by single operations.
         self.finished: dict[Attempt, None] = {}
+        # These jobs have succeeded and left their slots, and are settled with the next ones. Only the worker uses it.
+        self.deferred: dict[Attempt, None] = {}
         self._woken = threading.Event()
         self.exit: BaseException | None = None  # The run ends and raises this.
 

@@ -51,10 +51,6 @@ _AWAIT = "In an async handler, write `await job.step(...)` and `await job.sleep(
 _START_TURNS = 3  # A step that was passed to create_task() or wait_for() starts within so many turns of the loop.
 
 
-class RunAlone(Exception):
-    """A job of a batch has reached a step in a transaction that has the writes of other jobs."""
-
-
 class AttemptEnded(BaseException):
     """This unwinds a handler whose attempt is over. Catching it does not change the job's ending."""
 
@@ -160,8 +156,8 @@ class Steps:
 
     def require_none_running(self) -> None:
         """Raise unless job.complete() may end the job now."""
-        if self._attempt.scope.is_shared or self._attempt.ending:
-            self._end_attempt(self._attempt.error or RunAlone())
+        if (error := self._attempt.error) is not None:
+            self._end_attempt(error)
         if running := self._running.copy():
             raise _beside_step(running.pop())
         for step in self._unstarted.copy():
@@ -209,8 +205,6 @@ class Steps:
         if name.startswith(FAILED):
             raise ValueError(f"The step {name!r} needs another name, because {FAILED!r} marks a recorded failure.")
         self._require_attempt(name)
-        if self._attempt.scope.is_shared:
-            self._end_attempt(RunAlone())
         if (outer := self._calling_step()) and outer in self._running:
             outer.refusal = RuntimeError(
                 f"The step {name!r} cannot run inside the step {outer.name!r}, or beside it in another thread. "

@@ -9,7 +9,6 @@ from .._client.connection import query
 from .._client.hosts import PlainHost, is_django, lent
 from .._client.options import duration_ms, encode_options
 from .base import MAX_JOBS, BaseWorker
-from .batch import Batch
 from .executors import Executor, Inline
 from .handler import NOT_ASYNC
 from .run import Run
@@ -51,7 +50,7 @@ class Worker(BaseWorker):
     lease_ms: the lease, which is renewed while the handler runs. The default is the node's setting.
     idle_ms: return after this long without a job. By default the worker runs until it is stopped.
     timeout_ms: fail an attempt that takes longer. It sets job.cancelled.
-    batch: how many jobs share one claim. Quick jobs also share their commits.
+    batch: the most jobs in one claim. The worker takes more than one only from a backlog of quick jobs.
     handle_signals: stop on SIGINT and SIGTERM, when the worker runs in the main thread.
     """
 
@@ -88,7 +87,7 @@ class Worker(BaseWorker):
 
     def _new_scope(self, state: RunState) -> Scope:
         """Return the scope of the worker's own connection."""
-        return Batch(state) if self.batch > 1 else Scope(state)
+        return Scope(state)
 
     def _new_executors(self, scope: Scope) -> Sequence[Executor]:
         return [Inline(scope)]

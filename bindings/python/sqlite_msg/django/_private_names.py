@@ -45,6 +45,10 @@ def is_in_test_case(connection: Any) -> bool:
     return any(require(_DJANGO, block, "_from_testcase") for block in require(_DJANGO, connection, "atomic_blocks"))
 
 
+def receiver_count(signal: Any) -> int:
+    return len(require(_DJANGO, signal, "receivers"))
+
+
 def return_value_of(result: Any) -> Any:
     """Return the value in a TaskResult, whatever its status is."""
     return require(_DJANGO, result, "_return_value")

@@ -38,7 +38,7 @@ from ._asgiref import awaiting_on
 from ._backend import Backend
 from ._completion import DjangoCompletion
 from ._database import closing_cursors, forget_closed, in_transaction, queue_connection, waiting_half_a_lease
-from ._private_names import atomic_depth, keep_open, never_obsolete
+from ._private_names import atomic_depth, keep_open, never_obsolete, receiver_count
 from ._results import keep_return_value, parse_call, result_of, update
 from ._scopes import DjangoScope, DrainScope
 from ._steps import DjangoSteps
@@ -93,6 +93,10 @@ class TaskWorker(SupervisedWorker):
         return DjangoScope(state, self._backend.database)
 
     _new_thread_scope = _new_scope
+
+    def _may_defer(self) -> bool:
+        """Django's own receiver only logs. Those of the project must not wait for a later task, which may be slow."""
+        return super()._may_defer() and receiver_count(task_finished) <= 1
 
     def _is_async_job(self, job: Job) -> bool:
         with suppress(Exception, SystemExit):  # The job meets an error of its module again.
@@ -294,7 +298,8 @@ def drain(backend: str = "default", queues: Sequence[str] = ()) -> int:
 
     This is for tests, and joins the transaction of a TestCase.
     """
-    worker = DrainWorker(our_backend(backend), queues, lease_ms=_DRAIN_LEASE_MS, idle_ms=0, handle_signals=False)
+    options = {"lease_ms": _DRAIN_LEASE_MS, "idle_ms": 0, "batch": 1, "handle_signals": False}
+    worker = DrainWorker(our_backend(backend), queues, **options)
     with ExitStack() as stack:
         for each in connections.all(initialized_only=True):
             if each.in_atomic_block:

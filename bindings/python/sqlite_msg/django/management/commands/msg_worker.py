@@ -53,8 +53,6 @@ class Command(BaseCommand):
             super().check(*args, **options)
 
     def handle(self, **options: Any) -> None:
-        if refusal := startup.refusal(options):
-            raise CommandError(refusal)
         try:
             backend = our_backend(options["backend"] or "default")
             queues = options["queue_name"] or (sorted(backend.queues) if options["backend"] else [])
