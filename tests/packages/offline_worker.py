@@ -10,9 +10,7 @@ from pathlib import Path
 
 import sqlite_msg as msg
 from sqlite_msg._tasks.worker import TaskWorker
-from sqlite_msg._work import batch
 
-batch._QUICK_NEEDED = 0  # Jobs that write share a transaction from the start.
 spec = json.loads(sys.argv[1])
 way, topic = spec["way"], spec["topic"]
 

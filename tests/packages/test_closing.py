@@ -8,6 +8,7 @@ from unittest import mock
 import sqlite_msg as msg
 from installed import PATIENCE_S, Case
 from sqlite_msg._client import background, listeners, shared_node
+from sqlite_msg._tasks.worker import TaskWorker
 from sqlite_msg._work import run
 
 
@@ -27,9 +28,11 @@ class Local(Case):
         serve = thread_class._serve
         self.enterContext(mock.patch.object(thread_class, "_serve", serve_slowly))
 
-    def test_a_worker_with_batches(self):
+    def test_a_concurrent_worker(self):
         self.close_slowly(background.ConnectionThread)
-        msg.Worker(self.db, "t", print, idle_ms=0, batch=2).run()
+        tasks = msg.Tasks(self.folder / "shop.db", self.target)
+        tasks.task(name="t")(lambda: None)
+        TaskWorker(tasks, self.db, idle_ms=0, threads=2).run()
         self.assertTrue(self.closed.is_set())
 
     def test_a_worker_of_async_tasks(self):

@@ -281,8 +281,8 @@ class Workers(Shop):
             msg.enqueue(self.own, self.topic, job.value, id=self.taken if job.value == "taken" else None)
 
         msg.enqueue_many(self.db, "batch", ["tea", "taken", "milk"], max_attempts=1)
-        with mock.patch("sqlite_msg._work.batch._QUICK_NEEDED", 0), self.assertLogs("sqlite_msg", "WARNING"):
-            self.assertEqual(msg.Worker(self.own, "batch", handle, batch=10, idle_ms=0).run(), 2)
+        with self.assertLogs("sqlite_msg", "WARNING"):
+            self.assertEqual(msg.Worker(self.own, "batch", handle, idle_ms=0).run(), 2)
         self.assert_stored("tea", "milk")
         self.assertIn("msg: EXISTS:", *column(self.db, "SELECT reason FROM msg_jobs WHERE topic = 'batch'"))
 

@@ -363,7 +363,7 @@ class Local(Case):
         self.assert_state([], ["ready"])
 
     @needs("mongodb")
-    def test_a_server_that_msg_open_has_opened_is_refused_before_a_claim(self):
+    def test_a_worker_needs_no_second_connection_to_a_server_that_msg_open_has_opened(self):
         db = sqlite3.connect(self.folder / "other.db")
         self.addCleanup(db.close)
         msg.load(db, "local" if self.target == "local" else None)  # The package knows another target, or none.
@@ -371,14 +371,12 @@ class Local(Case):
         with db:
             msg.enqueue(db, self.topic, 1)
         with self.assertRaisesRegex(sqlite3.ProgrammingError, "instead of msg_open"):
-            msg.Worker(db, self.topic, self.record, idle_ms=0, batch=2).run()
-        self.assertEqual(msg.Worker(db, "empty", self.record, idle_ms=0).run(), 0)  # This uses one connection.
-        self.assertEqual(column(db, "SELECT state FROM msg_jobs WHERE topic = ?", self.topic), ["ready"])
+            msg.call(db, "nobody", 1, PATIENCE_MS)
+        self.assertEqual(msg.Worker(db, self.topic, lambda job: None, idle_ms=0).run(), 1)
 
     def test_a_second_connection_names_the_local_store_that_msg_open_has_opened(self):
         column(self.db, "SELECT msg_open('local')")
-        self.enqueue(1, 2)
-        self.assertEqual(self.worker(lambda jobs: None, batch=2).run(), 2)
+        self.assertRaisesRegex(TimeoutError, "no answer", msg.call, self.db, "nobody", 1, 1)
 
 
 class MongoDB(Local):

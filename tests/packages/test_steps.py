@@ -13,8 +13,8 @@ from unittest import mock
 
 import sqlite_msg as msg
 from installed import MONGODB, PATIENCE_S, column, until
-from sqlite_msg._work import batch, steps
-from test_worker import Queue
+from sqlite_msg._work import steps
+from test_worker import Queue, claim_whole_batches
 
 
 class Colour(str, enum.Enum):
@@ -294,20 +294,19 @@ class OnBothStores:
             self.succeed(handler)
         self.assertEqual((self.calls, self.written()), ([1, 1, 1, "after the sleep"], ["after the sleep"]))
 
-    def test_a_step_leaves_the_shared_transaction_of_a_batch_for_free(self):
+    def test_a_job_of_a_batch_makes_its_step_without_running_again(self):
         def handler(job):
+            runs.append(job.value)
             if job.value == 2:
-                with suppress(BaseException):
-                    job.step("a", self.write, "step")
+                job.step("a", self.write, "step")
                 self.seen = self.written()
             self.db.execute("INSERT INTO done VALUES (?)", [f"{job.value}:{job.attempts}"])
 
-        self.enterContext(mock.patch.multiple(batch, _GROUP_S=PATIENCE_S, _SLOW_S=PATIENCE_S, _QUICK_NEEDED=0))
-        self.db.create_function("msg_yield_ms", 1, lambda _: 0)
+        runs = []
+        claim_whole_batches(self)
         self.enqueue(1, 2, 3)
-        with mock.patch.object(batch.Batch, "_repeat", autospec=True, side_effect=batch.Batch._repeat) as repeat:
-            self.assertEqual(self.work(handler, batch=10), 3)
-        self.assertEqual((repeat.call_count, self.calls, self.seen), (1, ["step"], ["1:1", "step"]))
+        self.assertEqual(self.work(handler), 3)
+        self.assertEqual((runs, self.calls, self.seen), ([1, 2, 3], ["step"], ["1:1", "step"]))
         self.assertEqual(self.written(), ["1:1", "2:1", "3:1", "step"])
 
     def test_threads_take_turns_and_cannot_outlive_the_handler(self):

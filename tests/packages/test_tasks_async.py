@@ -241,7 +241,7 @@ class Local(test_hooks.WithTasks):
         for options, text in (
             ({"only": "tock"}, "matches no task.*: tick"),
             ({"concurrency": 0}, "concurrency must be"),
-            ({"concurrency": 2, "batch": 2}, "cannot be combined"),
+            ({"batch": 0}, "batch must be"),
         ):
             with self.assertRaisesRegex(ValueError, text), self.tasks.worker(**options):
                 pass

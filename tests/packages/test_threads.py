@@ -221,7 +221,7 @@ class Local(Threaded):
         self.assertEqual((self.drain(threads=2), job.result(0)), (1, 7))
 
     def test_bad_options_are_refused(self):
-        for options in {"threads": 0}, {"threads": "2"}, {"threads": 1001}, {"threads": 2, "batch": 2}:
+        for options in {"threads": 0}, {"threads": "2"}, {"threads": 1001}:
             with self.assertRaisesRegex(ValueError, "threads"), self.tasks.worker(**options):
                 pass
 

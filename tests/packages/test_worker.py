@@ -45,6 +45,19 @@ def add_damaged_table(db, path):
     subprocess.run([sys.executable, "-c", program, path], check=True)
 
 
+def claim_whole_batches(case: Case) -> None:
+    """Lets each claim take `batch` jobs for each free slot, however slow the machine is.
+
+    The engine takes them all for jobs that start at once, so it gives none of them back.
+    """
+
+    def claim(claimer, db, room, *arguments, **options):
+        return original(claimer, db, room * claimer.worker.batch, *arguments, **options)
+
+    original = Claimer.claim
+    case.enterContext(mock.patch.object(Claimer, "claim", claim))
+
+
 class Queue(Case):
     def setUp(self):
         super().setUp()

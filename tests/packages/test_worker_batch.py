@@ -1,19 +1,24 @@
-"""The Python worker's batches, and the claim that shares the commit of an acknowledgement."""
+"""The claims and commits that the quick jobs of a Python worker share."""
 
 import asyncio
 import json
 import subprocess
 import sys
+import threading
 import time
-from contextlib import contextmanager
+from collections import Counter
+from contextlib import closing, contextmanager
 from unittest import mock
 
 import sqlite_msg as msg
 from installed import LEASE_MS, MONGODB, PATIENCE_S, column, leases, needs, next_renewal, until
-from sqlite_msg._work import batch as _batch
 from sqlite_msg._work import claimer as _claimer
-from test_worker import Queue
+from sqlite_msg._work.attempt import Attempt
+from test_threads import Threaded
+from test_worker import Queue, claim_whole_batches
 
+BACKLOG = 400
+MODES = {}, {"threads": 3}, {"concurrency": 3}, {"threads": 2, "concurrency": 2}
 STEPS = {
     'SELECT "id"': "claim",
     "INSERT INTO done": "write",
@@ -24,10 +29,8 @@ STEPS = {
 
 
 class OnBothStores:
-    def share(self, after=0):
-        """Let no clock end a group, and let jobs that write share it after this many quick ones."""
-        self.enterContext(mock.patch.multiple(_batch, _GROUP_S=PATIENCE_S, _OVERDUE_S=PATIENCE_S, _SLOW_S=PATIENCE_S))
-        self.enterContext(mock.patch.object(_batch, "_QUICK_NEEDED", after))
+    def share(self):
+        claim_whole_batches(self)
         self.pause(0)
 
     def pause(self, ms):
@@ -53,7 +56,7 @@ class OnBothStores:
         self.pause(0)
         self.enqueue(1, 2)
         with self.assert_steps("claim ack claim commit ack claim commit claim", "claim ack commit " * 2 + "claim"):
-            self.assertEqual(self.worker(lambda job: None).run(), 2)
+            self.assertEqual(self.worker(lambda job: None, batch=1).run(), 2)
 
     def test_a_refused_commit_and_a_stop_cost_the_next_job_nothing(self):
         def handler(job):
@@ -66,41 +69,86 @@ class OnBothStores:
         seen = []
         self.refuse_orphans()
         self.enqueue(1, 2, 3, 4, max_attempts=1)
-        worker = self.worker(handler)
+        worker = self.worker(handler, batch=1)
         self.assertEqual((worker.run(), seen), (1, [(1, 1), (2, 1)]))
         self.assertEqual(self.left(), [(1, "dead", 1), (3, "ready", 0), (4, "ready", 0)])
 
     def test_jobs_that_write_nothing_share_one_acknowledgement(self):
-        self.share(after=100)
+        self.share()
         self.enqueue(1, 2, 3)
         with self.assert_steps("claim ack_all claim commit claim", "claim ack_all commit claim"):
             self.assertEqual(self.worker(lambda job: None, batch=3).run(), 3)
 
-    def test_jobs_that_write_share_a_commit_once_the_handlers_have_been_quick(self):
-        self.share(after=2)
-        steps = "claim write ack commit write ack write ack write ack"
+    def test_jobs_that_write_share_a_claim_and_commit_singly(self):
+        self.share()
+        steps = "claim write ack commit write ack commit write ack"
         for level in ("", None):
             self.db.isolation_level = level
-            self.enqueue(1, 2, 3, 4)
+            self.enqueue(1, 2, 3)
             with self.assert_steps(f"{steps} claim commit claim", f"{steps} commit claim"):
-                self.assertEqual(self.worker(self.record, batch=4).run(), 4)
+                self.assertEqual(self.worker(self.record).run(), 3)
             self.assertEqual(self.db.isolation_level, level)
 
-    def test_a_slow_handler_ends_its_group_and_the_sharing(self):
-        def handler(job):
-            in_transaction.append(self.db.in_transaction)
-            self.record(job)
-            now[0] += {2: 0.011, 4: 1}.get(job.value, 0)
-
-        in_transaction, now = [], [0]
+    def test_a_lone_job_is_committed_before_the_worker_waits_for_another(self):
         self.pause(0)
-        self.enqueue(*range(8))
-        with (
-            mock.patch.object(_batch, "_QUICK_NEEDED", 1),
-            mock.patch.object(_batch, "time", perf_counter=lambda: now[0]),
-        ):
-            self.assertEqual(self.worker(handler, batch=8).run(), 8)
-        self.assertEqual(in_transaction, [False, True, True, False, True, False, False, False])
+        self.enqueue(1)
+        with self.assert_steps("claim ack claim commit claim", "claim ack commit claim"):
+            self.assertEqual(self.worker(lambda job: None).run(), 1)
+
+    def test_a_failure_and_the_jobs_before_it_are_settled_before_the_next_job_starts(self):
+        def handler(job):
+            seen.append(self.left("value, state"))
+            return 1 / job.value
+
+        seen = []
+        self.share()
+        self.enqueue(-1, 0, 1)
+        self.assertEqual(self.worker(handler).run(), 2)
+        self.assertEqual(seen[2], [(0, "delayed"), (1, "claimed")])
+
+    def test_last_attempts_and_lost_jobs_are_settled_before_the_next_job_starts(self):
+        def handler(job):
+            unfinished[job.value] = [value for (value,) in self.left("value")]
+
+        unfinished = {}
+        self.share()
+        self.enqueue(0, 1)
+        column(self.other, "SELECT msg_extend(id, 1, token) FROM msg_claim(?, 2, '1h')", self.topic)
+        until(lambda: self.left("state") == [("ready",)] * 2)
+        self.enqueue(2, 3, max_attempts=1)
+        self.enqueue(4)
+        self.assertEqual(self.worker(handler, idle_ms=100).run(), 5)
+        order = list(unfinished)
+        self.assertEqual(unfinished, {value: sorted(order[n:]) for n, value in enumerate(order)})
+
+    def test_an_urgent_job_waits_for_one_claim_at_most(self):
+        def handler(job):
+            tokens.append(job.token)
+            if len(tokens) == 50:
+                msg.enqueue(self.other, self.topic, "urgent", priority=1)
+            if job.value == "urgent":
+                worker.stop()
+
+        tokens, worker = [], self.worker(handler)
+        self.enqueue(*range(BACKLOG))
+        worker.run()
+        self.assertEqual(set(tokens[49:-1]), {tokens[49]})
+
+    def test_a_job_that_the_engine_has_given_back_is_skipped_with_those_behind_it(self):
+        def handler(job):
+            seen.append((job.value, job.attempts))
+
+        def set_clock(attempt, timeout_ms):
+            return (attempt.job.value != 1 or next(answers, True)) and original(attempt, timeout_ms)
+
+        seen, answers, original, statements = [], iter([False]), Attempt._set_clock, []
+        self.share()
+        self.enqueue(0, 1, 2, 3)
+        self.db.set_trace_callback(statements.append)
+        with mock.patch.object(Attempt, "_set_clock", set_clock), self.assertNoLogs("sqlite_msg"):
+            self.assertEqual(self.worker(handler).run(), 4)
+        self.assertEqual(seen, [(value, 1) for value in range(4)])
+        self.assertEqual(sum(sql.startswith("SELECT msg_release(") for sql in statements), 1)
 
     def test_finished_jobs_do_not_wait_for_a_slow_handler(self):
         def handler(job):
@@ -114,8 +162,8 @@ class OnBothStores:
 
         result = []
         ids = self.enqueue(*range(5))
-        with mock.patch.object(_batch, "_GROUP_S", PATIENCE_S):
-            self.assertEqual(self.worker(handler, batch=5).run(), 5)
+        self.share()
+        self.assertEqual(self.worker(handler, batch=5).run(), 5)
         self.assertEqual([msg.result(self.other, id) for id in ids], [list(range(n + 1)) for n in range(5)])
         self.assertEqual(self.written(), [0, 3])
 
@@ -143,10 +191,12 @@ class OnBothStores:
                 until(lambda: column(self.other, "SELECT msg_claim_state(?, ?)", ids[1], job.token) != ["held"])
 
         seen = []
+        self.share()
         ids = self.enqueue(0, 1, 2)
         self.assertEqual((self.worker(handler, batch=3, lease_ms=LEASE_MS).run(), seen), (2, [0, 2]))
 
     def test_a_stop_leaves_the_other_jobs_in_their_places(self):
+        self.share()
         self.enqueue(*range(5))
         worker = self.worker(lambda job: worker.stop(), batch=3)
         self.assertEqual(worker.run(), 1)
@@ -173,6 +223,7 @@ class OnBothStores:
             self.complete(job, job.value, 1 / job.value)
 
         tokens = set()
+        self.share()
         self.enqueue(-1, 0, 1)
         self.assertEqual(self.async_worker(handler, batch=3).run(), 2)
         self.assertEqual((self.written(), len(tokens)), ([-1, 1], 1))
@@ -185,10 +236,18 @@ class OnBothStores:
         claimed, order = [], []
         self.other.execute("INSERT INTO msg_policies(topic, max_claimed) VALUES (?, 2)", [self.topic])
         self.enqueue(0, 1, 2, group="g")
-        self.enqueue("a", "b", "c")
-        self.worker(handler, batch=10).run()
-        until(lambda: self.worker(handler, batch=10).run() == 0 and not self.left())
-        self.assertEqual(([value for value in order if isinstance(value, int)], max(claimed)), ([0, 1, 2], 2))
+        self.enqueue(*"abcdefghij")
+        until(lambda: self.worker(handler).run() == 0 and not self.left())
+        self.assertEqual(([value for value in order if isinstance(value, int)], max(claimed)), ([0, 1, 2], 1))
+
+    def test_a_group_stays_in_order_within_a_backlog(self):
+        order = []
+        self.enqueue(*[None] * 30)
+        for value in range(20):
+            self.enqueue(value, group=f"g{value % 2}")
+        until(lambda: self.worker(lambda job: order.append(job.value)).run() == 0 and not self.left())
+        for group in (0, 1):
+            self.assertEqual([n for n in order if n is not None and n % 2 == group], list(range(group, 20, 2)))
 
     def test_a_batch_survives_handlers_that_end_its_transaction(self):
         def handler(job):
@@ -239,18 +298,6 @@ class OnBothStores:
             self.assertEqual((self.worker(handler, batch=10).run(), self.left()), (4, []))
         self.assertEqual(self.written(), list(range(8)))
 
-    def test_an_error_that_the_shared_transaction_did_not_cause_does_not_end_the_sharing(self):
-        def handler(job):
-            seen.append((job.value, self.db.in_transaction))
-            self.db.execute("SELECT * FROM missing") if job.value == 1 else self.record(job)
-
-        seen = []
-        self.share()
-        self.enqueue(0, 1, 2, 3)
-        self.assertEqual(self.worker(handler, batch=10).run(), 3)
-        self.assertEqual(seen, [(0, False), (1, True), (1, False), (2, False), (3, True)])
-        self.assertEqual(self.left(), [(1, "delayed", 1)])
-
 
 class Local(OnBothStores, Queue):
     def test_a_job_that_kills_its_worker_is_the_only_dead_letter(self):
@@ -259,7 +306,7 @@ class Local(OnBothStores, Queue):
             db = sqlite3.connect("shop.db")
             sqlite_msg.load(db)
             handler = lambda job: job.value == 50 and os._exit(9)
-            sqlite_msg.Worker(db, sys.argv[1], handler, batch=100, idle_ms=0).run()"""
+            sqlite_msg.Worker(db, sys.argv[1], handler, idle_ms=0).run()"""
         for limit in (1, 2):
             self.enqueue(*range(100), max_attempts=limit)
             command = [sys.executable, "-c", program, self.topic]
@@ -278,6 +325,17 @@ class Local(OnBothStores, Queue):
         seen, ids = [], self.enqueue(0, 1, 2)
         self.assertEqual((self.worker(handler, batch=3, lease_ms="1h").run(), seen), (3, [0, 1, 2]))
 
+    def test_a_handler_that_writes_nothing_leaves_the_write_lock_free(self):
+        def handler(job):
+            self.other.execute("BEGIN IMMEDIATE")
+            self.other.execute("ROLLBACK")
+            if job.value % 2:
+                self.record(job)
+
+        self.share()
+        self.enqueue(*range(6))
+        self.assertEqual((self.worker(handler).run(), self.written()), (6, [1, 3, 5]))
+
     def test_a_statement_left_running_fails_only_its_own_job(self):
         def handler(job):
             if job.value % 2:
@@ -294,7 +352,7 @@ class Local(OnBothStores, Queue):
     def test_a_backlog_pauses_for_as_long_as_the_extension_says(self):
         self.share()
         self.pause(7)
-        for batch in (1, 4):  # A pause also ends the transaction that the jobs of a batch share.
+        for batch in (1, 4):
             self.enqueue(1, 2, 3, 4)
             with mock.patch("time.sleep") as sleep:
                 self.assertEqual(self.worker(self.record, batch=batch).run(), 4)
@@ -305,7 +363,7 @@ class Local(OnBothStores, Queue):
             self.pause(ms)
             self.enqueue(1, 2)
             with mock.patch.object(_claimer, "_WORKS_S", 0), mock.patch("time.sleep") as sleep:
-                self.assertEqual(self.worker(self.record).run(), 2)
+                self.assertEqual(self.worker(self.record, batch=1).run(), 2)
             self.assertEqual(sleep.call_args_list, pauses)
 
     def test_a_batch_gives_back_the_lock_that_it_got_during_a_pause_but_not_for_ever(self):
@@ -319,4 +377,78 @@ class Local(OnBothStores, Queue):
 
 
 class MongoDB(OnBothStores, Queue):
+    target = MONGODB
+
+
+class Tasks(Threaded):
+    """The engine sizes these claims itself."""
+
+    def both_kinds(self, function, **options):
+        async def awaited(*arguments):
+            return function(*arguments)
+
+        return self.task(function, **options), self.task(awaited, **options)
+
+    def backlog(self, tasks, values):
+        with self.db:
+            return [tasks[n % len(tasks)].enqueue(self.db, value) for n, value in enumerate(values)]
+
+    def test_quick_jobs_share_commits_in_every_kind_of_worker(self):
+        tasks = self.both_kinds(lambda n: calls.append(n) or n, timeout_ms="10m")
+        for mode in MODES:
+            with self.subTest(**mode):
+                calls, self.statements = [], []
+                jobs = self.backlog(tasks, range(BACKLOG))
+                self.assertEqual((self.drain(**mode), sorted(calls)), (BACKLOG, list(range(BACKLOG))))
+                self.assertLess(self.statements.count("COMMIT"), BACKLOG / 3)
+                self.assertEqual([job.result(0) for job in jobs[::37]], list(range(0, BACKLOG, 37)))
+
+    def test_batch_is_an_upper_bound(self):
+        task = self.task(lambda _: tokens.update([self.tasks.current_job.token]))
+        for batch in (1, 5):
+            tokens = Counter()
+            self.backlog([task], range(60))
+            self.assertEqual((self.drain(batch=batch), max(tokens.values())), (60, batch))
+
+    def test_slow_jobs_are_claimed_singly(self):
+        tokens = set()
+        task = self.task(lambda _: tokens.add(self.tasks.current_job.token) or time.sleep(0.41))
+        self.backlog([task], range(3))
+        self.assertEqual((self.drain(), len(tokens)), (3, 3))
+
+    def test_slow_jobs_hold_back_no_other_job(self):
+        def act(n):
+            order.append(n)
+            if 30 <= n < 30 + slots:
+                with closing(self.tasks.connect()) as db:
+                    sql = "SELECT state, attempts, count(*) FROM msg_jobs WHERE topic = ? GROUP BY 1, 2"
+                    rest = [("claimed", 1, slots), ("ready", 0, 30 - slots)]
+                    until(lambda: db.execute(sql, [task.topic]).fetchall() == rest)
+                meeting.wait()
+
+        task = self.task(act)
+        for slots in (1, 3):
+            order, meeting = [], threading.Barrier(slots, timeout=PATIENCE_S)
+            jobs = self.backlog([task], range(60))
+            self.assertEqual((self.drain(threads=slots), self.summary(jobs)), (60, [("done", 1)] * 60))
+            self.assertEqual(order if slots == 1 else sorted(order), list(range(60)))
+
+    def test_hooks_neither_overlap_in_a_thread_nor_end_in_another(self):
+        def hook(job):
+            self.assertFalse(hasattr(local, "job"))
+            local.job = job
+            yield
+            ended.append(local.job is job)
+            del local.job
+
+        local, task = threading.local(), self.task(lambda _: None)
+        self.add(msg.around_run, hook)
+        for mode in {}, {"threads": 3}:
+            ended, self.statements = [], []
+            self.backlog([task], range(BACKLOG))
+            self.assertEqual((self.drain(**mode), ended), (BACKLOG, [True] * BACKLOG))
+            self.assertLess(self.statements.count("COMMIT"), BACKLOG / 3)
+
+
+class TasksOnMongoDB(Tasks):
     target = MONGODB

@@ -2,21 +2,22 @@
 
 import sqlite3
 from contextlib import closing
-from unittest import mock
 
 import sqlite_msg as msg
-from installed import MONGODB, PATIENCE_S
-from sqlite_msg._work import batch as _batch
-from test_worker import Queue
+from installed import MONGODB
+from test_worker import Queue, claim_whole_batches
 
 
 class OnBothStores:
+    def setUp(self):
+        super().setUp()
+        claim_whole_batches(self)
+
     def run_batch(self, results):
         """Returns the statements of one batch, and the stored results."""
         ids, statements = self.enqueue(*range(len(results))), []
         self.db.set_trace_callback(statements.append)
-        with mock.patch.multiple(_batch, _GROUP_S=PATIENCE_S, _OVERDUE_S=PATIENCE_S):
-            self.assertEqual(self.worker(lambda job: results[job.value], batch=1000).run(), len(results))
+        self.assertEqual(self.worker(lambda job: results[job.value], batch=1000).run(), len(results))
         return statements, [msg.status(self.other, id)["result"] for id in ids]
 
     def test_a_batch_stores_a_hundred_results_in_one_statement(self):
@@ -47,7 +48,7 @@ class MongoDB(OnBothStores, Queue):
                 if not writer.in_transaction:
                     writer.execute("BEGIN IMMEDIATE")
 
-            self.assertEqual(self.worker(handler).run(), 2)
+            self.assertEqual(self.worker(handler, batch=1).run(), 2)
             writer.rollback()
             self.enqueue(1, 2)
             self.assertEqual(self.worker(handler, batch=2).run(), 2)

@@ -26,7 +26,7 @@ def handler(job):
     db.execute("INSERT INTO done VALUES (zeroblob(99999))")
 logging.basicConfig(stream=sys.stdout)
 sqlite_msg.load(db := sqlite3.connect("disk/shop.db"), "local")
-sqlite_msg.Worker(db, "tasks.t", handler, batch=5).run()
+sqlite_msg.Worker(db, "tasks.t", handler).run()
 """
 FILLING_THREADS = """
 import contextlib, logging, sqlite_msg, sys, threading
@@ -120,7 +120,7 @@ class Local(Threaded):
 
         task = self.task(count)
         jobs = [self.enqueue(task) for _ in range(5)]
-        self.assertEqual((self.drain(concurrency=50), [job.result(0) for job in jobs]), (5, [1] * 5))
+        self.assertEqual((self.drain(concurrency=50, batch=1), [job.result(0) for job in jobs]), (5, [1] * 5))
 
     def test_a_backlog_of_the_roomier_kind_is_claimed_together(self):
         async def waits():
@@ -151,9 +151,8 @@ class Local(Threaded):
         with self.db:
             for claim in self.db.execute("SELECT id, token FROM msg_claim(?, 4, '1h')", [task.topic]).fetchall():
                 column(self.db, "SELECT msg_extend(?, 1, ?)", *claim)
-        self.work_on(jobs, threads=5, isolate="suspect")
+        self.work_on(jobs, threads=5)
         self.assertEqual(company, {"a": 3, "b": 3, "c": 3, "last": 1})
-        self.assertRaisesRegex(ValueError, "'lost' or 'suspect'", self.drain, isolate=True)
 
     def test_a_step_commits_although_something_beside_it_has_failed(self):
         async def charge(name):

@@ -442,7 +442,7 @@ class Command(Case):
     def test_wrong_flags(self):
         self.assertRaisesRegex(CommandError, "'post'", call_command, "msg_worker", "--queue-name", "post")
         self.assertRaisesRegex(CommandError, "'absent'", call_command, "msg_worker", "--backend", "absent")
-        self.assertRaisesRegex(CommandError, "combined", call_command, "msg_worker", "--batch", "2", "--threads", "2")
+        self.assertRaisesRegex(CommandError, "1 to 1,000", call_command, "msg_worker", "--batch", "0")
 
 
 class Steps(Case):

@@ -14,7 +14,7 @@ from typing import NamedTuple
 
 from .._work.attempt import Job
 
-_ROWS = 5120  # Beside 1,000 running jobs, each of two kinds may have a claim of as many, and the next during a commit.
+_ROWS = 2048  # A claim has 1,000 jobs at most, and a worker holds the next one while it commits.
 _CLAIM = struct.Struct("32p32pq")  # These are the id, the token and the attempts.
 _START = struct.Struct("dd?255p")  # These are the time, the timeout in milliseconds or 0, its finality, and the name.
 _ROW_SIZE = _CLAIM.size + _START.size
