@@ -98,6 +98,9 @@ class Local(Project):
     def test_the_worker_command(self):
         self.python("-m", "in_production", "Command")
 
+    def test_batches(self):
+        self.python("-m", "in_production", "Batches")
+
     def test_steps_and_progress(self):
         wal = "DATABASES['default']['OPTIONS']['init_command'] = 'PRAGMA journal_mode = wal'"
         self.python("-m", "in_production", "Steps", CHANGE_SETTINGS=wal)

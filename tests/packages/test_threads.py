@@ -120,7 +120,8 @@ class Local(Threaded):
 
         running, tokens, company, meeting = set(), {}, {}, threading.Barrier(2, timeout=PATIENCE_S)
         task = self.task(note)
-        jobs = [self.enqueue(task, name) for name in ("retried 1", "retried 2", "lost")]
+        jobs = [self.enqueue(task, name) for name in ("retried 1", "retried 2")]
+        jobs.append(self.enqueue(task.using(max_attempts=3), "lost"))
         with self.db:
             claims = self.db.execute("SELECT id, token FROM msg_claim(?, 3, '1h')", [task.topic]).fetchall()
         for claim, ending in zip(claims, ["msg_release(?, ?)"] * 2 + ["msg_extend(?, 1, ?)"], strict=True):

@@ -13,11 +13,12 @@ from unittest import mock
 import sqlite_msg as msg
 from installed import LEASE_MS, MONGODB, PATIENCE_S, column, leases, needs, next_renewal, until
 from sqlite_msg._work import claimer as _claimer
+from sqlite_msg._work import run as _run
 from sqlite_msg._work.attempt import Attempt
 from test_threads import Threaded
 from test_worker import Queue, claim_whole_batches
 
-BACKLOG = 400
+BACKLOG = 200
 MODES = {}, {"threads": 3}, {"concurrency": 3}, {"threads": 2, "concurrency": 2}
 STEPS = {
     'SELECT "id"': "claim",
@@ -113,8 +114,9 @@ class OnBothStores:
         unfinished = {}
         self.share()
         self.enqueue(0, 1)
-        column(self.other, "SELECT msg_extend(id, 1, token) FROM msg_claim(?, 2, '1h')", self.topic)
-        until(lambda: self.left("state") == [("ready",)] * 2)
+        for claim in self.other.execute("SELECT id, token FROM msg_claim(?, 2, '1h')", [self.topic]).fetchall():
+            column(self.other, "SELECT msg_extend(?, 1, ?)", *claim)
+        time.sleep(0.01)  # Their leases end.
         self.enqueue(2, 3, max_attempts=1)
         self.enqueue(4)
         self.assertEqual(self.worker(handler, idle_ms=100).run(), 5)
@@ -381,8 +383,6 @@ class MongoDB(OnBothStores, Queue):
 
 
 class Tasks(Threaded):
-    """The engine sizes these claims itself."""
-
     def both_kinds(self, function, **options):
         async def awaited(*arguments):
             return function(*arguments)
@@ -393,15 +393,53 @@ class Tasks(Threaded):
         with self.db:
             return [tasks[n % len(tasks)].enqueue(self.db, value) for n, value in enumerate(values)]
 
-    def test_quick_jobs_share_commits_in_every_kind_of_worker(self):
+    def share(self):
+        """Lets no clock divide the claims and the commits."""
+        claim_whole_batches(self)
+        self.enterContext(mock.patch.object(_run, "_DEFER_S", PATIENCE_S))
+
+    def test_every_kind_of_worker_takes_quick_jobs_ahead_of_its_slots(self):
+        tasks = self.both_kinds(lambda _: tokens.update([self.tasks.current_job.token]), timeout_ms="10m")
+        for mode in MODES:
+            with self.subTest(**mode):
+                tokens = Counter()
+                self.backlog(tasks, range(BACKLOG))
+                self.assertEqual((self.drain(**mode), tokens.total()), (BACKLOG, BACKLOG))
+                self.assertGreater(max(tokens.values()), 4)
+
+    def test_every_kind_of_worker_commits_the_jobs_of_a_claim_together(self):
         tasks = self.both_kinds(lambda n: calls.append(n) or n, timeout_ms="10m")
+        self.share()
         for mode in MODES:
             with self.subTest(**mode):
                 calls, self.statements = [], []
                 jobs = self.backlog(tasks, range(BACKLOG))
                 self.assertEqual((self.drain(**mode), sorted(calls)), (BACKLOG, list(range(BACKLOG))))
-                self.assertLess(self.statements.count("COMMIT"), BACKLOG / 3)
+                self.assertLess(self.statements.count("COMMIT"), BACKLOG / 5)
                 self.assertEqual([job.result(0) for job in jobs[::37]], list(range(0, BACKLOG, 37)))
+
+    def test_a_slow_responder_holds_back_no_answer(self):
+        @self.tasks.responder("price")
+        def price(request):
+            if request.value >= 2:
+                self.assertTrue(are_answered.wait(PATIENCE_S))
+            return request.value
+
+        async def call_all():
+            calls = [asyncio.create_task(msg.call_async(self.db, "price", n, PATIENCE_S * 1000)) for n in range(6)]
+            while len(column(self.db, "SELECT id FROM msg_jobs WHERE topic = 'price'")) < 6:
+                await asyncio.sleep(0.01)
+            with self.tasks.worker(**mode):
+                try:
+                    await asyncio.gather(*calls[:2])
+                finally:
+                    are_answered.set()
+                return [answer.value for answer in await asyncio.gather(*calls)]
+
+        claim_whole_batches(self)
+        for mode in {}, {"threads": 2}:
+            are_answered = threading.Event()
+            self.assertEqual(asyncio.run(call_all()), list(range(6)))
 
     def test_batch_is_an_upper_bound(self):
         task = self.task(lambda _: tokens.update([self.tasks.current_job.token]))
@@ -443,11 +481,12 @@ class Tasks(Threaded):
 
         local, task = threading.local(), self.task(lambda _: None)
         self.add(msg.around_run, hook)
+        self.share()
         for mode in {}, {"threads": 3}:
             ended, self.statements = [], []
             self.backlog([task], range(BACKLOG))
             self.assertEqual((self.drain(**mode), ended), (BACKLOG, [True] * BACKLOG))
-            self.assertLess(self.statements.count("COMMIT"), BACKLOG / 3)
+            self.assertLess(self.statements.count("COMMIT"), BACKLOG / 5)
 
 
 class TasksOnMongoDB(Tasks):

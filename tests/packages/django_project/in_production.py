@@ -31,7 +31,9 @@ from django.tasks.exceptions import InvalidTask, TaskResultDoesNotExist  # noqa:
 from django.tasks.signals import task_enqueued, task_finished, task_started  # noqa: E402
 from django.test import override_settings  # noqa: E402
 from django.utils import timezone  # noqa: E402
+from sqlite_msg._work.claimer import Claimer  # noqa: E402
 from sqlite_msg.django import drain, task  # noqa: E402
+from sqlite_msg.django._worker import TaskWorker  # noqa: E402
 
 logging.disable()
 mail.outbox = []  # The mail backend "locmem" sets this outside tests too.
@@ -443,6 +445,29 @@ class Command(Case):
         self.assertRaisesRegex(CommandError, "'post'", call_command, "msg_worker", "--queue-name", "post")
         self.assertRaisesRegex(CommandError, "'absent'", call_command, "msg_worker", "--backend", "absent")
         self.assertRaisesRegex(CommandError, "1 to 1,000", call_command, "msg_worker", "--batch", "0")
+
+
+class Batches(Case):
+    def count_commits(self):
+        """Runs ten tasks in one claim, however slow the machine is."""
+        results, statements, claim = [tasks.echo.enqueue(n) for n in range(10)], [], Claimer.claim
+        worker = TaskWorker(backend, [], idle_ms=0, handle_signals=False)
+        worker.db.set_trace_callback(statements.append)
+        self.addCleanup(worker.db.set_trace_callback, None)
+        with patch.object(Claimer, "claim", lambda self, db, _, *rest: claim(self, db, 10, *rest)):
+            self.assertEqual(worker.run(), 10)
+        self.assertEqual([summary(result) for result in results], [["SUCCESSFUL", 1]] * 10)
+        return sum(sql.startswith(("SELECT msg_ack", "INSERT INTO msg_acks(id, token")) for sql in statements)
+
+    def test_tasks_share_a_commit_unless_a_receiver_waits_for_their_end(self):
+        def note(task_result, **_):
+            states.append(sql("SELECT count(*) FROM msg_jobs")[0])
+
+        states = []
+        self.assertEqual(self.count_commits(), 1)
+        task_finished.connect(note)
+        self.addCleanup(task_finished.disconnect, note)
+        self.assertEqual((self.count_commits(), states), (10, list(reversed(range(10)))))
 
 
 class Steps(Case):
