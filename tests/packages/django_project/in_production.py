@@ -448,26 +448,27 @@ class Command(Case):
 
 
 class Batches(Case):
-    def count_commits(self):
-        """Runs ten tasks in one claim, however slow the machine is."""
+    def count_statements(self):
+        """Runs ten tasks in one claim, however slow the machine is. Counts acknowledgements and reads of a status."""
         results, statements, claim = [tasks.echo.enqueue(n) for n in range(10)], [], Claimer.claim
         worker = TaskWorker(backend, [], idle_ms=0, handle_signals=False)
         worker.db.set_trace_callback(statements.append)
         self.addCleanup(worker.db.set_trace_callback, None)
         with patch.object(Claimer, "claim", lambda self, db, _, *rest: claim(self, db, 10, *rest)):
             self.assertEqual(worker.run(), 10)
+        reads = sum(sql.startswith("SELECT msg_status(") for sql in statements)
         self.assertEqual([summary(result) for result in results], [["SUCCESSFUL", 1]] * 10)
-        return sum(sql.startswith(("SELECT msg_ack", "INSERT INTO msg_acks(id, token")) for sql in statements)
+        return sum(sql.startswith(("SELECT msg_ack", "INSERT INTO msg_acks(id, token")) for sql in statements), reads
 
     def test_tasks_share_a_commit_unless_a_receiver_waits_for_their_end(self):
         def note(task_result, **_):
             states.append(sql("SELECT count(*) FROM msg_jobs")[0])
 
         states = []
-        self.assertEqual(self.count_commits(), 1)
+        self.assertEqual(self.count_statements(), (1, 0))
         task_finished.connect(note)
         self.addCleanup(task_finished.disconnect, note)
-        self.assertEqual((self.count_commits(), states), (10, list(reversed(range(10)))))
+        self.assertEqual((self.count_statements(), states), ((10, 10), list(reversed(range(10)))))
 
 
 class Steps(Case):

@@ -45,8 +45,9 @@ def is_in_test_case(connection: Any) -> bool:
     return any(require(_DJANGO, block, "_from_testcase") for block in require(_DJANGO, connection, "atomic_blocks"))
 
 
-def receiver_count(signal: Any) -> int:
-    return len(require(_DJANGO, signal, "receivers"))
+def has_own_receivers(signal: Any) -> bool:
+    """Tell whether a signal of the tasks has more receivers than Django's own, which only logs."""
+    return len(require(_DJANGO, signal, "receivers")) > 1
 
 
 def return_value_of(result: Any) -> Any:

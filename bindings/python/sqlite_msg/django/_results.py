@@ -107,14 +107,19 @@ def read_result(db: sqlite3.Connection, job_id: str) -> TaskResult:
     raise TaskResultDoesNotExist(job_id)
 
 
-def result_of(db: sqlite3.Connection, found: dict[str, Any], call: Call) -> TaskResult:
-    """Return the result of the job whose status is `found`."""
-    task = find_task(call["task"]).using(
+def task_of(topic: str, call: Call) -> Task:
+    """Return the task that a job names, with the job's options."""
+    return find_task(call["task"]).using(
         priority=call.get("priority"),
-        queue_name=found["topic"].removeprefix(PREFIX),
+        queue_name=topic.removeprefix(PREFIX),
         run_after=_parse_time(call.get("run_after")),
         backend=call["backend"],
     )
+
+
+def result_of(db: sqlite3.Connection, found: dict[str, Any], call: Call) -> TaskResult:
+    """Return the result of the job whose status is `found`."""
+    task = task_of(found["topic"], call)
     enqueued_at = _parse_time(call.get("enqueued_at")) or _time(found["sent_at"])
     result = new_result(task, found["id"], call, call["backend"], enqueued_at)
     runs = _read_runs(db, found)

@@ -38,8 +38,8 @@ from ._asgiref import awaiting_on
 from ._backend import Backend
 from ._completion import DjangoCompletion
 from ._database import closing_cursors, forget_closed, in_transaction, queue_connection, waiting_half_a_lease
-from ._private_names import atomic_depth, keep_open, never_obsolete, receiver_count
-from ._results import keep_return_value, parse_call, result_of, update
+from ._private_names import atomic_depth, has_own_receivers, keep_open, never_obsolete
+from ._results import Call, keep_return_value, new_result, parse_call, result_of, task_of, update
 from ._scopes import DjangoScope, DrainScope
 from ._steps import DjangoSteps
 from ._task import PREFIX, find_task, scheduled
@@ -95,8 +95,8 @@ class TaskWorker(SupervisedWorker):
     _new_thread_scope = _new_scope
 
     def _may_defer(self) -> bool:
-        """Django's own receiver only logs. Those of the project must not wait for a later task, which may be slow."""
-        return super()._may_defer() and receiver_count(task_finished) <= 1
+        """The project's receivers must not wait for a later task, which may be slow."""
+        return super()._may_defer() and not has_own_receivers(task_finished)
 
     def _is_async_job(self, job: Job) -> bool:
         with suppress(Exception, SystemExit):  # The job meets an error of its module again.
@@ -126,13 +126,10 @@ class TaskWorker(SupervisedWorker):
         db = self._connect()
         keep_history(db, job.topic)
         _commit_unless_atomic(self._backend)
-        found = status(db, job.id)
-        if not found or found["state"] != "claimed":
-            raise sqlite3.IntegrityError("The job was cancelled or lost its lease before its task began.")
         job._attempt.protect_from_progress(db)
         call = parse_call(job.value)
         try:
-            result = self._results[job._attempt] = result_of(db, found, call)
+            result = self._results[job._attempt] = _running_result(db, job, call)
         except LookupError as error:
             self._unknown.refuse(call["task"], error)
         task = result.task
@@ -228,6 +225,18 @@ class DrainWorker(TaskWorker):
 
     def _timeout_of(self, job: Job) -> None:
         return None
+
+
+def _running_result(db: sqlite3.Connection, job: Job, call: Call) -> TaskResult:
+    """Read the job's history only if the project can see it. On MongoDB, that takes longer than a quick task."""
+    task = task_of(job.topic, call)
+    if not (task.takes_context or has_own_receivers(task_started) or has_own_receivers(task_finished)):
+        update(result := new_result(task, job.id, call, call["backend"], None), status=TaskResultStatus.RUNNING)
+        return result
+    found = status(db, job.id)
+    if not found or found["state"] != "claimed":
+        raise sqlite3.IntegrityError("The job was cancelled or lost its lease before its task began.")
+    return result_of(db, found, call)
 
 
 def _field(job: Job, name: str) -> Any:
