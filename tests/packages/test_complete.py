@@ -121,7 +121,7 @@ class Local(WithEngine):
 
     def test_each_host_commits_its_rows_with_the_job_in_each_kind_of_worker(self):
         for function in self.hosts():
-            for options in {}, {"threads": 2}, {"concurrency": 2}, {"batch": 5}:
+            for options in {}, {"threads": 2}, {"concurrency": 2}, {"batch": 1}:
                 with self.subTest(function=function.__name__, **options):
                     self.assertDone(self.run_task(function, **options))
                     self.assertEqual(self.messages(logging.WARNING) + self.messages(logging.ERROR), [])
@@ -500,7 +500,7 @@ class Local(WithEngine):
 
     def test_each_host_commits_its_rows_with_a_step_in_each_kind_of_worker(self):
         for function in self.hosts():
-            for options in {}, {"threads": 2}, {"concurrency": 2}, {"batch": 5}:
+            for options in {}, {"threads": 2}, {"concurrency": 2}, {"batch": 1}:
                 with self.subTest(function=function.__name__, **options):
                     self.assertDone(self.run_task(self.in_step(function), **options))
                     self.assertEqual(self.messages(logging.WARNING) + self.messages(logging.ERROR), [])

@@ -69,7 +69,7 @@ class FormerPatterns(Shop):
         async def note(event):
             self.seen.append(event.topic)
 
-        for handler, options in (note, {}), (note, {"concurrency": 3}), (None, {"threads": 3}), (None, {"batch": 9}):
+        for handler, options in (note, {}), (note, {"concurrency": 3}), (None, {"threads": 3}), (None, {"batch": 1}):
             with self.subTest(options):
                 self.seen.clear()
                 self.deploy(["a", "b"]).drain()

@@ -12,7 +12,7 @@ from installed import LEASE_MS, MONGODB, PATIENCE_S, clock, column, needs, until
 from sqlite_msg._client.background import call_in_thread
 from sqlite_msg._work import claimer
 from test_threads import Threaded
-from test_worker import Queue
+from test_worker import Queue, claim_whole_batches
 from test_worker import until as until_async
 
 
@@ -108,7 +108,7 @@ class Memory(unittest.TestCase):
 
 class Workers(LostJobs, Queue):
     def send(self, name):
-        return msg.enqueue(self.other, self.topic, name)
+        return msg.enqueue(self.other, self.topic, name, max_attempts=3)  # A lost job then has to run alone.
 
     def work(self):
         async def handler(job):
@@ -145,10 +145,12 @@ class Workers(LostJobs, Queue):
 
     @needs("clock")
     def test_a_blocked_batch_gives_back_the_jobs_that_have_not_started(self):
+        claim_whole_batches(self)
         self.check_hang(is_async=False, batch=3)
 
     @needs("clock")
     def test_a_blocked_async_batch_gives_back_the_jobs_that_have_not_started(self):
+        claim_whole_batches(self)
         self.check_hang(is_async=True, batch=3)
 
 
@@ -164,7 +166,7 @@ class Tasks(LostJobs, Threaded):
         self.other = self.enterContext(closing(self.tasks.connect()))
         self.other.isolation_level = None
         self.other.execute("UPDATE msg_policies SET keep_ms = '1h'")
-        self.named = self.task(self.function())
+        self.named = self.task(self.function(), max_attempts=3)
 
     def function(self):
         return lambda name: until(self.begin(name))
@@ -207,6 +209,7 @@ class Tasks(LostJobs, Threaded):
         def note():
             self.calls.append(self.tasks.current_job.attempts)
 
+        claim_whole_batches(self)
         self.check_hang(self.hang, note, batch=2)
 
 

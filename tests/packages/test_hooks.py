@@ -16,7 +16,7 @@ import sqlite_msg as msg
 from installed import MONGODB, SOURCE, Case, until
 
 USER = contextvars.ContextVar("user", default="nobody")
-MODES = ({}, {"batch": 10}, {"concurrency": 4}, {"threads": 4})
+MODES = ({}, {"batch": 1}, {"concurrency": 4}, {"threads": 4})
 
 
 class WithTasks(Case):

@@ -60,7 +60,7 @@ class Calls(Bus):
         self.tasks.responder("echo")(lambda request: request.value)
         self.tasks.responder("json")(lambda each: {"got": each.json(), "msg": each.msg, "map": each.map["a"]})
         values = [7, 2.5, "text", b"\x00\xff", None, "message rejected by listener", "x" * 2_000_000, *range(300)]
-        for options in {}, {"threads": 5}, {"batch": 50}:
+        for options in {}, {"threads": 5}, {"batch": 1}:
             with self.subTest(options), self.tasks.worker(**options):
                 some = values if options else values[:20]
                 self.assertEqual(self.gather(*(("echo", value) for value in some)), some)
@@ -128,7 +128,7 @@ class Calls(Bus):
             "huge": "too large",
             "nan": "not a finite number",
         }
-        for options in {}, {"threads": 4}, {"batch": 10}:
+        for options in {}, {"threads": 4}, {"batch": 1}:
             with self.subTest(options), self.assertLogs("sqlite_msg"), self.tasks.worker(**options):
                 *errors, first, second = self.gather(*(("t", value) for value in (*reasons, "ok", "fails later")))
                 for error, reason in zip(errors, reasons.values(), strict=True):

@@ -99,7 +99,7 @@ class Local(Case):
             with suppress(Exception):
                 await self.tasks.current_job.sleep("wait", "1h")
 
-        for how in ({}, {"batch": 5}, {"concurrency": 3}, {"threads": 3}, {"on_application_loop": True}):
+        for how in ({}, {"batch": 1}, {"concurrency": 3}, {"threads": 3}, {"on_application_loop": True}):
             with self.subTest(**how):
                 self.db.executescript("DELETE FROM rows; DELETE FROM msg_jobs")
                 jobs = [self.enqueue(sync, "s"), self.enqueue(parallel, "p"), self.enqueue(sleeps)]

@@ -356,7 +356,7 @@ class OnBothStores:
                 worker.stop()
 
         running, company = set(), {}
-        self.enqueue("retried 1", "retried 2", "lost 1", "lost 2", "lost 3")
+        self.enqueue("retried 1", "retried 2", "lost 1", "lost 2", "lost 3", max_attempts=3)
         claims = self.other.execute("SELECT id, token, value FROM msg_claim(?, 5, '1h')", [self.topic]).fetchall()
         for id, token, value in claims:
             ending = "msg_release(?1, ?2)" if value.startswith("retried") else "msg_extend(?1, 1, ?2)"

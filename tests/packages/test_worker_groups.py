@@ -41,7 +41,7 @@ async def handle(job):
     await all_running.wait()
     return "result-" + job.value
 
-TaskWorker(tasks, tasks._connect_worker(), concurrency={SLOTS}, idle_ms=0, lease_ms="1h").run()
+TaskWorker(tasks, tasks._connect_worker(), concurrency={SLOTS}, batch=1, idle_ms=0, lease_ms="1h").run()
 """
 NODE = f"""
 const {{ load, Worker }} = require("sqlite-msg");

@@ -105,7 +105,7 @@ class TaskWorker(SupervisedWorker):
             with suppress(ValueError, TypeError):  # _run_task fails such a job.
                 if (timeout_ms := _parse(job)[2]) is not None:
                     return timeout_ms
-        return cast(int | None, task._timeout_ms) if task else None  # It is text only where no worker can run.
+        return cast("int | None", task._timeout_ms) if task else None  # It is text only where no worker can run.
 
     def _run_task(self, job: Job) -> object:
         task = self._chosen.get(job.topic)
