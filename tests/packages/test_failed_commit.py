@@ -6,7 +6,6 @@ import sys
 import uuid
 from collections.abc import Callable, Iterator
 from contextlib import closing, contextmanager
-from unittest import mock
 
 import aiosqlite
 import sqlite_msg as msg

@@ -425,7 +425,7 @@ class Tasks(Threaded):
                 self.assertTrue(are_answered.wait(PATIENCE_S))
             return request.value
 
-        async def call_all():
+        async def call_all(mode):
             calls = [asyncio.create_task(msg.call_async(self.db, "price", n, PATIENCE_S * 1000)) for n in range(6)]
             while len(column(self.db, "SELECT id FROM msg_jobs WHERE topic = 'price'")) < 6:
                 await asyncio.sleep(0.01)
@@ -439,7 +439,7 @@ class Tasks(Threaded):
         claim_whole_batches(self)
         for mode in {}, {"threads": 2}:
             are_answered = threading.Event()
-            self.assertEqual(asyncio.run(call_all()), list(range(6)))
+            self.assertEqual(asyncio.run(call_all(mode)), list(range(6)))
 
     def test_batch_is_an_upper_bound(self):
         task = self.task(lambda _: tokens.update([self.tasks.current_job.token]))

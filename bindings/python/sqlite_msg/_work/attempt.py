@@ -258,6 +258,10 @@ class Attempt:
             self._is_async = self.claimer.worker._is_async_job(self.job)
         return self._is_async
 
+    @property
+    def is_call(self) -> bool:
+        return self.is_answering or self._call_timeout_ms is not None
+
     # --- The phase ---
 
     def assign(self, scope: JobScope) -> Context:
@@ -298,8 +302,7 @@ class Attempt:
         """
         if self.ending or self._settles_alone or self.timed_out():
             return False
-        is_call = self.is_answering or self._call_timeout_ms is not None
-        if not (may_hold_answer if is_call else self._finish_claim()):
+        if not (may_hold_answer if self.is_call else self._finish_claim()):
             return False
         self.is_deferred, self._deferred_at = True, time.monotonic()
         if self._hooks:  # They may still be ending in another thread when the job is logged.

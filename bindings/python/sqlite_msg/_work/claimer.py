@@ -5,7 +5,7 @@ import logging
 import os
 import sqlite3
 import time
-from collections import deque
+from collections import Counter, deque
 from collections.abc import Callable, Sequence
 from concurrent.futures import Future
 from contextlib import suppress
@@ -94,7 +94,8 @@ class Claimer:
         if not self._kinds:
             return max(self._slots - len(occupants), 0), None
         # The prefetched jobs of one kind must not take the slots of the other.
-        taken = {key: min(sum(each.is_async is key for each in occupants), kind.size) for key, kind in self._kinds.items()}
+        counts = Counter(attempt.is_async for attempt in occupants)
+        taken = {key: min(counts[key], kind.size) for key, kind in self._kinds.items()}
         if (free := MAX_JOBS - asked - sum(taken.values())) <= 0:
             return 0, None
         rooms = {key: kind.size - taken[key] for key, kind in self._kinds.items() if key is not asked_kind}

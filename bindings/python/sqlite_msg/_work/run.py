@@ -24,7 +24,8 @@ from .write_locks import LockWatcher
 _log = logging.getLogger("sqlite_msg")
 
 _BUSY_WAIT_MS = 100  # While jobs run, a claim waits at least this long, whatever `idle_ms` says.
-_DEFER_S = 0.05  # A worker whose own thread is free settles the deferred jobs after this long.
+# A worker whose own thread is free settles and logs a deferred job after this long, and answers a call sooner.
+_DEFER_S, _DEFER_ANSWER_S = 1.0, 0.05
 
 
 class Run:
@@ -175,8 +176,8 @@ class Run:
             return
         for attempt in list(state.finished):
             if self._has_successor(attempt) and attempt.defer(may_hold_answer=not self._may_block):
-                if not state.deferred:
-                    self._settle_by = time.monotonic() + _DEFER_S
+                due = time.monotonic() + (_DEFER_ANSWER_S if attempt.is_call else _DEFER_S)
+                self._settle_by = min(self._settle_by, due) if state.deferred else due
                 del state.finished[attempt]
                 state.deferred[attempt] = None
                 self._executor_of(attempt).defer(attempt)
