@@ -12,6 +12,7 @@ from unittest import mock
 
 import sqlite_msg as msg
 from installed import LEASE_MS, MONGODB, PATIENCE_S, column, leases, needs, next_renewal, until
+from sqlite_msg._client.connection import query_messages
 from sqlite_msg._work import claimer as _claimer
 from sqlite_msg._work import run as _run
 from sqlite_msg._work.attempt import Attempt
@@ -399,14 +400,14 @@ class Tasks(Threaded):
         claim_whole_batches(self)
         self.enterContext(mock.patch.object(_run, "_DEFER_S", PATIENCE_S))
 
-    def test_every_kind_of_worker_takes_quick_jobs_ahead_of_its_slots(self):
-        tasks = self.both_kinds(lambda _: tokens.update([self.tasks.current_job.token]), timeout_ms="10m")
-        for mode in MODES:
-            with self.subTest(**mode):
-                tokens = Counter()
-                self.backlog(tasks, range(BACKLOG))
-                self.assertEqual((self.drain(**mode), tokens.total()), (BACKLOG, BACKLOG))
-                self.assertGreater(max(tokens.values()), 4)
+    def test_every_kind_of_worker_lets_the_engine_choose_up_to_a_batch_for_each_free_slot(self):
+        tasks = self.both_kinds(lambda _: None, timeout_ms="10m")
+        for mode, first_slots in zip(MODES, (1, 1, 1, 2), strict=True):  # The first claim must fit both kinds.
+            self.backlog(tasks, range(20))
+            with self.subTest(**mode), mock.patch.object(_claimer, "query_messages", wraps=query_messages) as claim:
+                self.assertEqual(self.drain(**mode), 20)
+                sizes = [(call.args[3], call.args[6]) for call in claim.mock_calls]
+                self.assertEqual((sizes[0][1], {most / slots for most, slots in sizes}), (first_slots, {100}))
 
     def test_every_kind_of_worker_commits_the_jobs_of_a_claim_together(self):
         tasks = self.both_kinds(lambda n: calls.append(n) or n, timeout_ms="10m")
