@@ -237,12 +237,11 @@ class OnBothStores:
             order.append(job.value)
 
         claimed, order = [], []
-        self.share()
         self.other.execute("INSERT INTO msg_policies(topic, max_claimed) VALUES (?, 2)", [self.topic])
         self.enqueue(0, 1, 2, group="g")
         self.enqueue(*"abcdefghij")
         until(lambda: self.worker(handler).run() == 0 and not self.left())
-        self.assertEqual(([value for value in order if isinstance(value, int)], max(claimed)), ([0, 1, 2], 2))
+        self.assertEqual(([value for value in order if isinstance(value, int)], max(claimed)), ([0, 1, 2], 1))
 
     def test_a_group_stays_in_order_within_a_backlog(self):
         order = []

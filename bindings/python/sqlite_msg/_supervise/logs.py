@@ -9,9 +9,7 @@ _log = logging.getLogger("sqlite_msg")
 
 class _RedactingFormatter(logging.Formatter):
     def format(self, record: logging.LogRecord) -> str:
-        line = super().format(record)
-        # The usual line of a job has only its task's name and numbers, and searching it would slow quick jobs down.
-        return line if record.levelno == logging.INFO and vars(record).get("job_outcome") == "done" else redact(line)
+        return redact(super().format(record))
 
 
 def configure_logging(logger: logging.Logger = logging.root) -> None:
