@@ -65,10 +65,10 @@ class AnswerBatches(OwnServer):
         self.ask()
         self.assertEqual(self.count_inserts("SELECT msg_enqueue('log', :value); SELECT handle(:value)"), COUNT)
 
-    def test_jobs_are_claimed_singly_so_that_a_crash_costs_only_one_its_attempt(self):
+    def test_jobs_on_their_last_attempt_are_claimed_singly(self):
         claimed = []
         self.during = lambda _: claimed.append(len(self.find({"sq.state": "claimed"})))
-        self.ask(exclusive=True)
+        self.ask(exclusive=True, max_attempts=1)
         self.assertEqual(self.serve(), COUNT)
         self.assertEqual((self.answers(), claimed), (ALL, [1] * COUNT))
 
