@@ -416,6 +416,23 @@ static void a_clock_set_back_holds_nothing_up(void **state) {
   assert_string_equal(contract_await(k, "b", "t", 9), "broadcast direct");
 }
 
+/* A store may prepare the next claim of a worker that takes one job after the other. */
+static void an_urgent_job_overtakes_a_series_of_single_claims(void **state) {
+  contract *k = *state;
+  static const char *const TEXTS[] = {"1", "2", "3", "4", "5", "6", "7", "8"};
+  for (size_t i = 0; i < 8; i++)
+    PUT(.topic = "t", .text = TEXTS[i], .exclusive = true);
+  for (size_t i = 0; i < 6; i++)
+    assert_string_equal(contract_claimed(k, "a", "t", 1), TEXTS[i]);
+  PUT(.topic = "t", .text = "urgent", .exclusive = true, .priority = 1);
+  assert_string_equal(contract_claimed(k, "a", "t", 1), "urgent");
+  msg_list list = MSG_LIST_INIT;
+  contract_claim(k, k->s, "a", "t", 9, 50000, &list);
+  assert_string_equal(contract_texts(&list), "7 8");
+  assert_int_equal(list.at[0].attempts, 1);
+  msg_list_clear(&list);
+}
+
 static const struct CMUnitTest tests[] = {
     cmocka_unit_test(a_claim_tells_the_lease),
     cmocka_unit_test(a_claim_has_its_token),
@@ -425,6 +442,7 @@ static const struct CMUnitTest tests[] = {
     cmocka_unit_test(in_order),
     cmocka_unit_test(in_order_of_delivery_time),
     cmocka_unit_test(one_batch_after_the_other),
+    cmocka_unit_test(an_urgent_job_overtakes_a_series_of_single_claims),
     cmocka_unit_test(a_lease_that_ends_returns_it),
     cmocka_unit_test(too_many_attempts_are_death),
     cmocka_unit_test(undone_claims_count),

@@ -10,7 +10,7 @@ import time
 from between import is_sweep
 from harness import HOUR_MS, Between, Case, OwnServer, clock, main, support, until
 
-TIMES = 30
+TIMES = 40
 # The cursor thread's commands pass the proxy too. One more command for each operation would exceed this allowance.
 BACKGROUND = TIMES // 2
 COMPLETE = "INSERT INTO msg_acks(id, token, action) VALUES (?, ?, 'complete')"
@@ -112,7 +112,7 @@ class Counting(Case):
 
 
 class Jobs(Counting):
-    claim_commands = 3
+    claim_commands = 2  # The first four claims take more, which BACKGROUND also has to cover.
 
     def test_a_claim(self):
         me = self.start()
@@ -124,14 +124,27 @@ class Jobs(Counting):
         me = self.start()
         self.enqueue(range(TIMES))
         with self.counted((self.claim_commands + 1) * TIMES, 0):
-            self.assertEqual(self.work(me, "SELECT 1", max=TIMES), TIMES)
+            self.assertEqual(self.work(me, "SELECT 1", max=TIMES, batch=1), TIMES)
         self.assertEqual(self.jobs(), [])
+
+    def test_a_task(self):
+        """These are the statements of a package's worker, for a topic that keeps history."""
+        self.other.rows("INSERT INTO msg_policies(topic, keep_ms) VALUES ('t', '1d')")
+        me = self.start()
+        self.enqueue(range(TIMES))
+        with self.counted((self.claim_commands + 4) * TIMES, 0):
+            for _ in range(TIMES):
+                job = self.claim(me)
+                me.rows("BEGIN")
+                me.rows("SELECT msg_ack_results(?, ?, 'result')", *job)
+                me.rows("COMMIT")
+        self.assertEqual(me.one("SELECT count(*) FROM msg_runs WHERE result = 'result'"), TIMES)
 
     def test_a_job_of_msg_work_that_writes(self):
         me = self.start()
         self.enqueue(range(TIMES))
         with self.counted((self.claim_commands + 4) * TIMES, TIMES):
-            self.assertEqual(self.work(me, INSERT, max=TIMES), TIMES)
+            self.assertEqual(self.work(me, INSERT, max=TIMES, batch=1), TIMES)
         self.assertEqual((self.done(), self.jobs()), (list(range(TIMES)), []))
 
     def test_a_batch_of_failing_jobs(self):
@@ -180,7 +193,7 @@ class Jobs(Counting):
 
 
 class Dual(Jobs):
-    layout, claim_commands, fresh_database = "dual", 4, True
+    layout, fresh_database = "dual", True
 
 
 class Multi(Dual):

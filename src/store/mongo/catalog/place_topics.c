@@ -212,8 +212,15 @@ int msg_mongo_topics_within(msg_mongo_session *s, msg_mongo_use *u, const msg_te
   return gather_from(s, u, "name", unnamed, &found, err);
 }
 
-int msg_mongo_topics_of(msg_mongo_session *s, msg_mongo_use *u, const msg_pattern *pattern,
-                        const msg_pattern *skipped, msg_texts *out, msg_err *err) {
+static bool is_list_of_names(const msg_texts *cover) {
+  for (size_t i = 0; i < cover->n; i++)
+    if (strchr(cover->at[i], '*'))
+      return false;
+  return cover->n <= MSG_MONGO_TOPICS_MAX;
+}
+
+static int find_topics(msg_mongo_session *s, msg_mongo_use *u, const msg_pattern *pattern,
+                       const msg_pattern *skipped, bool takes_names, msg_texts *out, msg_err *err) {
   if (pattern && msg_pattern_kind_of(pattern) == MSG_PATTERN_EXACT) {
     const char *topic = msg_pattern_text(pattern);
     if (s->place->kind == MSG_MONGO_TOPIC && !msg_mongo_place_is_of(s->place, topic))
@@ -224,14 +231,30 @@ int msg_mongo_topics_of(msg_mongo_session *s, msg_mongo_use *u, const msg_patter
   }
   msg_texts cover = {0}, stored = {0};
   int rc = pattern ? msg_pattern_cover(pattern, &cover) : msg_texts_add(&cover, "*");
-  rc = rc == MSG_OK ? msg_mongo_topics_within(s, u, &cover, &stored, err) : msg_err_nomem(err);
-  msg_texts_sort_unique(&stored);
-  for (size_t i = 0; rc == MSG_OK && i < stored.n; i++)
-    if (is_wanted(stored.at[i], pattern, skipped) && msg_texts_add(out, stored.at[i]) != MSG_OK)
+  msg_texts *topics = takes_names && s->place->kind != MSG_MONGO_TOPIC && is_list_of_names(&cover)
+                          ? &cover
+                          : &stored;
+  if (rc != MSG_OK)
+    rc = msg_err_nomem(err);
+  else if (topics == &stored)
+    rc = msg_mongo_topics_within(s, u, &cover, &stored, err);
+  msg_texts_sort_unique(topics);
+  for (size_t i = 0; rc == MSG_OK && i < topics->n; i++)
+    if (is_wanted(topics->at[i], pattern, skipped) && msg_texts_add(out, topics->at[i]) != MSG_OK)
       rc = msg_err_nomem(err);
   msg_texts_clear(&stored);
   msg_texts_clear(&cover);
   return rc;
+}
+
+int msg_mongo_topics_of(msg_mongo_session *s, msg_mongo_use *u, const msg_pattern *pattern,
+                        const msg_pattern *skipped, msg_texts *out, msg_err *err) {
+  return find_topics(s, u, pattern, skipped, false, out, err);
+}
+
+int msg_mongo_possible_topics(msg_mongo_session *s, msg_mongo_use *u, const msg_pattern *pattern,
+                              const msg_pattern *skipped, msg_texts *out, msg_err *err) {
+  return find_topics(s, u, pattern, skipped, true, out, err);
 }
 
 void msg_mongo_append_topics(bson_t *doc, char *const *topics, size_t n) {

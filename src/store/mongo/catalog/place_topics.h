@@ -12,6 +12,9 @@
  *  the queue has. A NULL pattern: all. */
 int msg_mongo_topics_of(msg_mongo_session *s, msg_mongo_use *u, const msg_pattern *pattern,
                         const msg_pattern *skipped, msg_texts *out, msg_err *err);
+/** Does the same, but takes a pattern that is a short list of names as it is, without a query. */
+int msg_mongo_possible_topics(msg_mongo_session *s, msg_mongo_use *u, const msg_pattern *pattern,
+                              const msg_pattern *skipped, msg_texts *out, msg_err *err);
 /** Add the stored topics within a cover (msg_pattern_cover), which is not empty. The result may
  *  have others too. */
 int msg_mongo_topics_within(msg_mongo_session *s, msg_mongo_use *u, const msg_texts *cover,

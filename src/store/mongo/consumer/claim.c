@@ -5,7 +5,8 @@
  * there is waited for. In order:
  *   1. candidates by sq_claim   2. less those that are locked   3. a guarded update marks them
  *   4. the locks, then the messages   5. a lock seen: look again until it is gone or its owner's
- *   mark is there; who is not sure steps back. */
+ *   mark is there; who is not sure steps back.
+ * A job that was pushed or predicted (claim_prediction.c) begins with step 3. */
 #include <stdlib.h>
 #include <string.h>
 
@@ -73,7 +74,10 @@ static int add_spot(msg_mongo_session *at, msg_mongo_use *u, void *arg, msg_err 
   const msg_claim *q = c->claim;
   msg_mongo_claim_spot *spot = &c->spots[c->spot_count];
   *spot = (msg_mongo_claim_spot){.s = *at};
-  int rc = msg_mongo_topics_of(at, u, q->pattern, q->skipped, &spot->topics, err);
+  /* An idle worker is better off with the query, which finds that it has nothing else to do. */
+  int rc = c->trusts_prediction
+               ? msg_mongo_possible_topics(at, u, q->pattern, q->skipped, &spot->topics, err)
+               : msg_mongo_topics_of(at, u, q->pattern, q->skipped, &spot->topics, err);
   if (rc == MSG_OK && spot->topics.n)
     c->spot_count++;
   else
@@ -189,8 +193,13 @@ static int pick_everywhere(msg_mongo_claiming *c, size_t count, bool *tried, msg
 static int pick(msg_mongo_claiming *c, size_t count, bool *tried, msg_err *err) {
   size_t batch = msg_mongo_window_draw(c) % (ROUND_MAX / count);
   size_t asked = msg_mongo_claiming_ask(c, (batch + 1) * count);
+  const bool predicts = c->predicts && asked == 1; /* No rival is known. */
+  asked += predicts;
   int rc = pick_everywhere(c, asked, tried, err);
   size_t found = c->picked_count;
+  c->next = (msg_mongo_prediction){0};
+  if (rc == MSG_OK && predicts)
+    msg_mongo_predict_from_picked(c);
   msg_mongo_window_choose(c, count, batch);
   msg_mongo_claiming_hold(c, count);
   *tried = *tried && (found == 0 || found >= asked || c->picked_count > 0);
@@ -310,7 +319,7 @@ static int play(msg_mongo_claiming *c, msg_list *out, msg_err *err) {
 
 /* Finds the spots, and prepares them for a query. */
 static int ready(msg_mongo_session *s, msg_mongo_claiming *c, msg_err *err) {
-  int rc = msg_mongo_sweep_apart(s, c->u, err);
+  int rc = msg_mongo_sweep_apart(s, c->u, c->trusts_prediction, err);
   if (rc == MSG_OK)
     rc = msg_mongo_claiming_find(s, c, true, err);
   for (size_t i = 0; rc == MSG_OK && i < c->spot_count; i++) {
@@ -377,12 +386,39 @@ static int win_offered(msg_mongo_claiming *c, msg_list *out, msg_err *err) {
   return c->got.n ? hand_over(&c->got, out, err) : rc;
 }
 
+/* ---- what was predicted ---- */
+
+static int win_predicted(msg_mongo_session *s, msg_mongo_claiming *c, msg_err *err) {
+  int rc = ready(s, c, err);
+  size_t spot = 0;
+  while (spot < c->spot_count && c->spots[spot].s.place != c->prediction.place)
+    spot++;
+  if (rc != MSG_OK || spot == c->spot_count || !msg_mongo_prediction_fits(c))
+    return rc;
+  if ((rc = add_picked(c, &(msg_mongo_candidate){.id = c->prediction.id}, spot, err)) != MSG_OK)
+    return rc;
+  c->spots[spot].mortal = true;
+  c->now_ms = msg_mongo_now_ms(s->store);
+  msg_mongo_claiming_hold(c, 1);
+  rc = win_at(c, spot, err);
+  msg_mongo_claiming_let_go(c);
+  return rc;
+}
+
 static int claim_with(msg_mongo_session *s, msg_mongo_claiming *c, void *out, msg_err *err) {
   if (c->claim->offered_count) {
     bool known = false;
     int rc = take_offered(s, c, &known, err);
     if (rc != MSG_OK || known)
       return rc == MSG_OK ? win_offered(c, out, err) : rc;
+    claiming_clear(c);
+  }
+  if (c->trusts_prediction) {
+    int rc = win_predicted(s, c, err);
+    c->trusts_prediction = false;
+    c->prediction = (msg_mongo_prediction){0};
+    if (rc != MSG_OK || c->got.n > 0)
+      return rc == MSG_OK ? hand_over(&c->got, out, err) : rc;
     claiming_clear(c);
   }
   int rc = ready(s, c, err);
@@ -422,7 +458,10 @@ int msg_mongo_claim(msg_session *base, const msg_actor *actor, const msg_claim *
   msg_mongo_session *s = (msg_mongo_session *)base;
   size_t before = out->n, bytes = 0;
   msg_mongo_claiming c = {.actor = actor, .claim = claim};
+  msg_mongo_prediction_take(s, &c);
   int rc = msg_mongo_claiming_run(base, &c, "claim", claim_with, out, err);
+  if (out->n > before)
+    msg_mongo_prediction_keep(s, &c);
   if (rc == MSG_OK)
     msg_mongo_note_waits(s, out, before);
   for (size_t i = before; rc == MSG_OK && i < out->n; i++) {

@@ -46,14 +46,22 @@ void msg_mongo_append_ready(bson_t *filter, const msg_mongo_claiming *c, char *c
   msg_mongo_append_not_skipped(filter, c->s);
 }
 
+msg_mongo_candidate msg_mongo_candidate_of(const bson_t *doc) {
+  msg_mongo_candidate x = {.priority = msg_mongo_get_int(doc, "priority", MSG_PRIORITY_DEFAULT),
+                           .at_ms = msg_mongo_get_int(doc, "timestamp", 0),
+                           .is_new = msg_mongo_get_int(doc, "sq.attempts", 0) == 0 &&
+                                     !msg_mongo_get_text(doc, "sq.group")};
+  (void)msg_mongo_get_oid(doc, "_id", &x.id);
+  return x;
+}
+
 static int note_candidate(void *arg, const bson_t *doc, msg_err *err) {
   msg_mongo_claiming *c = arg;
-  msg_mongo_candidate x = {.priority = msg_mongo_get_int(doc, "priority", MSG_PRIORITY_DEFAULT),
-                           .at_ms = msg_mongo_get_int(doc, "timestamp", 0)};
+  const msg_mongo_candidate x = msg_mongo_candidate_of(doc);
   if (c->claim->max_priority && x.priority > *c->claim->max_priority)
     return MSG_OK;
   c->seen++;
-  if (!msg_mongo_get_oid(doc, "_id", &x.id))
+  if (!msg_mongo_get_oid(doc, "_id", &(msg_oid){0}))
     return MSG_OK;
   if (msg_mongo_get_text(doc, "sq.group"))
     msg_mongo_note_grouped(c->s);
@@ -177,8 +185,7 @@ int msg_mongo_read_locks(msg_mongo_claiming *c, const msg_mongo_ids *ids, msg_mo
   return rc;
 }
 
-/* Has a lock been met lately? */
-static bool with_java(msg_mongo_session *s) {
+bool msg_mongo_meets_locks(msg_mongo_session *s) {
   msg_mutex_lock(s->store->mtx);
   int64_t at_ms = s->place->locked_at_ms;
   msg_mutex_unlock(s->store->mtx);
@@ -193,7 +200,7 @@ static int choose(msg_mongo_claiming *c, size_t count, msg_err *err) {
     rc = msg_mongo_ids_add(&all, &c->at[i].id);
   if (rc != MSG_OK)
     rc = msg_err_nomem(err);
-  else if (all.n && with_java(c->s)) /* else they are seen after the mark, which is enough */
+  else if (all.n && msg_mongo_meets_locks(c->s)) /* Otherwise the read after the mark suffices. */
     rc = msg_mongo_read_locks(c, &all, &c->locked, err);
   for (size_t i = 0; rc == MSG_OK && i < all.n && c->ids.n < count; i++)
     if (!msg_mongo_ids_have(&c->locked, &all.at[i]) &&

@@ -23,6 +23,11 @@ static int mark_part(const msg_mongo_claiming *c, const msg_oid *ids, size_t n, 
   if (c->claim->offered_count) /* No query has checked the attempts of an offered job. */
     MSG_BSON_APPEND(filter, {"$nor": [{"sq.max_attempts": null,
                                        "sq.attempts": {"$gte": Long(max_attempts)}}]});
+  if (c->trusts_prediction) { /* The query was another claim's, and perhaps another node's. */
+    msg_auto_bson *ready = MSG_BSON({"sq.attempts": {"$in": [null, 0]}, "sq.group": null});
+    msg_mongo_append_ready(ready, c, c->topics.at, c->topics.n);
+    MSG_BSON_APPEND(filter, {"$and": [Doc(ready)]});
+  }
   msg_auto_bson *change =
       msg_mongo_change_claim(c->actor->node, c->token, c->claim->lease_ms, max_attempts, c->mortal);
   int rc = msg_mongo_update_batch(c->s, c->u, "claim", n, filter, change, NULL, err);

@@ -51,7 +51,7 @@ static bool still_passes(const msg_selector *selector, const msg_message *marked
 static int note_mine(void *arg, const bson_t *doc, msg_err *err) {
   msg_mongo_claiming *c = arg;
   msg_message m, *to;
-  if (!is_alone(c, doc))
+  if (!is_alone(c, doc) || (c->trusts_prediction && !msg_mongo_prediction_confirm(c, doc)))
     return note_shared(c, doc, err);
   int rc = msg_mongo_message(doc, AS_MARKED, true, &m, err);
   if (rc != MSG_OK)
@@ -86,14 +86,16 @@ static bson_t *new_job_stages(const msg_mongo_claiming *c) {
                                   "$$ROOT"]}}]);
 }
 
-/* A row is a job, the size of a large job, or a lock. */
+/* A row is a job, the size of a large job, a lock, or a part of the check of a prediction. */
 static int note_row(void *arg, const bson_t *doc, msg_err *err) {
   msg_mongo_claiming *c = arg;
   msg_oid id;
   if (bson_has_field(doc, "sq")) /* A foreign message may have its own field "lock". */
     return note_mine(c, doc, err);
-  if (!msg_mongo_get_oid(doc, "_id", &id))
+  if (!msg_mongo_get_oid(doc, "_id", &id)) {
+    msg_mongo_prediction_note_row(c, doc);
     return MSG_OK;
+  }
   if (!bson_has_field(doc, "bytes"))
     return msg_mongo_ids_add(&c->locked, &id) == MSG_OK ? MSG_OK : msg_err_nomem(err);
   for (size_t i = 0; i < c->ids.n; i++) {
@@ -113,7 +115,13 @@ static int read_both(msg_mongo_claiming *c, const bson_t *job_stages, msg_err *e
     {"$match": Doc(locks)},
     {"$project": {"lock": {"$literal": true}}},
     {"$unionWith": {"coll": Name(c->s->names.messages), "pipeline": [...Doc(job_stages)]}}]);
-  return msg_mongo_each(c->u, c->s->names.locks, "claim", pipeline, NULL, note_row, c, err);
+  if (!c->trusts_prediction)
+    return msg_mongo_each(c->u, c->s->names.locks, "claim", pipeline, NULL, note_row, c, err);
+  msg_auto_bson *checked = MSG_BSON([
+    ...Take(msg_mongo_prediction_stages(c)),
+    {"$unionWith": {"coll": Name(c->s->names.locks), "pipeline": [...Doc(pipeline)]}}]);
+  msg_auto_bson *opts = MSG_BSON({"hint": "sq_claim", "batchSize": Int32(INT32_MAX)});
+  return msg_mongo_each(c->u, c->s->names.messages, "claim", checked, opts, note_row, c, err);
 }
 
 /* Of a sharded collection by two calls. */

@@ -1,15 +1,17 @@
 /* claiming.h - a claim at work, shared by the files it is in: claim_candidates.c, claim_owner.c,
- * claim_mark.c, claim_hold.c, claim_window.c, claim.c, claimable.c. */
+ * claim_mark.c, claim_hold.c, claim_window.c, claim_prediction.c, claim.c, claimable.c. */
 #ifndef MSG_MONGO_CLAIMING_H
 #define MSG_MONGO_CLAIMING_H
 
 #include "store/mongo/catalog/place.h"
 #include "store/mongo/client/pool.h"
+#include "store/mongo/membership/tend.h"
 
 typedef struct msg_mongo_candidate {
   msg_oid id;
   int64_t priority, at_ms;
   size_t spot; /* where it is */
+  bool is_new; /* It has had no attempt, and has no group. */
 } msg_mongo_candidate;
 
 /* A place at which is claimed. */
@@ -33,6 +35,13 @@ typedef struct msg_mongo_claiming {
   int losses;        /* rounds that tried to mark jobs and won none */
   int64_t marked_ms; /* The oldest lease of this claim began at this monotonic time. */
   size_t handed;     /* Earlier rounds have won this many jobs. */
+  /* These belong to claim_prediction.c. */
+  bool predicts;          /* This claim is of a kind that makes and uses predictions. */
+  bool trusts_prediction; /* This round marks the predicted job without a query. */
+  msg_mongo_prediction prediction, next; /* These are for this claim, and for the next one. */
+  /* That round finds out these two after its mark. The id is zero if no job is ready. */
+  msg_mongo_candidate first_ready;
+  bool is_ready_elsewhere;
   /* the one at work: borrowed from its spot */
   msg_mongo_session *s;
   msg_texts topics;
@@ -89,11 +98,30 @@ void msg_mongo_window_choose(msg_mongo_claiming *c, size_t count, size_t batch);
 /** Widen or narrow the window, by how many of c->picked are in c->got. */
 void msg_mongo_window_adapt(const msg_mongo_claiming *c);
 
+/* ---- claim_prediction.c ---- */
+
+/** Move the prediction for the claim's pattern into the claim, so that no other uses it. */
+void msg_mongo_prediction_take(const msg_mongo_session *s, msg_mongo_claiming *c);
+/** Leave c->next to the next claim. */
+void msg_mongo_prediction_keep(const msg_mongo_session *s, msg_mongo_claiming *c);
+/** Tell whether one command can search all the topics of the claim's spots. */
+bool msg_mongo_prediction_fits(const msg_mongo_claiming *c);
+/** Set c->next after a query for two candidates, of which the claim takes the first. */
+void msg_mongo_predict_from_picked(msg_mongo_claiming *c);
+/** Return the stages that find the ready jobs which could precede the predicted one. They run on
+ *  the collection of c->s, with the hint sq_claim. Their rows have no _id. */
+bson_t *msg_mongo_prediction_stages(const msg_mongo_claiming *c);
+void msg_mongo_prediction_note_row(msg_mongo_claiming *c, const bson_t *row);
+/** After those rows, tell whether the marked job was the first to deliver. If so, set c->next. */
+bool msg_mongo_prediction_confirm(msg_mongo_claiming *c, const bson_t *marked);
+
 /* ---- the steps ---- */
 
 /** What may be claimed, of these topics. */
 void msg_mongo_append_ready(bson_t *filter, const msg_mongo_claiming *c, char *const *topics,
                             size_t n);
+/** Read a candidate from a job's document. Its id is zero unless that is an ObjectId. */
+msg_mongo_candidate msg_mongo_candidate_of(const bson_t *doc);
 /** Which is delivered first. */
 int msg_mongo_candidate_cmp(const void *a, const void *b);
 /** The first `count` that nobody has locked go to c->ids; those to bury to c->dying. */
@@ -103,6 +131,8 @@ int msg_mongo_read_locks(msg_mongo_claiming *c, const msg_mongo_ids *ids, msg_mo
                          msg_err *err);
 /** A lock was met: from now on they are looked at before the mark, too. */
 void msg_mongo_note_locked(msg_mongo_session *s);
+/** Tell whether a claim has lately met the lock of a Java node at this place. */
+bool msg_mongo_meets_locks(msg_mongo_session *s);
 /** Mark those of c->ids that are still free, under a new c->token. After an error any of them may
  *  bear it. `err` is not NULL. */
 int msg_mongo_mark_claimed(msg_mongo_claiming *c, msg_err *err);

@@ -388,7 +388,7 @@ static int unseen(msg_mongo_session *s, struct looking *l, msg_list *out, msg_er
                             : msg_mongo_listens(s, l->actor->node, l->q->pattern, &l->listens,
                                                 &l->listen_count, err);
   if (rc == MSG_OK && !l->q->answers_to)
-    rc = msg_mongo_sweep_apart(s, l->u, err);
+    rc = msg_mongo_sweep_apart(s, l->u, false, err);
   if (rc == MSG_OK)
     rc = places_of(s, l, &places, err);
   if (rc == MSG_OK && places.n >= MANY_PLACES && !s->store->plain)

@@ -420,7 +420,8 @@ int msg_mongo_sweep_after_miss(msg_mongo_session *s, msg_mongo_use *u, bool swep
   return rc;
 }
 
-int msg_mongo_sweep_apart(const msg_mongo_session *s, msg_mongo_use *u, msg_err *err) {
+int msg_mongo_sweep_apart(const msg_mongo_session *s, msg_mongo_use *u, bool throttled,
+                          msg_err *err) {
   msg_mongo_at where;
   if (!s->queue->layout->apart)
     return MSG_OK;
@@ -429,5 +430,6 @@ int msg_mongo_sweep_apart(const msg_mongo_session *s, msg_mongo_use *u, msg_err 
   if (!p)
     return msg_err_nomem(err);
   msg_mongo_session at = msg_mongo_session_at(s, p);
-  return msg_mongo_sweep(&at, u, NULL, err);
+  return throttled ? msg_mongo_sweep_throttled(&at, u, 1, &(bool){0}, err)
+                   : msg_mongo_sweep(&at, u, NULL, err);
 }

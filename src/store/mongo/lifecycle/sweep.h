@@ -20,8 +20,9 @@ int msg_mongo_sweep_throttled(msg_mongo_session *s, msg_mongo_use *u, size_t sha
 int msg_mongo_sweep_after_miss(msg_mongo_session *s, msg_mongo_use *u, bool swept, bool *again,
                                msg_err *err);
 /** Before a look at a queue: what is due of what waits goes out. Nothing where nothing waits
- *  apart. */
-int msg_mongo_sweep_apart(const msg_mongo_session *s, msg_mongo_use *u, msg_err *err);
+ *  apart. A caller that knows of a ready job may have this `throttled`, like any other sweep. */
+int msg_mongo_sweep_apart(const msg_mongo_session *s, msg_mongo_use *u, bool throttled,
+                          msg_err *err);
 /** For a thread that idles: what no time tells of groups, if it is time for it and the queue has
  *  groups. *moved as above. */
 int msg_mongo_sweep_groups(msg_mongo_session *s, int *moved, msg_err *err);

@@ -35,6 +35,13 @@ typedef struct msg_mongo_window {
   bool lost_last; /* The latest round was lost. */
 } msg_mongo_window;
 
+/* The next single claim will probably get this job. See consumer/claim_prediction.c. */
+typedef struct msg_mongo_prediction {
+  const struct msg_mongo_place *place; /* This is NULL if there is no prediction. */
+  msg_oid id;
+  int hits; /* So many predictions before this one were right. */
+} msg_mongo_prediction;
+
 typedef struct msg_mongo_tend {
   msg_mutex *mtx;
   _Atomic uint64_t interest; /* moves when it widens: watch_interest.h */
@@ -49,6 +56,7 @@ typedef struct msg_mongo_tend {
     msg_pattern *pattern;
     bool waited; /* by a claim that waits */
     msg_mongo_window window;
+    msg_mongo_prediction prediction;
   } * claimed;
   size_t claimed_count, claimed_cap;
   struct msg_mongo_open_cursor *streams; /* open ones: watch_interest.h */
