@@ -112,7 +112,8 @@ typedef struct msg_settle_item {
   int32_t attempts;
   int64_t started_ms, settled_ms;
   /* Unless this is NULL, it is the job as its claim returned it, and the caller can repeat its
-   * transaction. The engine may then leave the check of the claim to COMMIT. Stores ignore it. */
+   * transaction. The engine may then leave the check of the claim to COMMIT, and a store may use
+   * its topic. */
   const msg_message *claim;
 } msg_settle_item;
 

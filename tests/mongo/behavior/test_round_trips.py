@@ -127,6 +127,10 @@ class Jobs(Counting):
             self.assertEqual(self.work(me, "SELECT 1", max=TIMES, batch=1), TIMES)
         self.assertEqual(self.jobs(), [])
 
+    def test_a_job_of_msg_work_does_not_pay_for_the_history_of_another_topic(self):
+        self.other.rows("INSERT INTO msg_policies(topic, keep_ms) VALUES ('kept', '1d')")
+        self.test_a_job_of_msg_work()
+
     def test_a_task(self):
         """These are the statements of a package's worker, for a topic that keeps history."""
         self.other.rows("INSERT INTO msg_policies(topic, keep_ms) VALUES ('t', '1d')")

@@ -45,6 +45,7 @@ typedef struct settling {
   const msg_actor *caller; /* This is NULL unless the call is direct. */
   const char *what;
   char mark[MSG_OID_HEX + 1];
+  bool keeps_history; /* A job of the direct call may get a run. */
 } settling;
 
 /* The jobs of one settlement that have the same token and collection, sorted by id. */
@@ -92,11 +93,6 @@ static bson_t *change_of(const struct msg_unit_settle *settle, const char *mark)
   return msg_mongo_change_free(mark);
 }
 
-static bool keeps_history(const settling *w) {
-  return w->unit->settles->how.verb != MSG_SETTLE_EXTEND &&
-         msg_policies_keep_history(w->caller->policies);
-}
-
 /* Describes a claim's ending, apart from its filter and change. */
 static msg_mongo_ending ending_of(const settling *w, const claim *c) {
   const msg_settle *how = &c->settle->how;
@@ -104,7 +100,7 @@ static msg_mongo_ending ending_of(const settling *w, const claim *c) {
   const bool can_be_undone =
       !w->caller && (how->verb == MSG_SETTLE_ACK || how->verb == MSG_SETTLE_REJECT);
   msg_mongo_ending e = {.what = w->what, .mark = can_be_undone ? c->token : w->mark, .how = how};
-  if (w->caller && !keeps_history(w))
+  if (w->caller && !w->keeps_history)
     return e;
   e.error = how->verb == MSG_SETTLE_FREE ? MSG_RUN_FREED : NULL;
   e.items = c->items;
@@ -158,11 +154,11 @@ static int write_claims(msg_mongo_session *s, msg_mongo_use *u, batch *b, msg_er
   if (!b->w->caller)
     return end_java_claims(s, u, b, err);
   if (b->count <= MSG_MONGO_BULK_ENDINGS && any_may_move(s, b->claims, b->count)) {
-    if (keeps_history(b->w))
+    if (b->w->keeps_history)
       msg_mongo_runs_expect(s, u);
     return msg_mongo_write_atomically(s, u, b->w->what, end_java_claims, b, err);
   }
-  return keeps_history(b->w)
+  return b->w->keeps_history
              ? msg_mongo_end_each(s, u, b->endings, b->count, &b->matched, err)
              : msg_mongo_write_batch(s, u, b->w->what, b->jobs.n, end_claims, b, err);
 }
@@ -394,8 +390,18 @@ static int settle_piece(msg_mongo_session *s, msg_mongo_use *u, const settling *
 
 /* --- the two entries ------------------------------------------------------------------------- */
 
+/* The topic of a job cannot change while it is claimed. */
+static bool may_get_runs(const struct msg_unit_settle *settle, const msg_policies *policies) {
+  if (settle->how.verb == MSG_SETTLE_EXTEND || !msg_policies_keep_history(policies))
+    return false;
+  for (const msg_settle_item *item = settle->items; item < settle->items + settle->n; item++)
+    if (!item->claim || msg_policies_keep_ms(policies, item->claim->topic) > 0)
+      return true;
+  return false;
+}
+
 static settling new_settling(const msg_unit *unit, const msg_actor *caller, const char *what) {
-  settling w = {unit, caller, what, ""};
+  settling w = {unit, caller, what, "", caller && may_get_runs(unit->settles, caller->policies)};
   const msg_oid mark = msg_oid_new();
   msg_oid_hex(&mark, w.mark);
   return w;
