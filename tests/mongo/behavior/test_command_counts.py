@@ -220,6 +220,80 @@ class Settlements(Counting):
         self.assertEqual(self.stored("state"), [("dead",)] * n + [("ready",)] * n)
 
 
+class Batches(Counting):
+    """A worker's claim and its settlement take the same commands for 10 jobs as for 100."""
+
+    searches = ["find"]
+    ACKS = ["find", "update", "insert", "commitTransaction"]  # They read the jobs for their runs.
+
+    def assert_sent(self, job, *names):
+        """Checks the commands that are in a transaction, name the job or look for ready jobs."""
+        marks = bytes.fromhex(job), b"sq_claim"
+        sent = [each for each in self.commands if each.in_transaction or any(mark in each.body for mark in marks)]
+        self.assertEqual([each.name for each in sent], list(names))
+
+    def claim(self, n):
+        with self.counted():
+            jobs = self.me.rows("SELECT id, token FROM msg_claim(?, ?, '1h')", self.topic, n)
+        self.assertEqual(len(jobs), n)
+        return [id for id, _ in jobs], jobs[0][1]
+
+    def ack(self, ids, token):
+        results = ", ".join(map(str, range(len(ids))))
+        self.assertEqual(self.me.one(f"SELECT msg_ack_results(?, ?, {results})", json.dumps(ids), token), len(ids))
+
+    def assert_results(self, n):
+        self.assertEqual((self.stored("state"), self.stored("result", "msg_runs")), ([], [(i,) for i in range(n)]))
+
+    @for_10_and_100
+    def test_a_claim(self, n):
+        self.enqueue(n + 1)
+        self.me.claim(self.topic, HOUR_MS)  # The first claim checks the indexes.
+        ids, _ = self.claim(n)
+        self.assert_sent(ids[0], *self.searches, "update", "commitTransaction", "aggregate")
+
+    @for_10_and_100
+    def test_direct_acks_with_results(self, n):
+        self.enqueue(n)
+        ids, token = self.claim(n)
+        with self.counted():
+            self.ack(ids, token)
+        self.assert_sent(ids[0], *self.ACKS)
+        self.assert_results(n)
+
+    @for_10_and_100
+    def test_acks_with_results_through_the_outbox(self, n):
+        self.enqueue(n)
+        ids, token = self.claim(n)
+        with self.delivered():
+            self.ack(ids, token)
+        self.assert_sent(ids[0], "find", "update", *self.ACKS)  # These check the claims and advance the receipt.
+        self.assert_results(n)
+
+    @for_10_and_100
+    def test_answers_with_their_acks(self, n):
+        for _ in range(n + 1):
+            self.other.enqueue(self.topic, call_timeout_ms=HOUR_MS)
+        for count in 1, n:  # The first answer checks the indexes.
+            ids, token = self.claim(count)
+            with self.counted():
+                self.me.rows("BEGIN")
+                for id in ids:
+                    self.me.rows("SELECT msg_reply(?, 'answer')", id)
+                self.ack(ids, token)
+                self.me.rows("COMMIT")
+        self.assert_sent(ids[0], "find", "find", "update", "insert", "insert", "commitTransaction")
+        self.assertEqual(self.other.values(self.topic), ["answer"] * (n + 1))
+
+
+class DualBatches(Batches):
+    layout, searches, fresh_database = "dual", ["find", "find"], True
+
+
+class MultiBatches(DualBatches):
+    layout = "multi"
+
+
 class OtherWrites(Counting):
     @for_10_and_100
     def test_waits_and_their_signals(self, n):
