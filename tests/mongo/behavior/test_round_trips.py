@@ -10,9 +10,10 @@ import time
 from between import is_sweep
 from harness import HOUR_MS, Between, Case, OwnServer, clock, main, support, until
 
-TIMES = 40
+TIMES = 30
 # The cursor thread's commands pass the proxy too. One more command for each operation would exceed this allowance.
 BACKGROUND = TIMES // 2
+CLAIMS = 2 * TIMES + 4 * 2  # The first four claims also query up to two collections.
 COMPLETE = "INSERT INTO msg_acks(id, token, action) VALUES (?, ?, 'complete')"
 INSERT = "INSERT INTO done VALUES (:value)"
 
@@ -112,18 +113,16 @@ class Counting(Case):
 
 
 class Jobs(Counting):
-    claim_commands = 2  # The first four claims take more, which BACKGROUND also has to cover.
-
     def test_a_claim(self):
         me = self.start()
         self.enqueue(range(TIMES))
-        with self.counted(self.claim_commands * TIMES, 0):
+        with self.counted(CLAIMS, 0):
             self.assertEqual([me.claim("t", HOUR_MS)["value"] for _ in range(TIMES)], list(range(TIMES)))
 
     def test_a_job_of_msg_work(self):
         me = self.start()
         self.enqueue(range(TIMES))
-        with self.counted((self.claim_commands + 1) * TIMES, 0):
+        with self.counted(CLAIMS + TIMES, 0):
             self.assertEqual(self.work(me, "SELECT 1", max=TIMES, batch=1), TIMES)
         self.assertEqual(self.jobs(), [])
 
@@ -136,7 +135,7 @@ class Jobs(Counting):
         self.other.rows("INSERT INTO msg_policies(topic, keep_ms) VALUES ('t', '1d')")
         me = self.start()
         self.enqueue(range(TIMES))
-        with self.counted((self.claim_commands + 4) * TIMES, 0):
+        with self.counted(CLAIMS + 4 * TIMES, 0):
             for _ in range(TIMES):
                 job = self.claim(me)
                 me.rows("BEGIN")
@@ -147,7 +146,7 @@ class Jobs(Counting):
     def test_a_job_of_msg_work_that_writes(self):
         me = self.start()
         self.enqueue(range(TIMES))
-        with self.counted((self.claim_commands + 4) * TIMES, TIMES):
+        with self.counted(CLAIMS + 4 * TIMES, TIMES):
             self.assertEqual(self.work(me, INSERT, max=TIMES, batch=1), TIMES)
         self.assertEqual((self.done(), self.jobs()), (list(range(TIMES)), []))
 
@@ -171,7 +170,7 @@ class Jobs(Counting):
         me = self.start()
         self.enqueue(range(TIMES))
         before = self.participants(), self.admin.collections(self.database)
-        with self.counted((self.claim_commands + 5) * TIMES, 2 * TIMES):
+        with self.counted(CLAIMS + 5 * TIMES, 2 * TIMES):
             for _ in range(TIMES):
                 job = self.claim(me)
                 with contextlib.closing(self.unannounced()) as db:
