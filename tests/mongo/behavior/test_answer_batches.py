@@ -68,7 +68,8 @@ class AnswerBatches(OwnServer):
     def test_jobs_on_their_last_attempt_are_claimed_singly(self):
         claimed = []
         self.during = lambda _: claimed.append(len(self.find({"sq.state": "claimed"})))
-        self.ask(exclusive=True, max_attempts=1)
+        self.ask(exclusive=True)
+        self.responder.rows("SELECT msg_config('max_attempts', 1)")
         self.assertEqual(self.serve(), COUNT)
         self.assertEqual((self.answers(), claimed), (ALL, [1] * COUNT))
 

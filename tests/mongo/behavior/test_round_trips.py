@@ -222,13 +222,14 @@ class LostClaims(Counting):
     def test_a_batch_commits_without_its_lost_jobs(self):
         me = self.start()
         self.other.rows("INSERT INTO msg_policies(topic, backoff_ms) VALUES ('t', '1h')")
-        self.enqueue(range(-2, 98))
+        first = range(100, 185)  # Claims of 1, 4, 16 and 64 jobs come before the one of 100.
+        self.enqueue([*first, *range(-2, 98)])
         lost = {-2, *range(40, 98)}
         runs = self.lose(me, lost)
-        with self.counted(None, 4):
-            self.assertEqual(self.work(me, "INSERT INTO done VALUES (run(:id, :value))", batch=100, max=100), 40)
-        self.assertEqual((self.done(), self.jobs()), (list(range(40)), [("delayed", 1)]))
-        self.assertEqual(runs, {value: 1 if value < 0 or value in lost else 2 for value in range(-2, 98)})
+        with self.counted(None, 4 + 4), clock.paused():  # All jobs seem quick.
+            self.assertEqual(self.work(me, "INSERT INTO done VALUES (run(:id, :value))", max=185), 40 + len(first))
+        self.assertEqual((self.done(), self.jobs()), ([*range(40), *first], [("delayed", 1)]))
+        self.assertEqual(runs, {value: 2 if 0 <= value < 40 else 1 for value in (*first, *range(-2, 98))})
 
     def test_a_lost_job_commits_no_row_and_no_send(self):
         handlers = "INSERT INTO done VALUES (run(:id, :value))", "SELECT msg_enqueue('next', run(:id, :value))"
