@@ -285,9 +285,10 @@ typedef struct msg_unit {
    * do not fit into one transaction, instead of making them afterwards. It also does not repeat
    * an upload whose connection has failed. */
   bool is_divisible;
-  bool reached;   /* out of a failed apply: something of it may be in the store all the same.
-                 * In an undo it says that the call has timed out. */
-  bool contended; /* A failed apply sets this if another writer has been in its way. */
+  bool skips_probe; /* A check asks the server only what could refuse one of the sends. */
+  bool reached;     /* out of a failed apply: something of it may be in the store all the same.
+                     * In an undo it says that the call has timed out. */
+  bool contended;   /* A failed apply sets this if another writer has been in its way. */
   /* Unless this is NULL, apply stores here the monotonic time up to which it counts as making
    * progress. During an upload, that time lies ahead. */
   _Atomic int64_t *progress_ms;

@@ -51,7 +51,7 @@ int msg_mongo_skip_existing(const msg_mongo_session *s, msg_mongo_use *u, msg_mo
 static int probe(msg_mongo_session *s, msg_mongo_use *u, const msg_unit *unit, msg_err *err) {
   bool found, checks_claim = unit->step_count > 0 ||
                              (unit->settle_count > 0 && unit->settles->how.verb != MSG_SETTLE_FREE);
-  if (checks_claim && s->queue->reads_receipts)
+  if (unit->skips_probe || (checks_claim && s->queue->reads_receipts))
     return MSG_OK;
   bson_t *filter = BCON_NEW("_id", "outbox");
   int rc = msg_mongo_any(u, s->names.keys, unit->put_count || checks_claim ? "commit" : "probe",
@@ -59,6 +59,17 @@ static int probe(msg_mongo_session *s, msg_mongo_use *u, const msg_unit *unit, m
   s->queue->reads_receipts = rc == MSG_OK;
   bson_destroy(filter);
   return rc;
+}
+
+/* Preparing a collection can refuse only a group, or a topic that needs a collection of its own. */
+static bool may_be_refused(const msg_mongo_routes *routes, const msg_unit *unit) {
+  for (size_t i = 0; i < routes->n; i++)
+    if (routes->at[i].place->kind == MSG_MONGO_TOPIC)
+      return true;
+  for (size_t i = 0; i < unit->put_count; i++)
+    if (unit->puts[i].message->group)
+      return true;
+  return false;
 }
 
 int msg_mongo_check(msg_session *base, const msg_unit *unit, msg_err *err) {
@@ -77,7 +88,7 @@ int msg_mongo_check(msg_session *base, const msg_unit *unit, msg_err *err) {
   u.timeout.is_fixed = false;
   if (rc == MSG_OK)
     rc = msg_mongo_routes_of(s, unit->puts, unit->put_count, &routes, err);
-  if (rc == MSG_OK)
+  if (rc == MSG_OK && (!unit->skips_probe || may_be_refused(&routes, unit)))
     rc = msg_mongo_routes_ready(s, &u, &routes, err);
   u.timeout.is_fixed = true;
   for (size_t i = 0; rc == MSG_OK && i < routes.n; i++)
