@@ -9,6 +9,7 @@ import (
 	"fmt"
 	"log"
 	"os"
+	"os/exec"
 	"path/filepath"
 	"reflect"
 	"runtime"
@@ -75,6 +76,24 @@ func TestValuesArriveAndReturnUnchanged(t *testing.T) {
 	}, msg.Options{Commit: record, Max: int64(len(values))}), nil)
 	same(t, got, values)
 	same(t, column(t, db, "SELECT * FROM done"), values)
+}
+
+// A Go program runs no exit handler, so nothing could wait for the delivery after its commit.
+func TestAJobReachesMongoDBAlthoughItsProgramExitsAtOnce(t *testing.T) {
+	if !strings.HasPrefix(os.Getenv("MSG_TARGET"), "mongodb") {
+		t.Skip("only MongoDB has an outbox")
+	}
+	if file := os.Getenv("SENDER_FILE"); file != "" {
+		db, err := msg.Open("sqlite3", file)
+		same(t, err, nil)
+		column(t, db, "CREATE TABLE orders(job)")
+		column(t, db, "INSERT INTO orders VALUES (msg_enqueue('t', 1))")
+		os.Exit(0)
+	}
+	db, sender := open(t), exec.Command(os.Args[0], "-test.run="+t.Name())
+	sender.Env = append(os.Environ(), "SENDER_FILE="+filepath.Join(t.TempDir(), "sender.db"), "GORACE=atexit_sleep_ms=0")
+	same(t, sender.Run(), nil)
+	same(t, column(t, db, "SELECT value FROM msg_jobs"), []any{int64(1)})
 }
 
 func TestOtherResultsAreConverted(t *testing.T) {

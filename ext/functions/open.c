@@ -61,7 +61,7 @@ static int announce(msg_invocation *in, msg_opened *o, bool has_outbox, msg_err 
     return MSG_OK;
   if (tries)
     ops->try_lock_only(session, true);
-  int rc = msg_in_call(in, NULL, MSG_CALL_SEND, &o, &call, err);
+  int rc = msg_in_call(in, NULL, MSG_CALL_OPEN, &o, &call, err);
   if (tries)
     ops->try_lock_only(session, false);
   return rc == MSG_BUSY || rc == MSG_READONLY || (rc == MSG_UNAVAILABLE && opens_in_outage) ? MSG_OK

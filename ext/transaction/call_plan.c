@@ -6,6 +6,7 @@ static const unsigned ACTIONS[] = {
     [MSG_CALL_READ] = MSG_DO_CONNECT,
     [MSG_CALL_WRITE] = WRITING,
     [MSG_CALL_SEND] = WRITING,
+    [MSG_CALL_OPEN] = WRITING,
     [MSG_CALL_SETTLE] = WRITING,
     [MSG_CALL_COMPLETE] = MSG_DO_CONNECT,
     [MSG_CALL_LOOK] = RECEIVING | MSG_DO_MOVE_INTAKE,
@@ -14,8 +15,8 @@ static const unsigned ACTIONS[] = {
 };
 
 static bool only_writes(enum msg_call_kind kind) {
-  return kind == MSG_CALL_WRITE || kind == MSG_CALL_SEND || kind == MSG_CALL_SETTLE ||
-         kind == MSG_CALL_COMPLETE;
+  return kind == MSG_CALL_WRITE || kind == MSG_CALL_SEND || kind == MSG_CALL_OPEN ||
+         kind == MSG_CALL_SETTLE || kind == MSG_CALL_COMPLETE;
 }
 
 static bool waits(enum msg_call_kind kind) {
@@ -55,7 +56,8 @@ static enum msg_place place_search(enum msg_call_kind kind, const msg_call_facts
 msg_call_plan msg_call_decide(enum msg_call_kind kind, const msg_call_facts *facts) {
   msg_call_plan plan = {MSG_PLACE_HOST, ACTIONS[kind]};
   if (facts->remote) {
-    if (kind == MSG_CALL_OUTBOX || (kind == MSG_CALL_SEND && facts->offline))
+    if (kind == MSG_CALL_OUTBOX ||
+        ((kind == MSG_CALL_SEND || kind == MSG_CALL_OPEN) && facts->offline))
       return (msg_call_plan){MSG_PLACE_HOST, MSG_DO_BUFFER};
     /* The watch sends the participant's heartbeats, and publishes the counters. */
     if ((plan.actions & MSG_DO_ANNOUNCE) || kind == MSG_CALL_COMPLETE)

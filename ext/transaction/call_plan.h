@@ -8,6 +8,7 @@ enum msg_call_kind {
   MSG_CALL_POLL, /* This is a PEEK that is repeated to see what others commit. */
   MSG_CALL_WRITE,
   MSG_CALL_SEND,     /* An offline node makes this write without the server. */
+  MSG_CALL_OPEN,     /* This only announces the node, as a send would. */
   MSG_CALL_SETTLE,   /* This write may concern a job that is not stored yet. */
   MSG_CALL_COMPLETE, /* This write is for a job that an announced node of this process holds. */
   MSG_CALL_OUTBOX,   /* This write to the outbox for MongoDB never needs the server. */

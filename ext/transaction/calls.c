@@ -5,6 +5,7 @@
 #include "base/patience.h"
 #include "base/str.h"
 #include "base/wal_locks.h"
+#include "engine/outbox/barrier.h"
 #include "ext/connection/files.h"
 #include "ext/connection/intake.h"
 #include "ext/connection/read_only.h"
@@ -235,6 +236,10 @@ int msg_connection_call(msg_connection *c, msg_opened *o, enum msg_call_kind kin
   }
   out->buffered = o->channel && (plan.actions & MSG_DO_BUFFER);
   out->offline = out->buffered && msg_channel_offline(o->channel);
+  /* A send waits before it gets its time. The write path decides for settlements and commits. */
+  if (o->channel && !out->buffered && kind != MSG_CALL_OPEN && kind != MSG_CALL_SETTLE &&
+      (rc = msg_barrier_await_deferred(o->channel, out, NULL, err)) != MSG_OK)
+    return rc;
   if (o->intake && (plan.actions & MSG_DO_MOVE_INTAKE)) {
     out->move_intake = o->intake->move;
     out->intake = o->intake;

@@ -75,6 +75,7 @@ int msg_dispatch_prepare(msg_connection *c, msg_opened *o, enum msg_call_kind ki
   if (rc != MSG_OK || !o->producer)
     return rc;
   switch (kind) {
+  case MSG_CALL_OPEN:
   case MSG_CALL_SEND: /* Inside BEGIN, its checks may take the lock that the writer needs. */
     return sqlite3_get_autocommit(c->db) ? MSG_OK : msg_producer_sync(call, err);
   case MSG_CALL_SETTLE:

@@ -4,6 +4,7 @@
 
 #include "base/mem.h"
 #include "engine/coordination/named_lock.h"
+#include "engine/outbox/barrier.h"
 #include "ext/connection/state.h"
 #include "ext/transaction/nodes.h"
 #include "ext/transaction/rollback.h"
@@ -11,6 +12,8 @@
 /* The transaction has ended, so a failure cannot be returned. The lease then frees the lock. */
 static void end_tenure(const msg_opened *o, const msg_lock_tenure *tenure) {
   msg_err err = MSG_ERR_INIT;
+  if (o) /* The lock's next holder must find what this one has sent. */
+    msg_barrier_await_deferred(o->channel, NULL, NULL, NULL);
   if (o && msg_named_lock_end(o->node, o->session, tenure, &err) != MSG_OK)
     sqlite3_log(SQLITE_WARNING, "msg: lock '%s' may stay taken until its lease ends: %s",
                 msg_show(tenure->name).s, err.text);

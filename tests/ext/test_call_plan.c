@@ -104,6 +104,7 @@ static void each_kind_has_its_actions(void **state) {
       [MSG_CALL_POLL] =    {R,           0,         0,         0,         0,         0},
       [MSG_CALL_WRITE] =   {C|A|R,       C|A,       C|A|W,     C|A|W|B,   C|A|W|B,   C|A|W},
       [MSG_CALL_SEND] =    {C|A|R,       C|A,       C|A|W,     C|A|W|B,   C|A|W|B,   B},
+      [MSG_CALL_OPEN] =    {C|A|R,       C|A,       C|A|W,     C|A|W|B,   C|A|W|B,   B},
       [MSG_CALL_SETTLE] =  {C|A|R,       C|A,       C|A|W,     C|A|W|B,   C|A|W|B,   C|A|W},
       [MSG_CALL_COMPLETE] ={C|R,         C,         C|W,       C|W|B,     C|W|B,     C|W},
       [MSG_CALL_OUTBOX] =  {0,           0,         B,         B,         B,         B},

@@ -15,6 +15,7 @@
 #include "engine/node/node_int.h"
 #include "engine/outbox/record.h"
 #include "ext/transaction/nodes.h"
+#include "store/health.h"
 #include "store/local/db/host.h"
 #include "store/local/outbox/table.h"
 #include "support/host.h"
@@ -53,8 +54,8 @@ static int reach(msg_err *err) {
 }
 
 static int check(msg_session *s, const msg_unit *unit, msg_err *err) {
-  (void)s, (void)unit;
-  return reach(err);
+  (void)s;
+  return unit->skips_probe ? MSG_OK : reach(err);
 }
 
 static int read_receipt(msg_session *s, const msg_receipt *asked, msg_receipt_state *out,
@@ -202,6 +203,15 @@ static void send_with_row(sqlite3 *db, int value) {
   host_run(db, "INSERT INTO app VALUES (msg_send('t', %d))", value);
 }
 
+static void flush(sqlite3 *db) {
+  assert_int_equal(host_int(db, "SELECT msg_flush(%d)", PATIENCE_MS), 0);
+}
+
+static void send_and_flush(sqlite3 *db, int value) {
+  send_with_row(db, value);
+  flush(db);
+}
+
 static const char *delivered(void) {
   static char text[MOST];
   size_t n = 0;
@@ -231,8 +241,9 @@ static void a_commit_delivers_once_and_cleans_up_later(void **state) {
   sqlite3 *db = open_node(0, "");
   host_run(db, "INSERT INTO app(rowid, x) VALUES (70, msg_send('t', 1))");
   assert_int_equal(sqlite3_last_insert_rowid(db), 70);
+  flush(db);
   loses_answer = true;
-  send_with_row(db, 2);
+  send_and_flush(db, 2);
   assert_string_equal(delivered(), "1 2");
   assert_int_equal(stored_rows(), 1);
   host_close(db);
@@ -255,6 +266,7 @@ static void a_node_learns_of_a_broadcast_that_only_the_receipt_reports(void **st
   for (int lost = 0; lost <= 1; lost++) {
     loses_answer = lost;
     host_run(db, "INSERT INTO app VALUES (msg_send('t', 1, json_object('recipient', 'me')))");
+    flush(db);
     assert_int_equal(puts_for(last_opened), lost + 1);
   }
   assert_int_equal(applies, 2);
@@ -354,6 +366,92 @@ static void threads_and_competing_relays_keep_commit_order(void **state) {
   assert_int_equal(remote.n, THREADS * EACH);
   for (size_t i = 0; i < remote.n; i++)
     assert_int_equal(remote.values[i], i);
+}
+
+/* --- deferred commits ---------------------------------------------------------------------- */
+
+#define PATIENT "\"write_timeout_ms\": 86400000"
+
+/* The store hangs for longer than the second for which an offline node's close would wait. */
+static void end_hang_later(void *arg) {
+  (void)arg;
+  host_sleep_ms(1300);
+  hangs = false;
+}
+
+static void close_connection(void *db) {
+  sqlite3_close(db);
+}
+
+static void deferred_commits_share_a_delivery_that_a_direct_send_follows(void **state) {
+  (void)state;
+  sqlite3 *db = open_node(0, PATIENT);
+  hangs = true;
+  send_with_row(db, 1);
+  UNTIL(applies == 1);
+  sqlite3 *second = open_node(0, PATIENT);
+  send_with_row(second, 2);
+  host_close(second);
+  send_with_row(db, 3);
+  assert_string_equal(delivered(), "");
+  hangs = false;
+  host_run(db, "BEGIN; SELECT msg_enqueue('t', 4); COMMIT");
+  assert_string_equal(delivered(), "1 2 3 4");
+  assert_int_equal(applies, 3);
+  host_close(db);
+}
+
+static void one_of_several_connections_that_close_at_once_waits(void **state) {
+  (void)state;
+  sqlite3 *dbs[THREADS];
+  msg_thread *threads[THREADS], *timer;
+  hangs = true;
+  for (int i = 0; i < THREADS; i++) {
+    dbs[i] = open_node(0, PATIENT);
+    send_with_row(dbs[i], i);
+  }
+  assert_int_equal(msg_thread_start(&timer, "timer", end_hang_later, NULL, NULL), MSG_OK);
+  for (int i = 0; i < THREADS; i++)
+    assert_int_equal(msg_thread_start(&threads[i], "closer", close_connection, dbs[i], NULL),
+                     MSG_OK);
+  for (int i = 0; i < THREADS; i++)
+    msg_thread_join(threads[i]);
+  assert_string_equal(delivered(), "0 1 2 3");
+  msg_thread_join(timer);
+}
+
+static void send_directly(void *db) {
+  for (int i = 0; i < EACH; i++)
+    sqlite3_exec(db, "BEGIN; SELECT msg_enqueue('t', -1); COMMIT", NULL, NULL, NULL);
+}
+
+/* The waiting thread holds references to relays that the other thread starts and stops. */
+static void a_thread_waits_for_the_relays_of_short_lived_connections(void **state) {
+  (void)state;
+  msg_thread *thread;
+  sqlite3 *direct = open_node(0, "");
+  path = host_path();
+  assert_int_equal(msg_thread_start(&thread, "sender", send_directly, direct, NULL), MSG_OK);
+  for (int i = 0; i < EACH; i++) {
+    sqlite3 *db = open_node(0, "");
+    send_with_row(db, i);
+    host_close(db);
+  }
+  msg_thread_join(thread);
+  host_close(direct);
+  assert_int_equal(remote.n, 2 * EACH);
+  for (size_t i = 0, next = 0; i < remote.n; i++)
+    assert_true(remote.values[i] == -1 || remote.values[i] == (int64_t)next++);
+}
+
+static void nobody_waits_for_a_deferred_commit_in_an_outage(void **state) {
+  (void)state;
+  sqlite3 *db = open_node(0, PATIENT);
+  away = true;
+  send_with_row(db, 1);
+  UNTIL(msg_health_get(msg_node_store(last_opened)) == MSG_HEALTH_DOWN);
+  host_close(db);
+  assert_int_equal(stored_rows(), 1);
 }
 
 /* --- recovering ---------------------------------------------------------------------------- */
@@ -474,8 +572,8 @@ static void the_relay_syncs_what_a_commit_has_not(void **state) {
     setup_counting(state);
     sqlite3 *db = open_node(0, "");
     host_run(db, "PRAGMA %s", CASES[i].pragmas);
-    send_with_row(db, 1);
-    send_with_row(db, 2);
+    send_and_flush(db, 1);
+    send_and_flush(db, 2);
     assert_string_equal(delivered(), "1 2");
     assert_int_equal(relay_syncs, 2 * CASES[i].syncs);
     assert_true(relay_syncs == 0 || delivered_at_sync == 1);
@@ -502,7 +600,7 @@ static void the_relay_syncs_the_deletion_of_a_journal(void **state) {
     sqlite3 *db = open_node(0, "");
     host_run(db, "PRAGMA %s", PRAGMAS[i]);
     folder_syncs = 0;
-    send_with_row(db, 1);
+    send_and_flush(db, 1);
     assert_string_equal(delivered(), "1");
     assert_int_equal(folder_syncs, i == 0);
     host_close(db);
@@ -518,6 +616,7 @@ static void an_attached_file_is_synced_by_its_own_setting(void **state) {
   host_run(db, "PRAGMA main.synchronous = full; PRAGMA other.journal_mode = wal;"
                "PRAGMA other.synchronous = normal; CREATE TABLE other.orders(x);"
                "INSERT INTO orders VALUES (msg_send('t', 1))");
+  flush(db);
   assert_string_equal(delivered(), "1");
   assert_int_equal(relay_syncs, 1);
   host_close(db);
@@ -555,6 +654,7 @@ static void a_refused_batch_is_kept_and_blocks_nothing(void **state) {
   host_close(db);
   db = open_node(1, "");
   send_with_row(db, 4);
+  UNTIL(strcmp(delivered(), "1 3 4") == 0);
   assert_string_equal(host_text(db, "SELECT state || ' ' || last_error FROM msg_pending"),
                       "refused poison");
   refuses_poison = false;
@@ -650,6 +750,10 @@ int main(void) {
       cmocka_unit_test_setup(a_busy_commit_is_recorded_once, setup),
       cmocka_unit_test_setup(a_large_insert_goes_in_parts, setup),
       cmocka_unit_test_setup(threads_and_competing_relays_keep_commit_order, setup),
+      cmocka_unit_test_setup(deferred_commits_share_a_delivery_that_a_direct_send_follows, setup),
+      cmocka_unit_test_setup(one_of_several_connections_that_close_at_once_waits, setup),
+      cmocka_unit_test_setup(a_thread_waits_for_the_relays_of_short_lived_connections, setup),
+      cmocka_unit_test_setup(nobody_waits_for_a_deferred_commit_in_an_outage, setup),
       cmocka_unit_test_setup(an_idle_node_delivers_what_another_left, setup),
       cmocka_unit_test_setup(rows_of_a_former_address_keep_their_place, setup),
       cmocka_unit_test_setup(an_exclusively_locked_file_has_its_outbox, setup),

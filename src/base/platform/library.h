@@ -45,5 +45,7 @@ void msg_library_pin(void);
  *  MSG_AT_EXIT_IS_RELIABLE, some hosts never run it. Returns false if memory is out.
  *  Thread: any, also under the global lock. */
 bool msg_at_exit(void (*f)(void));
+/** Tell whether a normal exit of this process is sure to run those functions. */
+bool msg_exit_runs_handlers(void);
 
 #endif

@@ -16,7 +16,22 @@ void msg_library_pin(void) {
 }
 
 bool msg_at_exit(void (*f)(void)) {
+#ifdef __linux__
+  if (at_quick_exit(f) != 0) /* Bun ends with quick_exit. */
+    return false;
+#endif
   return atexit(f) == 0;
+}
+
+/* A Go program exits by a system call. It exports this function if it has any C code. */
+bool msg_exit_runs_handlers(void) {
+#ifdef __APPLE__
+  return !dlsym(RTLD_DEFAULT, "_cgo_topofstack");
+#else
+  typedef char *go_function(void);
+  MSG_OPTIONAL_FUNCTION(go_function, go_top_of_stack, "_cgo_topofstack");
+  return !go_top_of_stack;
+#endif
 }
 
 #endif

@@ -50,4 +50,8 @@ bool msg_at_exit(void (*f)(void)) {
   return true;
 }
 
+bool msg_exit_runs_handlers(void) {
+  return false;
+}
+
 #endif

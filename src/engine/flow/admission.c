@@ -6,7 +6,7 @@
 #include "base/mem.h"
 #include "engine/flow/level.h"
 #include "engine/node/node_int.h"
-#include "engine/outbox/channel.h"
+#include "engine/outbox/barrier.h"
 #include "model/rpc.h"
 
 enum {
@@ -145,7 +145,10 @@ static int admit(msg_admission *a, msg_session *session, size_t index, msg_err *
   estimate e = {.key = msg_hash_bytes(msg_hash_text(MSG_HASH_INIT, m->topic), p, sizeof *p)};
   bool counts = exact || !reuse_count(&t, &e);
   if (counts) {
-    int rc = msg_level_read(&t, &e.level, err);
+    const msg_channel *channel = a->call->channel;
+    int rc = channel ? msg_barrier_await_deferred(channel, a->call, NULL, err) : MSG_OK;
+    if (rc == MSG_OK)
+      rc = msg_level_read(&t, &e.level, err);
     e.unstored = count_unstored(a, index);
     e.refused = !has_room(p, &e);
     if (rc == MSG_OK && drops && e.level.full)

@@ -139,9 +139,26 @@ static int wait_if_member(msg_channel *channel, const msg_call *call, const msg_
   return msg_barrier_wait(channel, call, (msg_barrier){.kind = MSG_BARRIER_ALL}, err);
 }
 
+int msg_barrier_await_deferred(const msg_channel *channel, const msg_call *call,
+                               const msg_channel_file *except, msg_err *err) {
+  msg_err own = MSG_ERR_INIT;
+  const int rc = msg_relay_await_deferred(channel->store, except ? except->relay : NULL,
+                                          call ? call : &channel->own_call, &own);
+  if (rc == MSG_INTERRUPTED)
+    return msg_err_set(err, rc, "%s", own.text);
+  if (rc != MSG_OK)
+    channel->txn->warn(own.text);
+  return MSG_OK;
+}
+
 int msg_barrier_wait(msg_channel *channel, const msg_call *call, msg_barrier barrier,
                      msg_err *err) {
   const struct rule *rule = &RULES[barrier.kind];
+  /* A key or a job may come from a deferred commit to a file that this channel does not follow. */
+  const msg_channel_file *followed = channel->settings.outbox ? channel->files : NULL;
+  if ((barrier.kind == MSG_BARRIER_ALL || barrier.kind == MSG_BARRIER_JOB) &&
+      msg_barrier_await_deferred(channel, call, followed, err) != MSG_OK)
+    return MSG_INTERRUPTED;
   if (rule->load_stops != NO_LOAD) {
     if (!channel->settings.outbox)
       return MSG_OK;
@@ -159,6 +176,9 @@ int msg_barrier_wait(msg_channel *channel, const msg_call *call, msg_barrier bar
     if (own_rows ? c->store != channel->store : c != channel)
       continue;
     for (const msg_channel_file *f = c->files; f; f = f->next) {
+      if (barrier.kind == MSG_BARRIER_OPEN && !barrier.no_wait &&
+          msg_relay_extend_deferral(f->relay))
+        continue;
       const enum finding found =
           rule->action == WAIT && !barrier.keyed ? WAITING_ROW : scan(channel, &barrier, f);
       if (found == NOTHING)

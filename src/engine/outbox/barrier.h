@@ -14,7 +14,8 @@ enum msg_barrier_kind {
 
   /* The call follows every row, or with `keyed` those that decide whether that is a duplicate. */
   MSG_BARRIER_ALL,
-  /* A channel that opens follows every row, but progress does not extend its timeout. */
+  /* A channel that opens follows every row, but progress does not extend its timeout. In a file
+   * that has had a deferred commit, it leaves this wait to the next call, as such a commit does. */
   MSG_BARRIER_OPEN,
   /* A claim of a job that has run before follows every row, because one may acknowledge the job.
    * The result is MSG_NOTFOUND if no file has an outbox table. */
@@ -58,5 +59,10 @@ typedef struct msg_barrier {
  *  Errors: MSG_UNAVAILABLE, MSG_INTERRUPTED; MSG_BUSY or MSG_NOMEM if a file could not be loaded;
  *  for MSG_BARRIER_MEMBERS also those of the store. */
 int msg_barrier_wait(msg_channel *channel, const msg_call *call, msg_barrier barrier, msg_err *err);
+/** Waits for the deferred commits (relay.h) of the whole process, except those to the file
+ *  `except`, which may be NULL. As in any commit, a failed delivery only causes a warning.
+ *  Errors: MSG_INTERRUPTED. */
+int msg_barrier_await_deferred(const msg_channel *channel, const msg_call *call,
+                               const msg_channel_file *except, msg_err *err);
 
 #endif

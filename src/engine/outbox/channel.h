@@ -40,6 +40,7 @@ typedef struct msg_channel_file {
   bool has_table;       /* The channel has committed to the outbox table, so that exists. */
   int64_t first_batch;  /* 0 if nothing was recorded */
   bool awaited;         /* the commit waits for their delivery */
+  bool is_deferred;     /* It leaves that wait to later calls: see relay.h. */
   bool commit_syncs;    /* The host's commit syncs the file, so the relay need not. */
   msg_entries added;
   msg_row_keys discarded;
@@ -178,7 +179,7 @@ int msg_channel_check_steps(msg_channel *channel, const msg_unit *unit, msg_err 
 
 /** The last step before the host commits. It runs again if a busy COMMIT is retried. */
 int msg_txn_prepare(msg_txn *txn, msg_err *err);
-/** The host has committed. Waits for the delivery, unless the node is offline. */
+/** The host has committed. Waits for the delivery, unless the commit is deferred or offline. */
 void msg_txn_commit(msg_txn *txn);
 /** The host has rolled back to a savepoint at which the buffer held `writes`. */
 void msg_txn_rollback_to(msg_txn *txn, size_t writes);

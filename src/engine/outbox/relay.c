@@ -34,8 +34,10 @@ struct msg_relay {
   bool delivering;    /* the thread may be waiting for the network */
   bool hurry;         /* somebody waits, so the current pause is cut short */
   bool retry_refused; /* msg_flush was called */
+  bool is_stalled;    /* A wait for the deferred commits has failed since the last delivery. */
   uint64_t rounds, deliveries;
-  msg_retry retry; /* only the thread changes its counters */
+  uint64_t deferred_serial; /* The last deferred commit ends with this entry. */
+  msg_retry retry;          /* only the thread changes its counters */
   /* the thread's own */
   int64_t queue_id;        /* The store had this id when the file was last read. */
   bool in_doubt;           /* the next batch may have a receipt already */
@@ -285,6 +287,7 @@ static void notify_local_nodes(const msg_relay *r, const delivery *d) {
 static int note_outcomes_locked(msg_relay *r, const delivery *d) {
   msg_backlog *b = &r->backlog;
   r->deliveries++;
+  r->is_stalled = false;
   if (d->outcomes->refused)
     return msg_backlog_refused_locked(b, &d->first, r->retry.failures + 1, &d->outcomes->error);
   for (size_t i = 0; i < d->writers && d->outcomes[i].delivered >= d->receipts[i].first; i++)
@@ -490,6 +493,67 @@ void msg_relay_await_others(msg_relay *relay) {
     msg_relay_wait(relay, MSG_RELAY_BRIEFLY, OTHERS_MS, NULL, NULL);
 }
 
+/* --- deferred commits ---------------------------------------------------------------------- */
+
+void msg_relay_defer(msg_relay *relay, uint64_t serial) {
+  msg_mutex_lock(relay->backlog.mtx);
+  if (serial > relay->deferred_serial)
+    relay->deferred_serial = serial;
+  msg_mutex_unlock(relay->backlog.mtx);
+}
+
+bool msg_relay_extend_deferral(msg_relay *relay) {
+  msg_mutex_lock(relay->backlog.mtx);
+  const bool extends = relay->deferred_serial > 0;
+  if (extends)
+    relay->deferred_serial = relay->backlog.last_serial;
+  msg_mutex_unlock(relay->backlog.mtx);
+  return extends;
+}
+
+static bool needs_wait(msg_relay *r) {
+  const msg_backlog *b = &r->backlog;
+  msg_mutex_lock(b->mtx);
+  const bool needs = b->waiting.first && b->waiting.first->serial <= r->deferred_serial &&
+                     !r->is_stalled && msg_health_get(r->store) != MSG_HEALTH_DOWN;
+  msg_mutex_unlock(b->mtx);
+  return needs;
+}
+
+static int await_deferred(msg_relay *r, const msg_call *call, msg_err *err) {
+  const int rc = msg_relay_wait(r, MSG_RELAY_PROGRESS, r->settings.write_timeout_ms, call, err);
+  msg_mutex_lock(r->backlog.mtx);
+  r->is_stalled = r->is_stalled || (rc == MSG_UNAVAILABLE && r->backlog.waiting.first);
+  msg_mutex_unlock(r->backlog.mtx);
+  return rc;
+}
+
+/* Takes a reference to the next relay to wait for. That reference keeps it in the list. */
+static msg_relay *take_next(const msg_relay *after, const msg_store *store,
+                            const msg_relay *except) {
+  const int generation = msg_fork_generation();
+  msg_global_lock();
+  msg_relay *r = after ? after->next : relays;
+  while (r && (r->refs == 0 || r->generation != generation || r->store != store || r == except ||
+               !needs_wait(r)))
+    r = r->next;
+  if (r)
+    r->refs++;
+  msg_global_unlock();
+  return r;
+}
+
+int msg_relay_await_deferred(const msg_store *store, const msg_relay *except, const msg_call *call,
+                             msg_err *err) {
+  int rc = MSG_OK;
+  for (msg_relay *r = take_next(NULL, store, except), *next; r; r = next) {
+    rc = await_deferred(r, call, err);
+    next = rc == MSG_OK ? take_next(r, store, except) : NULL;
+    msg_relay_release(r);
+  }
+  return rc;
+}
+
 /* --- starting and stopping ----------------------------------------------------------------- */
 
 /* Returns false if the thread still waits for the network after `timeout_ms`. */
@@ -555,6 +619,8 @@ static void stop_at_exit(void) {
       continue;
     r->refs++; /* This keeps the relay in the list. */
     msg_global_unlock();
+    if (needs_wait(r))
+      await_deferred(r, NULL, NULL);
     int64_t left_ms = deadline_ms - msg_clock_mono_ms();
     msg_relay_wait(r, MSG_RELAY_BRIEFLY, left_ms > 0 ? left_ms : 0, NULL, NULL);
     stop_thread(r, STOP_MS);
@@ -627,7 +693,9 @@ void msg_relay_finish(msg_relay *relay) {
   msg_global_unlock();
   if (!last)
     return;
-  if (msg_health_require(relay->store, NULL) == MSG_OK)
+  if (needs_wait(relay))
+    await_deferred(relay, NULL, NULL);
+  else if (msg_health_require(relay->store, NULL) == MSG_OK)
     msg_relay_wait(relay, MSG_RELAY_BRIEFLY, CLOSE_MS, NULL, NULL);
   msg_mutex_lock(b->mtx);
   bool delivered = relay->deliveries > 0;
@@ -642,6 +710,12 @@ void msg_relay_finish(msg_relay *relay) {
 
 void msg_relay_release(msg_relay *relay) {
   msg_global_lock();
+  /* If two connections close at once, msg_relay_finish takes neither for the last. */
+  while (relay->refs == 1 && needs_wait(relay)) {
+    msg_global_unlock();
+    await_deferred(relay, NULL, NULL);
+    msg_global_lock();
+  }
   bool last = --relay->refs == 0;
   msg_global_unlock();
   if (last)

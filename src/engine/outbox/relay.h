@@ -1,7 +1,10 @@
 /* relay.h - the thread that delivers a backlog to its store, in order and exactly once.
  *
  * A process has one relay for each pair of file and store. Any thread may call these functions.
- * A child made by fork() starts its own relays and must not touch those of its parent. */
+ * A child made by fork() starts its own relays and must not touch those of its parent.
+ *
+ * A deferred commit returns before its rows are delivered. Instead, the next call of the process
+ * that could miss those rows waits for them, or else the relay's last user or the exit. */
 #ifndef MSG_ENGINE_OUTBOX_RELAY_H
 #define MSG_ENGINE_OUTBOX_RELAY_H
 
@@ -22,7 +25,8 @@ typedef struct msg_relay_status {
 int msg_relay_acquire(msg_store *store, const msg_settings *settings, const msg_outbox_ops *ops,
                       const msg_outbox_file *file, const msg_address *address, msg_relay **out,
                       msg_err *err);
-/** The last reference stops the thread. One that waits for the network is joined later. */
+/** The last reference waits for the deferred commits, and stops the thread. One that waits for the
+ *  network is joined later. */
 void msg_relay_release(msg_relay *relay);
 /** Before the file is closed: gives the last user's backlog a moment to drain, then cleans up. */
 void msg_relay_finish(msg_relay *relay);
@@ -47,5 +51,15 @@ enum msg_relay_wait {
  *  Errors: MSG_UNAVAILABLE, MSG_INTERRUPTED. */
 int msg_relay_wait(msg_relay *relay, enum msg_relay_wait how, int64_t timeout_ms,
                    const msg_call *call, msg_err *err);
+
+/** Notes that the entries up to `serial` belong to deferred commits. */
+void msg_relay_defer(msg_relay *relay, uint64_t serial);
+/** Counts all present entries as deferred. Returns false if no commit has been deferred yet. */
+bool msg_relay_extend_deferral(msg_relay *relay);
+/** Waits for this process's deferred commits to the store, in all files but that of `except`, which
+ *  may be NULL. Nobody waits in an outage, or again for a relay that has delivered nothing since
+ *  such a wait failed. Errors: those of msg_relay_wait. */
+int msg_relay_await_deferred(const msg_store *store, const msg_relay *except, const msg_call *call,
+                             msg_err *err);
 
 #endif

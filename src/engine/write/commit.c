@@ -1,5 +1,6 @@
 /* commit.c - what happens to the buffered writes when the host's transaction ends. */
 #include "base/mem.h"
+#include "base/platform/library.h"
 #include "engine/flow/admission.h"
 #include "engine/outbox/barrier.h"
 #include "engine/outbox/edits.h"
@@ -41,6 +42,9 @@ static int check(const msg_commit_plan *p, msg_err *err) {
     return rc;
   msg_node_count(channel->node, MSG_STAT_STORE_CALLS, 1);
   rc = msg_commit_build_unit(channel, 0, false, &builder, err);
+  /* If the server has withdrawn a right, the application learns of it from its next commit. */
+  builder.unit.skips_probe =
+      p->is_deferred && msg_relay_get_status(p->file->relay).error.rc != MSG_AUTH;
   for (size_t i = 0; p->removes && i < builder.unit.put_count; i++)
     builder.unit.puts[i].reuses_id =
         msg_buffer_removes(&channel->txn->buffer, channel->store, &builder.unit.puts[i].id);
@@ -101,6 +105,15 @@ static void ask_before_creating_table(const msg_commit_plan *p) {
     (void)msg_txn_has_changes(txn);
 }
 
+/* Somebody must be sure to deliver the rows soon. Without the host's rows the file may be a scratch
+ * file, and if only the host can open it, no other process can take over after a crash. Once the
+ * transaction has changed an outbox table, nobody can tell whether it has changed other rows. */
+static bool can_defer(const msg_commit_plan *p) {
+  msg_txn *txn = p->channel->txn;
+  return p->only_sends && p->table && !txn->recorded && msg_exit_runs_handlers() &&
+         !msg_relay_backlog(p->file->relay)->host_only && msg_txn_has_changes(txn);
+}
+
 /* Locks the file, loads what was committed to it before, and then checks the writes against it. */
 static int begin_recording(msg_commit_plan *p, bool edits, msg_err *err) {
   msg_outbox_file file;
@@ -117,7 +130,11 @@ static int begin_recording(msg_commit_plan *p, bool edits, msg_err *err) {
     rc = msg_backlog_load(msg_relay_backlog(p->file->relay), p->table, err);
   if ((rc = fall_back(p, rc, err)) != MSG_OK || p->offline)
     return rc;
-  rc = check(p, err);
+  p->is_deferred = can_defer(p);
+  /* The relays of different files keep no common order. */
+  rc = msg_barrier_await_deferred(p->channel, NULL, p->file, err);
+  if (rc == MSG_OK)
+    rc = check(p, err);
   /* The messages are as durable as the rows that commit with them. Without rows, the file may be
    * a scratch file that nobody opens again. */
   p->is_in_outage =
@@ -185,6 +202,7 @@ static int record(const msg_commit_plan *p, msg_err *err) {
   /* A claim after the commit must not get a job that it has removed. */
   p->file->awaited =
       !p->is_in_outage && (!p->offline || !p->channel->settings.offline || p->edits > 0);
+  p->file->is_deferred = p->is_deferred;
   int rc = b->ops->commit_syncs(p->table, &p->file->commit_syncs, err);
   if (rc == MSG_OK)
     rc = b->ops->record(p->table, err);
@@ -369,8 +387,10 @@ void msg_txn_commit(msg_txn *txn) {
         f->last_serial = serial;
         f->has_table = true;
       }
-      if (waits && msg_relay_wait(f->relay, MSG_RELAY_PROGRESS, c->settings.write_timeout_ms, NULL,
-                                  &err) != MSG_OK) {
+      if (adds && f->is_deferred) {
+        msg_relay_defer(f->relay, serial);
+      } else if (waits && msg_relay_wait(f->relay, MSG_RELAY_PROGRESS, c->settings.write_timeout_ms,
+                                         NULL, &err) != MSG_OK) {
         txn->warn(err.text);
         delivered = false;
       }
@@ -385,6 +405,8 @@ void msg_txn_commit(msg_txn *txn) {
   }
   reset(txn);
   for (msg_channel *c = txn->channels; c; c = c->next) {
+    if (c->filled.n > 0)
+      msg_barrier_await_deferred(c, NULL, NULL, NULL);
     msg_admission_enforce(c->node, c->session, &c->filled, &err);
     msg_texts_clear(&c->filled);
   }

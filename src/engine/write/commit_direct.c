@@ -109,6 +109,8 @@ static int retry_lapsed(msg_channel *channel, msg_err *err) {
 
 static int send_directly(const msg_commit_plan *p, msg_err *err) {
   int rc = msg_health_check(p->channel->session, err);
+  if (rc == MSG_OK)
+    rc = msg_barrier_await_deferred(p->channel, NULL, NULL, err);
   if (rc == MSG_OK && p->ordered)
     rc = msg_barrier_wait(p->channel, NULL, (msg_barrier){.kind = MSG_BARRIER_ALL}, err);
   else if (rc == MSG_OK && p->follows_own_rows)

@@ -15,6 +15,7 @@ static void add_write(msg_commit_plan *p, const msg_write *w) {
   p->ordered |= msg_route_is_ordered(m) || w->settles_member || r->step.is_signal ||
                 (settings->offline && sends);
   p->sends |= sends;
+  p->only_sends &= sends && !m->id_given;
   p->follows_own_rows |= sends && msg_route_follows_own_rows(m);
   p->keys |= sends && m->key;
   p->given_ids |= m->id_given;
@@ -48,7 +49,7 @@ int msg_commit_make_plans(const msg_buffer *buffer, msg_commit_plan *plans, size
     while (p < plans + *n && p->channel->store != w->store)
       p++;
     if (p == plans + *n)
-      plans[(*n)++] = (msg_commit_plan){.channel = w->channel, .offline = true};
+      plans[(*n)++] = (msg_commit_plan){.channel = w->channel, .offline = true, .only_sends = true};
     add_write(p, w);
   }
   return MSG_OK;

@@ -129,11 +129,18 @@ static bool awaits_own_rows(const msg_call *call, const msg_unit *unit) {
          msg_route_follows_own_rows(unit->puts->message);
 }
 
+/* An extension protects a lease, so it must not wait. */
+static bool awaits_deferred(const msg_call *call, const msg_unit *unit) {
+  return call->channel && !call->buffered &&
+         (unit->settle_count == 0 || unit->settles->how.verb != MSG_SETTLE_EXTEND);
+}
+
 /* Sets *taken if the dispatch buffer has taken the unit. Otherwise this stores what waits there or
  * in the outbox and must not be overtaken. */
 static int dispatch_or_drain(msg_use *u, const msg_call *call, const msg_unit *unit, bool *taken,
                              msg_err *err) {
-  int rc = MSG_OK;
+  int rc = awaits_deferred(call, unit) ? msg_barrier_await_deferred(call->channel, call, NULL, err)
+                                       : MSG_OK;
   for (size_t i = 0; rc == MSG_OK && i < unit->settle_count; i++) {
     const struct msg_unit_settle *s = &unit->settles[i];
     bool may_elide = s->how.verb == MSG_SETTLE_ACK && call->autocommit && unit->settle_count == 1 &&
