@@ -5,6 +5,7 @@
 
 #include "base/mem.h"
 #include "base/patience.h"
+#include "engine/outbox/barrier.h"
 #include "ext/connection/state.h"
 #include "ext/convert/json.h"
 #include "ext/host/values.h"
@@ -314,8 +315,9 @@ static int move_batch(mover *m, bool *more, msg_err *err) {
     *more = m->rows > 1;
     rc = MSG_OK;
   }
+  /* The caller looks for these jobs next. */
   if (rc == MSG_OK && (rc = execute(m, "COMMIT", err)) == MSG_OK)
-    return MSG_OK;
+    return sender->channel ? msg_barrier_await_deferred(sender->channel, NULL, NULL, err) : MSG_OK;
 
   restart(&m->intake->scan);
   execute(m, "ROLLBACK", NULL);
