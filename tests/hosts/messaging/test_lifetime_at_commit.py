@@ -38,6 +38,7 @@ class Lifetimes(support.Case):
         clock.advance(2 * HOUR_MS)
         self.sender.send("t", "last", ttl_ms="1h")  # A send also removes the messages that have expired.
         self.sender.rows("COMMIT")
+        self.assertEqual(self.sender.one("SELECT msg_flush()"), 0)
         clock.advance(HOUR_MS - 600000)
         self.assertCountEqual(self.reader.values("t"), ["broadcast", "direct", "delayed", "last"])
         self.assertEqual(self.reader.one("SELECT msg_answers(?, 0)", request), "answer")

@@ -245,11 +245,12 @@ class LostClaims(Counting):
 
 class Connections(Counting):
     def test_a_web_request_beside_an_open_connection(self):
-        self.start()
-        with self.counted(7 * TIMES, TIMES):
+        me = self.start()
+        with self.counted(6 * TIMES, TIMES):
             for _ in range(TIMES):
                 with contextlib.closing(self.node()) as db:
                     db.con.executescript("BEGIN IMMEDIATE; INSERT INTO done VALUES (msg_enqueue('t', 0)); COMMIT")
+            self.assertEqual(me.one("SELECT msg_flush()"), 0)
         self.assertEqual((self.jobs(), len(self.participants())), ([("ready", TIMES)], 2))
 
     def test_short_connections_without_an_open_one(self):

@@ -111,7 +111,7 @@ class PoppyDb(WithoutTransactions):
         n.enqueue("t", "work")
         self.assertEqual(self.find(), [])
         n.rows("COMMIT")
-        self.assertEqual(len(self.find()), 1)
+        self.assertEqual((n.one("SELECT msg_flush()"), len(self.find())), (0, 1))
         n.rows("BEGIN")
         n.enqueue("t", "never")
         n.rows("ROLLBACK")

@@ -87,14 +87,14 @@ class Commit(OwnServer):
         self.fail_point({"times": 1}, failCommands=["insert"], errorCode=89,
                         errorLabels=["RetryableWriteError"])
         self.n.rows("COMMIT")
-        self.assertEqual(len(self.sent()), 1)
+        self.assertEqual((self.n.one("SELECT msg_flush()"), len(self.sent())), (0, 1))
 
     def test_a_commit_whose_answer_is_lost_adds_once(self):
         self.begin()
         self.n.enqueue("work", "x")
         self.fail_point({"times": 1}, failCommands=["insert"], closeConnection=True)
         self.n.rows("COMMIT")
-        self.assertEqual(len(self.sent()), 1)
+        self.assertEqual((self.n.one("SELECT msg_flush()"), len(self.sent())), (0, 1))
 
     def test_sends_and_acks_together(self):
         id = self.n.enqueue("in", "x")

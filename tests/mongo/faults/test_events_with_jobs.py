@@ -152,9 +152,11 @@ class GroupedEvents(PublishCase):
     def test_only_the_delivery_confirms_that_an_event_has_no_subscription(self):
         with clock.paused():
             self.commit(self.n, 1, 1, group=7)
+            self.assertEqual(self.n.one("SELECT msg_flush()"), 0)
             self.commands.clear()
             for _ in range(5):
                 self.commit(self.n, 1, 1, group=7)
+                self.assertEqual(self.n.one("SELECT msg_flush()"), 0)
             reads = [c for c in self.commands if c.name == "find" and b"subscription" in c.body]
         self.assertEqual(len(reads), 5)
 

@@ -349,6 +349,7 @@ class Commits(OutboxCase):
         def child():
             own = self.elsewhere()
             own.rows("CREATE TABLE sent AS SELECT msg_enqueue('t', 2)")
+            own.rows("SELECT msg_flush()")
             db.rows("SELECT msg_flush()")
 
         self.assertRegex(self.in_child(child), "^msg: FORKED")
@@ -373,11 +374,15 @@ class Commits(OutboxCase):
                 prepare(worker)
                 worker.rows("COMMIT")
 
+        def deliver(worker):
+            send(worker)
+            self.assertEqual(worker.one("SELECT msg_flush()"), 0)
+
         # Each worker finds the delivered rows of the others in the file, and does not replay them.
-        send(workers[0])
+        deliver(workers[0])
         before = aborted()
         for worker in workers * 2:
-            send(worker)
+            deliver(worker)
         self.assertEqual(aborted(), before)
 
         # A batch that is under way is left to its writer for 250 ms. Only then does a conflict arise.
@@ -394,6 +399,7 @@ class Commits(OutboxCase):
 
         for thread in [Background(send, worker, 9) for worker in workers]:
             thread.result(60)
+        self.assertEqual(workers[0].one("SELECT msg_flush(60000)"), 0)
         rows = workers[0].one("SELECT count(*) FROM app")
         self.assertEqual([int(m["value"]) for m in self.find()], list(range(1, rows + 1)))
 

@@ -131,6 +131,7 @@ class Detach(FileCase):
         for tenant in range(5):
             self.attach(db, tenant)
             commit(db, ORDER, SEND)
+            self.assertEqual(db.one("SELECT msg_flush()"), 0)
             db.rows("DETACH shop")
         until(lambda: relays() == 2)
         os.rename(f"{self.path}.4", f"{self.path}.archived")

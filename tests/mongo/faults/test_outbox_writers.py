@@ -74,6 +74,7 @@ class Writers(OwnServer):
         insert.release()
         for worker in workers:
             worker.result()
+        self.assertEqual([worker.one("SELECT msg_flush(60000)") for worker in workers], [0] * 6)
         self.assert_transactions(before, SHARED_DELIVERIES)
         self.assertEqual(self.stored(), [1, 2, 3, 4, 5, 6])
 
@@ -213,6 +214,7 @@ class Writers(OwnServer):
         insert.release()
         for worker in workers:
             worker.result()
+        until(lambda: len(self.stored()) >= 3)
         self.assertEqual(self.stored(), [1, 2, 4])
         for worker in workers:
             self.assertEqual(worker.one("SELECT msg_flush()"), 1)

@@ -24,7 +24,15 @@ class SlowLink(OwnServer):
         self.link(bytes_per_s=BYTES_PER_S)
         node = self.db("n")
         node.rows("CREATE TABLE scans(job)")
+        node.rows("INSERT INTO scans VALUES (msg_enqueue('t', ?, json_object('id', ?)))", "x" * LARGE_BYTES, "a" * 24)
+        self.assertEqual(len(self.find()), 1)
+
+    def test_closing_waits_for_the_upload_of_a_deferred_commit(self):
+        self.link(bytes_per_s=BYTES_PER_S)
+        node = self.db("n")
+        node.rows("CREATE TABLE scans(job)")
         node.rows("INSERT INTO scans VALUES (msg_enqueue('t', ?))", "x" * LARGE_BYTES)
+        node.close()
         self.assertEqual(len(self.find()), 1)
 
     def test_a_call_with_the_write_lock_does_not_wait_for_an_upload(self):
