@@ -188,7 +188,7 @@ static int process(msg_worker *w, const msg_list *batch, msg_err *err) {
   if (rc == MSG_OK)
     rc = msg_worker_process(w, batch, err);
   else
-    msg_unfinished_give_back(w->o, batch->at, batch->n, batch->n);
+    msg_unfinished_give_back(w->o, batch->at, batch->n, batch->n, false);
   for (const msg_message *job = batch->at; job < batch->at + batch->n; job++) {
     const msg_claim_key key = msg_claim_key_of(&job->id, job->token);
     msg_renewal_note(&key, 1, MSG_CLAIM_ENDED);

@@ -40,7 +40,8 @@ static int release_on_new_session(msg_opened *o, struct msg_unfinished *claims) 
   return rc;
 }
 
-void msg_unfinished_give_back(msg_opened *o, const msg_message *jobs, size_t n, size_t suspect) {
+void msg_unfinished_give_back(msg_opened *o, const msg_message *jobs, size_t n, size_t suspect,
+                              bool uses_host) {
   if (n == 0 || !jobs->token[0])
     return;
   struct msg_unfinished *claims =
@@ -55,7 +56,9 @@ void msg_unfinished_give_back(msg_opened *o, const msg_message *jobs, size_t n, 
     size_t at = i == suspect ? n - 1 : i - (i > suspect);
     claims->items[at] = (msg_settle_item){.id = jobs[i].id, .token = token};
   }
-  if (release_on_new_session(o, claims) != MSG_OK && o->schema && !o->unfinished)
+  const bool is_released = (uses_host && release(o, o->session, claims) == MSG_OK) ||
+                           release_on_new_session(o, claims) == MSG_OK;
+  if (!is_released && o->schema && !o->unfinished)
     o->unfinished = claims;
   else
     msg_free(claims);

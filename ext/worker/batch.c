@@ -704,7 +704,8 @@ int msg_worker_process(msg_worker *w, const msg_list *messages, msg_err *err) {
   size_t suspect = finished;
   while (suspect < n && !jobs[suspect].stopped_worker)
     suspect++;
-  msg_unfinished_give_back(w->o, messages->at + finished, n - finished, suspect - finished);
+  msg_unfinished_give_back(w->o, messages->at + finished, n - finished, suspect - finished,
+                           rc == MSG_OK);
   rc = report_failures(w, jobs + reported, n - reported, rc, err);
   w->delivered += (int64_t)end;
   if (messages->at->token[0])
