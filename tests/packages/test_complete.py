@@ -141,6 +141,17 @@ class Local(WithEngine):
         self.assertDone(self.run_task(complete))
         self.assertCountEqual(*nodes)
 
+    def test_a_connection_that_a_task_opens_does_not_become_a_participant(self):
+        def complete(job):
+            with closing(self.tasks.connect()) as db, db:
+                nodes.append(column(db, "SELECT count(*) FROM msg_participants WHERE node = msg_config('sender_id')"))
+                db.execute("INSERT INTO done VALUES (1)")
+                job.complete(db, result=1)
+
+        nodes = []
+        self.assertDone(self.run_task(complete))
+        self.assertEqual(nodes, [[0]])
+
     def test_opening_the_queue_leaves_a_deferred_transaction_able_to_write(self):
         class Contended(sqlite3.Connection):
             """Another connection commits just after the package has opened the queue."""

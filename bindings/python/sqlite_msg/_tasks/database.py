@@ -7,7 +7,7 @@ from contextlib import suppress
 from typing import Any
 
 from .._client import hosts
-from .._client.connection import _load, _opened, query, store_and_queue
+from .._client.connection import _load, _opened, loaded_by_job, query, store_and_queue
 from .._client.defaults import default_to_wal, from_environment
 from .._work.transaction import is_same_file
 
@@ -37,7 +37,8 @@ class Database:
 
     def connect(self) -> sqlite3.Connection:
         """Open a new connection to the file, with the extension loaded and a busy timeout of 30 s."""
-        return self._prepared(sqlite3.connect(self._location()[0], timeout=30))
+        # A job's worker has reached the queue already, and announcing a node would cost the job two more writes.
+        return self._prepared(sqlite3.connect(self._location()[0], timeout=30), announce=loaded_by_job.get() is None)
 
     def _location(self, runs_jobs: bool = False) -> hosts.Location:
         """Return the path, the target and the settings to use, which a Django test adapts to its test database."""
@@ -56,11 +57,11 @@ class Database:
         """An async task records its steps in other threads than that of its worker."""
         return self._prepared(sqlite3.connect(self._location(runs_jobs=True)[0], check_same_thread=False))
 
-    def _prepared(self, db: sqlite3.Connection) -> sqlite3.Connection:
+    def _prepared(self, db: sqlite3.Connection, announce: bool = True) -> sqlite3.Connection:
         try:
             if self._on_connect:
                 self._on_connect(db)
-            open_queue(self, db)
+            open_queue(self, db, announce)
         except BaseException:
             db.close()
             raise
