@@ -30,7 +30,6 @@ typedef struct msg_opened {
   msg_cache *cache;                  /* owned; NULL until a cache table is registered */
   struct msg_producer *producer;     /* owned; NULL before the first concurrent send */
   struct msg_renewal *renewal;       /* owned; NULL before the first claim with renew */
-  msg_claim_history claim_history;   /* This sizes the claims of msg_claim with `slots`. */
   struct msg_intake *intake;         /* owned; NULL without the setting intake */
   bool concurrent;                   /* the settings ask for concurrent dispatch */
   bool aside_refused;                /* it cannot be had (no file, encrypted): not tried again */
@@ -54,6 +53,11 @@ typedef struct msg_opened {
     int64_t records_until_ms, last_commit; /* See worker/commits.h. */
     bool met_workers;
   } yield;
+  /* These size the claims with `slots`. A worker may claim by turns for a few patterns. */
+  struct msg_sized_pattern {
+    uint64_t hash;
+    msg_claim_history history;
+  } sized[4];
 } msg_opened;
 
 /* How a store is reached from a target text; msg_ext.c has the table. */

@@ -57,7 +57,9 @@ int msg_renewing_claimed(msg_connection *c, msg_opened *o, const msg_list *jobs,
   for (size_t i = 0; rc == MSG_OK && i < jobs->n; i++) {
     const msg_message *job = &jobs->at[i];
     keys[i] = msg_claim_key_of(&job->id, job->token);
-    options.is_ahead = claim->slots && i >= claim->slots;
+    options.start = i < claim->slots ? MSG_START_IN_SLOT : MSG_START_AHEAD;
+    if (!claim->slots || job->runs_alone) /* Such a job has to wait for the running ones. */
+      options.start = MSG_START_ANY_TIME;
     options.sender_deletes = job->sender_deletes;
     rc = msg_renewal_add(o->renewal, &keys[i], job->until_ms - job->since_ms, options, err);
   }

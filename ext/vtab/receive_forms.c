@@ -1,6 +1,7 @@
 /* What msg_await, msg_claim and msg_request do with their arguments in FROM. */
 #include <string.h>
 
+#include "base/hash.h"
 #include "base/mem.h"
 #include "ext/connection/nested.h"
 #include "ext/connection/statement.h"
@@ -124,6 +125,23 @@ const msg_receive_form msg_receive_await = {
 
 /* --- msg_claim(pattern, count, lease_ms, wait_ms, node, slots, prefetch, renew) ------------ */
 
+/* Moves the pattern's history to the front. A new one replaces that which was used longest ago. */
+static msg_claim_history *history_of(msg_opened *o, const char *pattern) {
+  const size_t count = sizeof o->sized / sizeof *o->sized;
+  const int64_t job_us = o->renewal ? msg_renewal_job_us(o->renewal) : -1;
+  struct msg_sized_pattern found = {.hash = msg_hash_text(MSG_HASH_INIT, pattern)};
+  size_t at = 0;
+  while (at < count - 1 && o->sized[at].hash != found.hash)
+    at++;
+  if (o->sized[at].hash == found.hash)
+    found = o->sized[at];
+  memmove(o->sized + 1, o->sized, at * sizeof *o->sized);
+  o->sized[0] = found;
+  for (size_t i = 0; job_us >= 0 && i < count; i++)
+    msg_claim_note_job_time(&o->sized[i].history, job_us);
+  return &o->sized->history;
+}
+
 static int claim_start(msg_receive_table *t, msg_receive_run *r, msg_err *err) {
   const char *pattern, *node;
   int64_t count = 1, lease_ms = 0, wait_ms = 0, slots = 0;
@@ -155,10 +173,7 @@ static int claim_start(msg_receive_table *t, msg_receive_run *r, msg_err *err) {
     return rc;
   msg_beside_ignore_reads(o);
   options.slots = (size_t)slots;
-  options.history = &o->claim_history;
-  const int64_t job_us = slots && o->renewal ? msg_renewal_job_us(o->renewal) : -1;
-  if (job_us >= 0)
-    msg_claim_note_job_time(options.history, job_us);
+  options.history = slots ? history_of(o, pattern) : &o->sized->history;
   /* Without this, the claim could take a job that the process is still running. */
   if (renew && (rc = msg_renewing_catch_up(t->table.c, o, err)) != MSG_OK)
     return rc;

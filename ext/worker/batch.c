@@ -217,7 +217,7 @@ static void note_running(const msg_worker *w, job *j) {
 }
 
 /* Starts the job and its claim's timer, with which the renewal retries a job that hangs. Returns
- * false if the job was claimed ahead, and should now be left to other workers. */
+ * false if the job has waited too long, and is left to other workers. */
 static bool start(msg_worker *w, job *j) {
   if (j->has_started)
     return true;
@@ -226,7 +226,7 @@ static bool start(msg_worker *w, job *j) {
     return false;
   const msg_claim_key key = msg_claim_key_of(&j->m->id, j->m->token);
   const int64_t timeout_ms = w->timeout_ms ? w->timeout_ms : MSG_DURATION_MAX_MS;
-  if (msg_worker_renews(w) && !msg_renewal_set_timeout(&key, timeout_ms, 0) && j->is_ahead)
+  if (msg_worker_renews(w) && j->m->token[0] && !msg_renewal_set_timeout(&key, timeout_ms, 0))
     return false;
   j->has_started = true;
   return true;
@@ -240,7 +240,8 @@ static void finish(const msg_worker *w, job *j, const msg_value *result) {
                    result->n <= MSG_RUN_FIELD_MAX && msg_renewal_finish(&key, result);
 }
 
-/* Executes `run`, and stops the claim's timer. A broadcast has no claim, so the worker reads the clock itself to tell whether `run` is late. */
+/* Executes `run`, and stops the claim's timer. A broadcast has no claim, so the worker reads the
+ * clock itself to tell whether `run` is late. */
 static int run_timed(const msg_worker *w, job *j, bool *is_late, msg_err *err) {
   const msg_claim_key key = msg_claim_key_of(&j->m->id, j->m->token);
   const int64_t began_ms = msg_clock_mono_ms();
@@ -708,7 +709,7 @@ int msg_worker_process(msg_worker *w, const msg_list *messages, msg_err *err) {
                            rc == MSG_OK);
   rc = report_failures(w, jobs + reported, n - reported, rc, err);
   w->delivered += (int64_t)end;
-  if (messages->at->token[0])
+  if (end > 0 && messages->at->token[0])
     msg_claim_note_job_time(&w->history, w->spent_us / (int64_t)end);
   bool needs_room = false;
   for (size_t i = 0; i < n; i++) {

@@ -73,7 +73,8 @@ static void a_finished_job_is_acknowledged_once_and_a_waiting_one_released(void 
     assert_int_equal(peer_claim(&worker, "t", 0, 2, &jobs), MSG_OK);
     assert_int_equal(jobs.n, 2);
     for (size_t i = 0; i < 2; i++) {
-      const msg_renewal_options options = {.wait_ms = WAIT_MS, .is_ahead = i > 0};
+      const msg_renewal_options options = {.wait_ms = WAIT_MS,
+                                           .start = i ? MSG_START_AHEAD : MSG_START_IN_SLOT};
       assert_int_equal(jobs.at[i].attempts, 1);
       keys[i] = msg_claim_key_of(&jobs.at[i].id, jobs.at[i].token);
       assert_int_equal(msg_renewal_add(renewal, &keys[i], 60000, options, NULL), MSG_OK);

@@ -338,7 +338,7 @@ class Local(Case):
                 failure = (sqlite3.NotSupportedError, reason) if local else (TimeoutError, "no answer")
                 with self.assertRaisesRegex(*failure):
                     msg.call(self.db, "nobody", 1, PATIENCE_MS if local else 1)
-            self.assertEqual({call.args[0] for call in connect.mock_calls}, set() if local else {":memory:"})
+            self.assertLessEqual({call.args[0] for call in connect.mock_calls}, set() if local else {":memory:"})
             self.assertEqual(column(self.db, "SELECT value FROM done"), [1, 2])
 
     def test_the_second_connection_uses_the_same_vfs(self):

@@ -105,7 +105,7 @@ static int64_t count_unstored(const msg_admission *a, size_t index) {
   for (size_t i = 0; i < index; i++)
     n += strcmp(a->puts[i].message->topic, topic) == 0;
   const msg_channel *channel = a->call->channel;
-  for (size_t i = 0; a->call->buffered && i < channel->txn->buffer.n; i++) {
+  for (size_t i = 0; channel && a->call->buffered && i < channel->txn->buffer.n; i++) {
     const msg_write *w = channel->txn->buffer.at[i];
     const char *other = w->record.message.topic;
     if (w->store != channel->store || w->is_obsolete || !other || strcmp(other, topic) != 0)

@@ -31,7 +31,7 @@ size_t msg_claim_size(const msg_claim_history *h, size_t slots, size_t most) {
   return smaller(size > slots ? size : slots, most);
 }
 
-/* The estimate rises at once and falls slowly, so that a mix of quick and slow jobs counts as slow. */
+/* This rises at once and falls slowly, so that a mix of quick and slow jobs counts as slow. */
 void msg_claim_note_job_time(msg_claim_history *h, int64_t job_us) {
   const int64_t faded_us = h->job_us * 3 / 4;
   h->job_us = job_us > faded_us ? job_us : faded_us;
@@ -52,13 +52,15 @@ void msg_claim_note_jobs(msg_claim_history *h, size_t slots, const msg_message *
     return;
   }
   size_t bytes = 0;
-  bool is_backlog = n > slots || (n == slots && !h->idle_since_us);
+  bool is_isolated = false;
   for (size_t i = 0; i < n; i++) {
     bytes += msg_message_bytes(&jobs[i]);
-    /* More such jobs may follow, and a large claim would have to give most of them back. */
-    is_backlog = is_backlog && !jobs[i].settles_alone;
+    is_isolated |= jobs[i].settles_alone;
   }
-  h->backlog = is_backlog ? n : 0;
+  if (is_isolated) /* If more such jobs follow, a large claim has to give most of them back. */
+    h->backlog /= 2;
+  else
+    h->backlog = n > slots || (n == slots && !h->idle_since_us) ? n : 0;
   h->job_bytes = bytes / n;
   h->idle_since_us = 0;
 }

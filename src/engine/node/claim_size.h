@@ -10,10 +10,10 @@
 
 /* What a worker has measured. It begins as zeros. */
 typedef struct msg_claim_history {
-  size_t backlog;   /* The last claim found this many jobs. It is 0 if that showed no backlog. */
-  size_t job_bytes; /* This is the mean size of those jobs. */
-  int64_t job_us;   /* The worker needs this long for each job. It is 0 until that is known. */
-  int64_t claim_us; /* A claim on a server takes this long. It is 0 on the local store. */
+  size_t backlog;        /* The last claims found this many jobs. It is 0 without a backlog. */
+  size_t job_bytes;      /* This is the mean size of those jobs. */
+  int64_t job_us;        /* The worker needs this long for each job. It is 0 until that is known. */
+  int64_t claim_us;      /* A claim on a server takes this long. It is 0 on the local store. */
   int64_t idle_since_us; /* The worker has found no job since this time, unless it is 0. */
   bool holds_lock; /* The jobs run under the file's write lock, so the server is no measure. */
 } msg_claim_history;

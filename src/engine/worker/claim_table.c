@@ -38,13 +38,13 @@ static void end_run_locked(claim *c) {
 /* The gap before a job that was claimed ahead includes all that the worker does between jobs. */
 static void start_locked(claim *c, int64_t now_us) {
   msg_renewal *r = c->owner;
-  if (now_us / 1000 >= c->start_by_ms) {
+  if (c->is_ahead && now_us / 1000 >= c->start_by_ms) {
     release_locked(c, now_us / 1000);
     msg_claim_schedule_locked(c, now_us / 1000);
   }
   if (c->released || c->has_started)
     return;
-  if (c->start_by_ms != MSG_NEVER && r->last_start_us) {
+  if (c->is_ahead && r->last_start_us) {
     r->gaps.sum_us += now_us - r->last_start_us;
     r->gaps.n++;
   }
@@ -112,12 +112,15 @@ int msg_renewal_add(msg_renewal *renewal, const msg_claim_key *key, int64_t leas
                .deadline_ms = MSG_NEVER,
                .stopped_ms = now_ms,
                .wait_ms = options.wait_ms,
-               .start_by_ms = options.is_ahead ? now_ms + options.wait_ms : MSG_NEVER,
+               .start_by_ms = MSG_NEVER,
+               .is_ahead = options.start == MSG_START_AHEAD,
                .ack_at_ms = MSG_NEVER,
                .uncommitted = options.uncommitted,
                .release_on_hang = options.release_on_hang,
                .sender_deletes = options.sender_deletes};
   c->renew_at_ms = now_ms + third_of(c);
+  if (options.start != MSG_START_ANY_TIME)
+    c->start_by_ms = now_ms + c->wait_ms + (c->is_ahead ? 0 : SLOT_GRACE_MS);
   msg_global_lock();
   claim *known = msg_claim_find_locked(&key->id, key->token, NULL);
   if (!known) {

@@ -12,6 +12,7 @@
 
 enum {
   CHECK_MS = 1000,      /* Each claim is read this often, to notice a cancellation. */
+  SLOT_GRACE_MS = 150,  /* The workers' long pause may lie between a claim and its first job. */
   LOCKED_RETRY_MS = 23, /* This drifts against the period of the workers' pauses, and meets one. */
 };
 
@@ -30,11 +31,11 @@ typedef struct claim {
   bool abandoned;      /* The worker has tried to settle the claim, or has given it up. */
   bool released;       /* The claim counts as lost. The store learns that before `state` changes. */
   int64_t wait_ms;     /* See msg_renewal_options. */
-  int64_t start_by_ms; /* A job that was claimed ahead is released then, unless it has started. */
+  int64_t start_by_ms; /* A job that has not started by then may be released. */
   int64_t started_us;  /* The job has been running since this time. Otherwise it is 0. */
   int64_t ack_at_ms;   /* The thread then acknowledges a finished job, with this result. */
   msg_value result;
-  bool has_started;
+  bool is_ahead, has_started;
   enum { ACK_NONE, ACK_WRITING, ACK_WRITTEN } ack; /* This is about the thread's acknowledgement. */
   char *progress;         /* This is the JSON text that was last reported, or NULL. */
   bool progress_changed;  /* The store does not have it yet, */

@@ -73,6 +73,20 @@ static bool is_stuck_locked(round_state *r, const claim *c) {
          c->ack_at_ms == MSG_NEVER && r->now_ms >= since_ms + third_of(c) && finds_hang_locked(r);
 }
 
+static bool runs_job_locked(const round_state *r) {
+  for (const msg_renewal *renewal = renewals; renewal; renewal = renewal->next)
+    if (renewal->running > 0 && shares_queue(renewal->node, r->node))
+      return true;
+  return false;
+}
+
+static bool is_overdue_locked(const round_state *r, claim *c) {
+  if (c->uncommitted || r->now_ms < c->start_by_ms)
+    return false;
+  c->start_by_ms = r->now_ms + c->wait_ms + SLOT_GRACE_MS;
+  return c->is_ahead || runs_job_locked(r);
+}
+
 /* Adds a task for the claim if one is due, and moves the claim's times on. */
 static void plan_locked(round_state *r, claim *c) {
   task t = {.key = c->key, .lease_ms = c->lease_ms, .timeout_ms = c->timeout_ms};
@@ -85,8 +99,7 @@ static void plan_locked(round_state *r, claim *c) {
   }
   if (c->ack == ACK_WRITING)
     return;
-  const bool is_overdue = !c->uncommitted && r->now_ms >= c->start_by_ms;
-  if (r->renewer && (is_overdue || is_stuck_locked(r, c)))
+  if (r->renewer && (is_overdue_locked(r, c) || is_stuck_locked(r, c)))
     release_locked(c, r->now_ms);
   if (r->now_ms >= c->check_at_ms) {
     c->check_at_ms = r->now_ms + CHECK_MS;

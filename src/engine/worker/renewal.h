@@ -34,10 +34,12 @@ typedef struct msg_renewal_options {
   /* The thread releases the claim for free if its clock has stood for a third of its lease, while a
    * claim of this process on the same queue is past its timeout and unsettled. */
   bool release_on_hang;
-  /* The thread releases a job that `is_ahead` for free unless it starts within this time. It also
-   * waits this long before it acknowledges a finished job. */
+  /* The thread releases a job that was claimed ahead for free, unless it starts within this time.
+   * It also waits this long before it acknowledges a finished job. */
   int64_t wait_ms;
-  bool is_ahead;
+  /* A job for a free slot gets longer, and is released only while another one runs, which may
+   * block the worker's event loop. A worker that is merely slow thus still makes progress. */
+  enum msg_claim_start { MSG_START_ANY_TIME, MSG_START_IN_SLOT, MSG_START_AHEAD } start;
   bool sender_deletes; /* If the job is gone, a renewal may bring it back. */
 } msg_renewal_options;
 

@@ -220,6 +220,26 @@ class Protocol(Case):
         self.assertEqual(self.runs(), [(n, 1, "done", n) for n in range(ahead["value"])])
         self.assertEqual(self.app.claim("t")["id"], ahead["id"])
 
+    def test_a_job_for_a_free_slot_goes_back_only_while_another_one_runs(self):
+        self.fill(2, max_attempts=1)
+        [running], [unstarted] = (self.me.dicts(CLAIM, 2) for _ in range(2))
+        time.sleep(0.6)
+        self.assertEqual((self.states(), self.start(running)), ([("claimed", 2, 2)], 1))
+        until(lambda: self.states() == [("claimed", 1, 1), ("ready", 1, 0)])
+        self.assertEqual(self.start(unstarted), 0)
+
+    def test_an_empty_claim_of_another_pattern_does_not_end_a_backlog(self):
+        self.fill()
+        sizes = []
+        for _ in range(2):
+            jobs = self.me.dicts(CLAIM, 1)
+            with clock.paused():
+                finished = [job for job in jobs if self.start(job) and self.finish(job)]
+            self.acknowledge(finished)
+            self.assertEqual(self.me.rows(CLAIM.replace("'t'", "'other'"), 1), [])
+            sizes.append(len(jobs))
+        self.assertEqual(sizes, [1, 4])
+
     def test_a_cancelled_job_is_not_acknowledged_for_its_worker(self):
         self.fill(1)
         [job] = self.me.dicts(CLAIM, 1)

@@ -59,10 +59,12 @@ static void only_a_backlog_lets_the_next_claim_grow(void **state) {
     if (history.backlog != CLAIMS[i].backlog)
       fail_msg("%s: the backlog is %zu", CLAIMS[i].why, history.backlog);
   }
-  jobs[2].settles_alone = true;
-  msg_claim_note_jobs(&history, 3, jobs, 3, 40000);
-  msg_claim_note_jobs(&history, 3, jobs, 3, 50000);
-  assert_int_equal(history.backlog, 0);
+  msg_claim_note_jobs(&history, 1, jobs, 3, 40000);
+  jobs->settles_alone = true;
+  for (size_t backlog = 2; backlog-- > 0;) {
+    msg_claim_note_jobs(&history, 1, jobs, 1, 50000);
+    assert_int_equal(history.backlog, backlog);
+  }
 }
 
 static void the_estimates_err_towards_small_claims(void **state) {

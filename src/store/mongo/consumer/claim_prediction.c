@@ -64,7 +64,7 @@ void msg_mongo_predict_from_picked(msg_mongo_claiming *c) {
 /* --- the check after the mark ---------------------------------------------------------------- */
 
 /* The claim's own spot is the first source, because only that one gets the command's hint. The
- * others cannot be searched in order without it, so any ready job there counts as an earlier one. */
+ * others cannot be searched in order without it, so any ready job there counts as earlier. */
 static msg_mongo_source ready_job_at(const void *arg, size_t i) {
   const msg_mongo_claiming *c = arg;
   size_t own = 0;
