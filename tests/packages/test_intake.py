@@ -21,7 +21,7 @@ function handle(job) {
   seen.push(job.value);
   if (job.value === 1) db.prepare(process.argv[1]).run("node", "urgent", '{"priority": 1}');
 }
-new Worker(db, "node", handle, { idleMs: 0 }).run().then(() => console.log(JSON.stringify(seen)));
+new Worker(db, "node", handle, { idleMs: 0, batch: 1 }).run().then(() => console.log(JSON.stringify(seen)));
 """
 
 
@@ -54,7 +54,7 @@ class Local(Case):
                 db.execute(INSERT, ("python", "urgent", '{"priority": 1}'))
 
         self.insert("python", 1, 2, 3, 4, 5)
-        sqlite_msg.Worker(db, "python", handle, idle_ms=0).run()
+        sqlite_msg.Worker(db, "python", handle, idle_ms=0, batch=1).run()
         self.assert_urgent_row_overtook(seen)
 
     def test_a_python_worker_that_claims_on_a_second_connection(self):

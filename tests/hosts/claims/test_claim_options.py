@@ -1,8 +1,10 @@
 """What the packages' workers ask of a claim: isolation, prefetch, a refund, and one token for an array."""
 
 import json
+import time
 
 import support
+from support import HOUR_MS, clock
 
 ISOLATING = "SELECT id, token, value FROM msg_claim(?, 10) WHERE slots = 10"
 
@@ -49,6 +51,20 @@ class ClaimOptions(support.Case):
             self.me.rows("BEGIN IMMEDIATE")
             self.assertEqual(self.me.one("SELECT attempts FROM msg_claim('t') WHERE prefetch = ?", prefetch), attempt)
             self.me.rows("ROLLBACK")
+
+    @support.local_only("A claim on a server does not wait for the write lock.")
+    def test_a_claim_that_has_waited_for_the_lock_goes_by_the_time_at_which_it_got_it(self):
+        other = self.db("other")
+        other.rows("PRAGMA journal_mode = wal")
+        other.enqueue("t", "expires", ttl_ms=HOUR_MS)
+        other.enqueue("t", "stays")
+        self.me.enqueue("first", 1), self.me.claim("first")  # A node's first claim makes other writes before.
+        other.rows("BEGIN IMMEDIATE")
+        claim = self.me.running("SELECT value, until FROM msg_claim('t', 2, '1h')")
+        time.sleep(0.2)
+        clock.advance(2 * HOUR_MS)
+        other.rows("COMMIT")
+        self.assertEqual([(value, until > clock.now_ms()) for value, until in claim.result()], [("stays", True)])
 
     def test_one_token_serves_the_elements_that_have_none(self):
         for value in range(3):

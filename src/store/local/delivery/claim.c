@@ -330,6 +330,8 @@ static int lease(msg_local_session *s, struct claiming *c, msg_err *err) {
 
 static int claim_work(msg_local_session *s, void *arg, msg_err *err) {
   struct claiming *c = arg;
+  if (c->before == c->base) /* The wait for the write lock may have been long. */
+    c->now_ms = msg_clock_now_ms();
   msg_list_truncate(c->out, c->before);
   c->gaps = false;
   c->spent_n = 0;
