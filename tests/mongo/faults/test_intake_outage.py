@@ -31,7 +31,7 @@ class Outage(OwnServer):
         self.assert_jobs_arrive_later(rows=[(1, None), (2, None)], pending=[])
 
     def test_an_outage_during_the_transaction(self):
-        self.fail_point({"skip": 1}, failCommands=["find"], errorCode=50)
+        self.fail_point({"skip": 1}, failCommands=["find", "insert"], errorCode=50)
         self.assert_jobs_arrive_later(rows=[], pending=[1, 2])
 
 
