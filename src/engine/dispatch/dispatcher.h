@@ -1,5 +1,5 @@
 /* dispatcher.h - the write-behind buffer of one queue in this process, and its writer thread.
- * Private to engine/dispatch. docs/internals/threads.md explains the protocol. */
+ * Private to engine/dispatch. docs/architecture.md explains the protocol. */
 #ifndef MSG_ENGINE_DISPATCH_DISPATCHER_H
 #define MSG_ENGINE_DISPATCH_DISPATCHER_H
 

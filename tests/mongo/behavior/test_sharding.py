@@ -36,7 +36,7 @@ def administer(**command):
 
 
 def shard(database, key, collection="msg"):
-    """Follows docs/mongodb/scaling.md."""
+    """Follows docs/mongodb/setup.md."""
     index = {"key": key, "name": "_".join(f"{field}_{kind}" for field, kind in key.items())}
     cluster.admin.run(database, {"createIndexes": collection, "indexes": [index]})
     administer(shardCollection=f"{database}.{collection}", key=key)
