@@ -63,4 +63,12 @@ int msg_fork_generation(void);
  *  global lock, which the caller holds too. */
 void msg_fork_set_hook_locked(void (*hook)(bool before));
 
+enum { MSG_FORK_DELAY_MS = 100 };
+/** Brackets calls of a library whose process-wide locks a forked child must not inherit while they
+ *  are held. A fork waits up to MSG_FORK_DELAY_MS for the open brackets, and lets no new one begin.
+ *  A call that takes longer is most likely waiting for the network, where it holds no such lock.
+ *  The caller of `begin` must not hold the global lock. */
+void msg_fork_delay_begin(void);
+void msg_fork_delay_end(void);
+
 #endif

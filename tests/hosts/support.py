@@ -368,6 +368,7 @@ class Case(unittest.TestCase):
         pid = os.fork()
         if pid == 0:
             try:
+                signal.alarm(4 * PATIENCE_S)  # A child that hangs fails its own case.
                 os.close(read)
                 try:
                     text = "fine: %r" % (fn(),)

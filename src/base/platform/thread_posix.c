@@ -34,7 +34,9 @@ struct msg_thread {
   char name[16]; /* Linux allows 15 bytes */
 };
 
-/* Lock order: global_mtx > once_mtx. */
+/* Lock order: delay_mtx > global_mtx > once_mtx. */
+static pthread_mutex_t delay_mtx = PTHREAD_MUTEX_INITIALIZER; /* guards increments of fork_delays */
+static _Atomic int fork_delays;
 static pthread_mutex_t global_mtx = PTHREAD_MUTEX_INITIALIZER;
 static pthread_mutex_t once_mtx = PTHREAD_MUTEX_INITIALIZER; /* guards changes of msg_once flags */
 static pthread_cond_t once_cnd = PTHREAD_COND_INITIALIZER;   /* some flag's function has run */
@@ -237,6 +239,10 @@ void msg_thread_join(msg_thread *t) {
 /* Fork while nobody holds our static locks, so that the child can use them, and what they guard is
  * whole. Locks on the heap belong to objects of the parent, which the child does not touch. */
 static void before_fork(void) {
+  pthread_mutex_lock(&delay_mtx);
+  const int64_t deadline_ms = msg_clock_mono_ms() + MSG_FORK_DELAY_MS;
+  while (fork_delays > 0 && msg_clock_mono_ms() < deadline_ms)
+    msg_clock_sleep_ms(1);
   pthread_mutex_lock(&global_mtx);
   pthread_mutex_lock(&once_mtx);
   if (fork_hook)
@@ -248,10 +254,12 @@ static void after_fork(void) {
     fork_hook(false);
   pthread_mutex_unlock(&once_mtx);
   pthread_mutex_unlock(&global_mtx);
+  pthread_mutex_unlock(&delay_mtx);
 }
 
 static void after_fork_in_child(void) {
   atomic_fetch_add_explicit(&forks, 1, memory_order_relaxed);
+  fork_delays = 0;
   /* Its waiters stayed in the parent; a broadcast would wait for them. */
   pthread_cond_init(&once_cnd, NULL);
   after_fork();
@@ -259,6 +267,16 @@ static void after_fork_in_child(void) {
 
 void msg_fork_set_hook_locked(void (*hook)(bool before)) {
   fork_hook = hook;
+}
+
+void msg_fork_delay_begin(void) {
+  pthread_mutex_lock(&delay_mtx);
+  fork_delays++;
+  pthread_mutex_unlock(&delay_mtx);
+}
+
+void msg_fork_delay_end(void) {
+  fork_delays--;
 }
 
 /* Handlers stay for good; the library is never unloaded (msg_library_pin). */

@@ -127,6 +127,10 @@ void msg_fork_set_hook_locked(void (*hook)(bool before)) {
   (void)hook;
 }
 
+void msg_fork_delay_begin(void) {}
+
+void msg_fork_delay_end(void) {}
+
 int msg_fork_generation(void) {
   return 0;
 }

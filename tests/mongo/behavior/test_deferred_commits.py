@@ -290,6 +290,15 @@ class Ending(GateCase):
     def test_a_forked_child_waits_for_its_own_commit(self):
         self.check(*self.python("sys.exit(os.wait()[1]) if os.fork() else connect()"))
 
+    def test_a_fork_waits_while_the_relay_is_inside_the_driver(self):
+        self.gate.close()
+        command = self.python("connect(); input(); os.fork(); os._exit(0)")
+        with clock.paused(), subprocess.Popen(command, stdin=subprocess.PIPE) as process:
+            self.assertTrue(self.gate.is_reached.wait(support.PATIENCE_S))
+            self.assertRaises(subprocess.TimeoutExpired, process.communicate, b"\n", 0.5)
+            self.gate.is_open.set()
+        self.assertEqual((process.returncode, self.stored()), (0, 1))
+
     def test_a_forked_child_does_not_wait_for_its_parent(self):
         self.gate.close()
         code = "connect(); pid = os.fork(); pid or sys.exit(); os._exit(os.wait()[1])"

@@ -13,6 +13,7 @@
 #include "support/cmocka_compat.h"
 #include "support/deny.h"
 #include "support/fail_alloc.h"
+#include "support/planned_clock.h"
 #include "support/timing.h"
 
 #define THREADS 8
@@ -315,6 +316,45 @@ static void fork_finds_the_global_lock_free(void **state) {
   msg_thread_join(t);
 }
 
+static void end_delay(void *has_ended) {
+  *(bool *)has_ended = true;
+  msg_fork_delay_end();
+}
+
+static int read_flag(void *flag) {
+  return *(const bool *)flag;
+}
+
+static void fork_waits_for_a_delay(void **state) {
+  not_on_windows("It tests fork.");
+  (void)state;
+  bool has_ended = false;
+  msg_fork_generation();
+  msg_fork_delay_begin();
+  planned_clock_start();
+  planned_clock_alarm(MSG_FORK_DELAY_MS / 2, end_delay, &has_ended);
+  assert_int_equal(child_run(read_flag, &has_ended), true);
+  assert_int_equal(planned_clock_stop(), 1);
+}
+
+/* Returns how long a fork waits. */
+static int time_fork(void *flag) {
+  planned_clock_start();
+  child_run(read_flag, flag);
+  return (int)planned_clock_stop();
+}
+
+static void a_long_delay_is_cut_short_and_not_inherited(void **state) {
+  not_on_windows("It tests fork.");
+  (void)state;
+  bool flag = false;
+  msg_fork_generation();
+  msg_fork_delay_begin();
+  assert_int_equal(time_fork(&flag), MSG_FORK_DELAY_MS);
+  assert_int_equal(child_run(time_fork, &flag), 0);
+  msg_fork_delay_end();
+}
+
 static int generation_in_child(void *arg) {
   const int *parent = arg;
   return msg_fork_generation() != *parent && msg_fork_generation() == msg_fork_generation();
@@ -405,6 +445,8 @@ int main(void) {
       cmocka_unit_test(once_per_fork_runs_again_in_a_child),
       cmocka_unit_test(child_takes_over_what_was_running),
       cmocka_unit_test(fork_finds_the_global_lock_free),
+      cmocka_unit_test(fork_waits_for_a_delay),
+      cmocka_unit_test(a_long_delay_is_cut_short_and_not_inherited),
       cmocka_unit_test(generation_differs_in_a_child),
       cmocka_unit_test(start_may_fail),
       cmocka_unit_test(threads_have_more_stack_than_musl_gives),

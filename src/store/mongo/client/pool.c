@@ -4,6 +4,7 @@
 #include <string.h>
 
 #include "base/clock.h"
+#include "base/thread.h"
 #include "store/health.h"
 #include "store/mongo/client/chores.h"
 #include "store/mongo/client/cluster.h"
@@ -111,9 +112,16 @@ static int take(msg_mongo_store *store, enum purpose purpose, const char *what,
     return msg_err_set(err, MSG_UNAVAILABLE, "%s: not connected yet (MongoDB at %s)", what,
                        store->hosts);
   mongoc_client_pool_t *pool = purpose == CURSORS ? cluster->cursors : cluster->operations;
+  /* Every command briefly takes a lock that all pools of libmongoc share. A child that inherits it
+   * in that state hangs when it connects. A cursor keeps its client, so no fork waits for it. */
+  if (purpose == OPERATIONS)
+    msg_fork_delay_begin();
   int rc = borrow(store, pool, what, write_timeout_ms, &out->client, err);
-  if (rc != MSG_OK)
+  if (rc != MSG_OK) {
+    if (purpose == OPERATIONS)
+      msg_fork_delay_end();
     return rc;
+  }
   out->store = store;
   out->pool = pool;
   out->timeout = (msg_mongo_timeout){.ms = write_timeout_ms, .progress_ms = msg_clock_mono_ms()};
@@ -281,8 +289,11 @@ void msg_mongo_give(msg_mongo_use *u) {
   forget(u);
   bson_destroy(u->opts);
   msg_mongo_timeout_end(&u->timeout);
-  if (u->client)
+  if (u->client) {
     mongoc_client_pool_push(u->pool, u->client);
+    if (u->pool == u->store->cluster->operations)
+      msg_fork_delay_end();
+  }
   *u = (msg_mongo_use){0};
 }
 
