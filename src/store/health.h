@@ -1,7 +1,10 @@
 /* health.h - what this process knows about an outage of a store's server.
  *
  * A timeout starts a thread that probes the server until it answers. Once the outage is certain, a
- * call that holds a write lock of the host no longer waits for the server. Other calls still do.
+ * call that holds a write lock of the host no longer waits for the server. Other calls still do,
+ * because they delay nobody else. While the driver reaches any server, the store is at first only
+ * suspected, because the replica set may be electing a primary.
+ *
  * Any thread may call these functions. They do nothing for a store without a msg_health. */
 #ifndef MSG_STORE_HEALTH_H
 #define MSG_STORE_HEALTH_H

@@ -1,5 +1,6 @@
 /* copier.h - the thread of a server's store that makes the jobs of other clients' events while no
- * claim does, for example during a long job. Such events could otherwise be deleted first.
+ * claim does, for example during a long job. Such events could otherwise be deleted first. A copy
+ * can take seconds, so on another thread it would delay heartbeats, receipts or renewals.
  *
  * The nodes of such a store share one queue and layout. Each claim that copies moves the thread's
  * next turn, so the thread sends no command while claims come regularly. If the queue has no

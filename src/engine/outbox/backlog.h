@@ -48,7 +48,9 @@ typedef struct msg_backlog {
   msg_address address;     /* The backlog owns the name. */
   atomic_bool is_recorded; /* The file had a record of the address when it was last read. */
   msg_oid writer;          /* of the rows that this backlog's connections write */
-  msg_mutex *mtx;          /* guards the members below; never held during I/O */
+  /* It guards the members below. Its holder does no I/O and takes no other lock, but may hold the
+   * global lock already. */
+  msg_mutex *mtx;
   msg_cond *changed;
   /* guarded by mtx */
   msg_entries waiting, refused;

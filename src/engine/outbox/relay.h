@@ -3,6 +3,11 @@
  * A process has one relay for each pair of file and store. Any thread may call these functions.
  * A child made by fork() starts its own relays and must not touch those of its parent.
  *
+ * A relay that has waited for its turn also delivers the settlements and sends of other writers, so
+ * that several processes share one majority write. If the store refuses that, each writer's batches
+ * go separately. Merged batches are halved if they are too large with the jobs of their events,
+ * which only the store can tell.
+ *
  * A deferred commit returns before its rows are delivered. Instead, the next call of the process
  * that could miss those rows waits for them, or else the relay's last user or the exit. */
 #ifndef MSG_ENGINE_OUTBOX_RELAY_H

@@ -112,7 +112,8 @@ static int store_in_order(msg_use *u, const msg_call *call, const edit *e, msg_e
 }
 
 /* A worker's commit checks its claim on the server and then writes the outbox, both under the write
- * lock. A cancellation that holds this lock cannot come between these two steps. */
+ * lock. A cancellation that holds this lock cannot come between these two steps. A lone DELETE on a
+ * table in temp does without the lock, because programs use those tables to avoid it. */
 static int cancel(msg_use *u, const msg_call *call, edit e, msg_err *err) {
   int rc = msg_handoff_store(u->node, call, e.id, err);
   if (rc == MSG_OK && !call->buffered)

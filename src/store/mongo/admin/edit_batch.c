@@ -2,7 +2,8 @@
  *
  * One transaction reads the messages of a collection, tests each expectation, and writes those that
  * meet it. The server aborts it if somebody else changes one of them in between. Busy workers would
- * do that to every attempt, so the batch is then divided, and its last edits are made singly. */
+ * do that to every attempt, so the batch is then divided, and its last edits are made singly. For
+ * the same reason, the edits do not share a transaction with the receipt of their batch. */
 #include "store/mongo/admin/edit_batch.h"
 
 #include "store/mongo/admin/update.h"

@@ -3,7 +3,11 @@
  * Each such claim notes the job behind its own. Once that has been right a few times in a row, the
  * next claim marks the noted job at once. The command that reads it back also finds the first ready
  * job. If that one should have been delivered earlier, the claim withdraws its mark and starts with
- * a query. Otherwise that job is the next prediction. */
+ * a query. Otherwise that job is the next prediction.
+ *
+ * A sorted findAndModify would save the same round trip. However, competing processes would all
+ * write the same job, a claim whose reply is lost would not know which job to release, and only one
+ * collection could be searched. */
 #include "store/mongo/catalog/place_topics.h"
 #include "store/mongo/client/read.h"
 #include "store/mongo/consumer/claiming.h"

@@ -4,7 +4,10 @@
  * The write that kills such a job sets sq.moving, and makes it due for the sweep. One transaction
  * inserts the copy, gives it the steps, the signals and the key, and deletes the original. If a
  * worker settles the job, that is the transaction of the write, so the sender cannot come between.
- * A server without transactions takes the steps in that order, and each of them can be repeated. */
+ * A server without transactions takes the steps in that order, and each of them can be repeated.
+ *
+ * A revival first moves a dead letter that still has sq.moving. If it cannot, the job does not get
+ * sq.own, because the sender will delete it under its first id. */
 #ifndef MSG_MONGO_LIFECYCLE_DEAD_LETTERS_H
 #define MSG_MONGO_LIFECYCLE_DEAD_LETTERS_H
 

@@ -6,7 +6,11 @@
  * It also keeps the document of each job that it has claimed. If the job is gone after its expiry,
  * while the last confirmed lease still runs, the process inserts it again, so that its worker can
  * go on. Only a removal or an operator who frees the claim can have ended such a lease. Both first
- * leave a tombstone in <messages>_keys, which forbids the insert. */
+ * leave a tombstone in <messages>_keys, which forbids the insert.
+ *
+ * Inserting the job lets renewals, steps, runs and dead letters work as for any other job. No job
+ * is restored while its acknowledgement is being written, because the sender may delete the
+ * finished job before the reply arrives, and a renewal would bring it back. */
 #ifndef MSG_MONGO_LIFECYCLE_JAVA_CLAIMS_H
 #define MSG_MONGO_LIFECYCLE_JAVA_CLAIMS_H
 

@@ -1,4 +1,11 @@
-/* identity.h - the document in which a queue keeps its random id and its layout. */
+/* identity.h - the document in which a queue keeps its random id and its layout.
+ *
+ * The connection pools remember the document, so a repeated msg_open costs no round trip for it.
+ * Each announcement and heartbeat reads it again in its query for nodes of other layouts. A node
+ * announces itself before that read, so of two nodes with different layouts one sees the other.
+ *
+ * A writable node that opens beside another layout stores its own as `next`. The queue takes that
+ * layout when it alone is in use, or programs that name none would miss the jobs of a move. */
 #ifndef MSG_MONGO_IDENTITY_H
 #define MSG_MONGO_IDENTITY_H
 

@@ -4,7 +4,8 @@
  * Such an event lacks the flag sq.fanout. One transaction sets the flag and inserts the jobs, so
  * any number of processes can copy, and none keeps a cursor. If that transaction is refused, each
  * subscription gets transactions of its own, which add its name to sq.subscribers instead. A large
- * event thus reaches all subscriptions, and one that cannot be written holds up no other.
+ * event thus reaches all subscriptions, and one that cannot be written holds up no other. A mark in
+ * processed_by could not replace the flag, because the end of a delay clears that field.
  *
  * A pass never waits for another transaction. It splits a batch that meets one until the contended
  * events are alone, and leaves those to the rival or to the next pass. */
