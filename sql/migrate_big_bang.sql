@@ -2,7 +2,7 @@
 --
 --   $ sqlite3 shop.db                       -- or any file; after a bridge, the bridge's
 --   sqlite> .load build/msg
---   sqlite> SELECT msg_open('env:NEW', '{"sender_id": "new", "write_timeout_ms": 60000}');
+--   sqlite> SELECT msg_open('env:NEW', '{"sender_id": "new"}');
 --   sqlite> SELECT msg_open('local', '{"sender_id": "old"}');
 --   sqlite> .read sql/migrate_big_bang.sql
 --
