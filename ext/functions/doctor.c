@@ -92,10 +92,12 @@ static int tell_trust(const struct examination *x, msg_err *err) {
                          affected, sizeof affected, err);
   if (rc == MSG_NOMEM || rc == MSG_INTERRUPTED)
     return rc;
-  return tell(x, "trusted schema", off ? "off" : "on",
-              affected[0]
-                  ? "triggers and views of the file may not use msg: use TEMP triggers and views"
-                  : NULL);
+  return tell(
+      x, "trusted schema", off ? "off" : "on",
+      affected[0]
+          ? "the file's triggers and views cannot use the extension: turn trusted_schema on "
+            "if you trust the file, or use TEMP triggers and views"
+          : NULL);
 }
 
 static int tell_hidden_tables(const struct examination *x, msg_err *err) {
@@ -144,9 +146,9 @@ static int tell_write_lock(const struct examination *x, bool *locked, msg_err *e
     return rc;
   return tell(x, "write lock", "another connection has kept the file locked for over a second",
               "a job or request keeps a write transaction open during slow work, so all other "
-              "writers wait: commit before the slow work. In a Python task, use your own "
-              "connection or engine, and finish with job.complete(). The worker's log names a job "
-              "that holds the lock for more than a second");
+              "writers wait: commit before the slow work. In a Python task, do the slow work "
+              "first, and then write and call job.complete(). The worker's log names a job that "
+              "holds the lock for more than a second");
 }
 
 static bool has_mode(const struct examination *x, const char *pragma, const char *mode) {

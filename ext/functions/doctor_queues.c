@@ -90,22 +90,16 @@ int msg_doctor_unfinished_move(msg_session *session, msg_doctor_fn fn, void *arg
 /* ---- the local queues of a file that uses MongoDB ---- */
 
 int msg_doctor_left_in_file(msg_connection *c, msg_doctor_fn fn, void *arg, msg_err *err) {
-  static const char MOVE[] =
+  static const char ADVICE[] =
       "nodes on MongoDB do not see them: move them with migrate_big_bang.sql, and let "
       "a worker with the target 'local' and run_schedules false finish what cannot move. "
-      "If new ones appear, a connection has not called msg_open";
+      "If new ones appear, a connection still uses the local store";
   static const struct {
-    const char *item, *table, *condition, *advice;
+    const char *item, *table, *condition;
   } KINDS[] = {
       {"jobs left in the file", "msg_store_message",
-       "exclusive AND coalesce(delete_at > 1000 * unixepoch(), 1)", MOVE},
-      {"schedules left in the file", "msg_store_record", "kind = '" MSG_SCHEDULE_KIND "'", MOVE},
-      /* An event expires within seconds, so it counts for a day after that. */
-      {"messages sent to the file", "msg_store_message",
-       "coalesce(delete_at > 1000 * unixepoch('now', '-1 day'), 1)"
-       " AND (NOT exclusive OR delete_at <= 1000 * unixepoch())",
-       "nodes on MongoDB do not get them: a connection that has not called msg_open sends to the "
-       "file's own queue, so call it on every connection of a pool, or set MSG_TARGET"}};
+       "exclusive AND coalesce(delete_at > 1000 * unixepoch(), 1)"},
+      {"schedules left in the file", "msg_store_record", "kind = '" MSG_SCHEDULE_KIND "'"}};
   int rc = MSG_OK;
   for (size_t i = 0; rc == MSG_OK && i < sizeof KINDS / sizeof *KINDS; i++) {
     char sql[TEXT_MAX], text[TEXT_MAX];
@@ -117,7 +111,7 @@ int msg_doctor_left_in_file(msg_connection *c, msg_doctor_fn fn, void *arg, msg_
              KINDS[i].table, KINDS[i].condition);
     rc = msg_nested_text(c, sql, text, sizeof text, err);
     if (rc == MSG_OK && text[0])
-      rc = fn(arg, KINDS[i].item, text, KINDS[i].advice);
+      rc = fn(arg, KINDS[i].item, text, ADVICE);
     else if (rc != MSG_NOMEM && rc != MSG_INTERRUPTED)
       rc = MSG_OK; /* An unreadable file must not suppress the other findings. */
   }

@@ -37,21 +37,6 @@ class Checks(Case):
         db.con.executescript("DELETE FROM msg_jobs; DELETE FROM msg_schedules")
         self.assertEqual([item for item in self.warnings(self.db()) if "left" in item], [])
 
-    def test_the_doctor_reports_every_kind_of_message_that_was_sent_to_the_file(self):
-        db, unopened = self.db(), support.connect(self.path)
-        self.addCleanup(unopened.close)
-        unopened.execute("SELECT msg_open('local')")
-        self.assertNotIn("messages sent to the file", self.warnings(db))
-        unopened.executescript("""
-            SELECT msg_send('news', 1), msg_send('note', 1, json_object('recipients', json_array('b')));
-            SELECT msg_enqueue('t', 1), msg_enqueue('t', 1, json_object('ttl_ms', '1h'))""")
-        self.assertEqual(self.warnings(db)["messages sent to the file"], "2 in the local queue 'msg'")
-        expire = "UPDATE msg_store_message SET delete_at = 1000 * unixepoch('now', ?) WHERE delete_at"
-        unopened.execute(expire, ["-1 hour"])
-        self.assertEqual(self.warnings(db)["messages sent to the file"], "3 in the local queue 'msg'")
-        unopened.execute(expire, ["-25 hours"])
-        self.assertNotIn("messages sent to the file", self.warnings(db))
-
     def test_the_metrics_count_the_outbox_entries_of_every_destination(self):
         def others(db):
             lines = [line.split() for line in db.execute("SELECT msg_metrics()").fetchone()[0].splitlines()]
