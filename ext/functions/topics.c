@@ -23,7 +23,7 @@ msg_option_help msg_listen_option_help(size_t i) {
   static const msg_option_help HELP[] = {
       {"msg_listen", "catch_up", "true",
        "Also delivers the earlier broadcasts that have not expired."},
-      {"msg_listen", "node", "\"ann\"", "Chooses which node of this connection subscribes."},
+      {"msg_listen", "node", "\"ann\"", "Chooses which node of this connection listens."},
       {"msg_listen", "match", "\"^error\"",
        "Delivers only the broadcasts whose text matches this regular expression."},
   };

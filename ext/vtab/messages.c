@@ -184,9 +184,9 @@ int msg_table_messages_register(msg_connection *c) {
                               "INSERT INTO msg_messages(topic, value) VALUES ('news', 'hello')",
                               "Lists every message with all its columns. INSERT broadcasts one.");
   return rc == SQLITE_OK
-             ? msg_table_register(
-                   c, "msg_jobs", &MODULE,
-                   "INSERT INTO msg_jobs(topic, value) VALUES ('mail', 'hello')",
-                   "Holds the unfinished jobs. INSERT enqueues one, and DELETE cancels one.")
+             ? msg_table_register(c, "msg_jobs", &MODULE,
+                                  "INSERT INTO msg_jobs(topic, value) VALUES ('mail', 'hello')",
+                                  "Holds the unfinished and dead jobs. INSERT enqueues one, and "
+                                  "DELETE cancels one.")
              : rc;
 }

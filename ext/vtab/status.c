@@ -385,7 +385,7 @@ static const msg_snapshot_def TABLES[] = {
      .load = load_locks,
      .remove = free_lock},
     {.name = "msg_participants",
-     .summary = "Lists the nodes and whether they are alive. DELETE withdraws a dead one.",
+     .summary = "Lists the nodes and whether they are alive. DELETE removes a dead one.",
      .sql = "CREATE TABLE x(node TEXT PRIMARY KEY NOT NULL, host TEXT, pid INTEGER,"
             " implementation TEXT, layout TEXT, started_at INTEGER, last_seen INTEGER,"
             " heartbeat_age_ms INTEGER, alive INTEGER, automatic INTEGER, serves TEXT HIDDEN)"
@@ -402,7 +402,7 @@ static const msg_snapshot_def TABLES[] = {
      .load = load_lanes,
      .remove = drop_lane},
     {.name = "msg_listeners",
-     .summary = "Lists the subscriptions of all nodes.",
+     .summary = "Lists the topics and patterns to which each node listens.",
      .sql = "CREATE TABLE x(node TEXT, pattern TEXT, here INTEGER, backlog INTEGER HIDDEN,"
             " missed INTEGER HIDDEN, match TEXT HIDDEN)",
      .columns = 6,
