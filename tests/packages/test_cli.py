@@ -106,6 +106,17 @@ class Local(CommandCase):
         varying = re.compile(r"[0-9a-f]{24}|20[0-8]\d-\d\d-\d\d \S+")
         self.assertEqual(varying.sub("…", printed), varying.sub("…", expected))
 
+    def test_the_manual_names_every_command_and_only_flags_that_exist(self) -> None:
+        page = (SOURCE / "docs/operations/cli.md").read_text("utf-8")
+        commands = re.findall(r"^    (\w+)", self.run_program(*COMMAND, "--help"), re.MULTILINE)
+        table = "".join(re.findall(r"^\| (`\w.*?) \|", page, re.MULTILINE))
+        self.assertCountEqual(re.findall(r"`(\w+)", table), commands)
+        helps = {command: self.run_program(*COMMAND, command, "--help") for command in commands}
+        flag = re.compile(r"(?<![\w!-])--[a-z][a-z-]*")
+        named = set(flag.findall(page.replace("systemctl enable --now", "")))
+        self.assertEqual(named - set(flag.findall("".join(helps.values()))), set())
+        self.assertEqual(set(flag.findall(helps["worker"])) - named, set())
+
     def test_status_and_top_show_rates_and_sparklines(self):
         column(self.db, "SELECT msg_sample()")
         self.add("mail", 3)

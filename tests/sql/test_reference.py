@@ -1,5 +1,6 @@
-"""The reference names every function, table and option, and has each setting's help. The man page is up to date."""
+"""The reference and the man page agree with the extension's functions, tables, columns, options and settings."""
 
+import glob
 import os
 import re
 import sqlite3
@@ -7,6 +8,10 @@ import subprocess
 import unittest
 
 from test_readme import MSG_SO, SOURCE, SQLITE3, read
+
+# These hidden columns hold a row's key or a function's argument, so a user never writes their names.
+UNNAMED = {"name_and_topic", "run_key", "entry", "pattern", "count", "lease_ms", "wait_ms", "timeout_ms", "max",
+           "request_id", "request_topic", "request_value"}
 
 
 class Reference(unittest.TestCase):
@@ -41,9 +46,19 @@ class Reference(unittest.TestCase):
         names -= self.names("SELECT name FROM pragma_function_list")
         self.assert_named(names - {"msg_queue"}, "docs/reference/tables.md")  # That stub only lets tables be dropped.
 
-    def test_columns_of_messages(self):
-        names = self.names("SELECT name FROM pragma_table_info('msg_messages')")
-        self.assert_named(names, "docs/reference/messages.md")
+    def test_columns(self) -> None:
+        for table in self.names("SELECT name FROM msg_help WHERE kind = 'table'") - {"msg_outbox", "msg_owner"}:
+            with self.subTest(table):
+                columns = self.names(f"SELECT name FROM pragma_table_xinfo('{table}')")
+                hidden = columns - self.names(f"SELECT name FROM pragma_table_info('{table}')")
+                row = re.search(rf"^\| `{table}(?:\(.*?\))?` \|.*", read("docs/reference/tables.md"), re.MULTILINE)
+                text = row[0] if row else read("docs/reference/messages.md")
+                self.assertEqual(columns - set(re.findall(r"\w+", text)) - (hidden & {"node", *UNNAMED}), set())
+
+    def test_nothing_is_named_that_the_extension_lacks(self) -> None:
+        known = self.names("SELECT name FROM msg_help") | {"msg_store", "msg_store_destination", "msg_views"}
+        for page in ["man/msg.7", *glob.glob("docs/reference/*.md", root_dir=SOURCE)]:
+            self.assertEqual(set(re.findall(r"(?<![\w#-])msg_\w+", read(page))) - known, set(), page)
 
     def test_counters(self):
         self.assert_named(self.names("SELECT name FROM msg_stats"), "docs/reference/tables.md")
@@ -53,6 +68,8 @@ class Reference(unittest.TestCase):
             self.db.execute("SELECT msg_send('t', 1, json_object('zzzzzzzz', 1))")
         names = set(str(caught.exception).split("known are ")[1].split(", "))
         self.assert_named(names, "docs/reference/messages.md")
+        others = self.names("SELECT name FROM msg_help WHERE kind = 'option'") - names
+        self.assert_named(others, "docs/reference/functions.md")
 
     def test_settings(self):
         rows = self.db.execute("""SELECT name, iif(runtime, '†', ''), "default", help FROM msg_settings""")

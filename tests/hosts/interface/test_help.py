@@ -67,11 +67,11 @@ class Help(Case):
         )
 
     def test_functions_name_their_arguments_as_the_manual_does(self) -> None:
-        pages = ("docs/reference/functions.md", "docs/messaging/locks.md")
-        manual = "".join(Path(SOURCE, page).read_text("utf-8") for page in pages)
-        signatures = [re.findall(r"\w+", call) for call in re.findall(r"`(msg_\w+\(.*?\))`", manual)]
-        longest = {name: usage for name, usage, _ in self.entries("function")}
-        self.assertEqual([usage for usage in longest.values() if re.findall(r"\w+", usage) not in signatures], [])
+        reference = Path(SOURCE, "docs/reference/functions.md").read_text("utf-8").replace("…", "...")
+        usages = {usage for _, usage, _ in self.entries("function")}
+        usages -= {"msg_status(id)", "msg_status(id, timeout_ms)"}  # The reference has one signature for both.
+        usages.add("msg_status(id [, timeout_ms])")
+        self.assertEqual([usage for usage in usages if f"`{usage}`" not in reference], [])
 
     def test_every_table_has_a_usage_that_runs(self) -> None:
         modules = self.db().column("SELECT name FROM pragma_module_list WHERE name GLOB 'msg_*'")
