@@ -1,4 +1,4 @@
-"""Draws the output of the benchmark mongo_ramp: plot_ramp.py < bench.txt > docs/operations/ramp.svg"""
+"""Draws the output of the benchmark mongo_ramp: plot_ramp.py < bench.txt > ramp.svg"""
 
 import math
 import sys
