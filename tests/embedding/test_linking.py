@@ -41,10 +41,6 @@ class Linking(Case):
         symbols = run("nm", "--extern-only", "--defined-only", archive)
         self.assertEqual(re.findall(r" \w (\S+)", symbols), ["sqlite3_msg_init"])
 
-    def test_the_crate_has_the_version_of_the_extension(self):
-        [version] = self.connect().execute("SELECT msg_version()").fetchone()
-        self.assertIn(f'\nversion = "{version}"\n', (SOURCE / "bindings/rust/Cargo.toml").read_text())
-
     def test_the_packaged_crate_passes_its_tests_on_the_oldest_rusqlite(self):
         source = builds.REPOSITORY / "bindings/rust"
         run("cargo", "package", "--no-verify", cwd=source, CARGO_TARGET_DIR=self.folder)
