@@ -20,6 +20,7 @@ COMMITS = {
     "ac92d9b": "ac92d9bd1e4feafc338dbf61e4e61dd0e189ba6c",
     "211da1d": "211da1dd9f5f47dc2f910970e6c7ac40961edc94",
     "68be3cf0": "68be3cf09acca34f9c90fd61c55169ccb8106166",
+    "06132a2e": "06132a2e17bc1298f6ab2e9f5dc5e9c7b79ca82c",
 }
 
 

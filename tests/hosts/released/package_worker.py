@@ -64,8 +64,18 @@ def main(path, topic):
         def step(name, result):
             compare(name, job.step(name, lambda: called.append(name) or result), result)
 
+        def refuse() -> None:
+            called.append("refused")
+            raise ConnectionRefusedError(111, "The provider is down.")
+
         for name, (_, result) in STEPS.items():
             step(name, result)
+        if job.value == "compensated":
+            try:
+                job.step("refused", refuse)
+            except ConnectionRefusedError as error:
+                compare("refused", (error.errno, str(error)), (111, "[Errno 111] The provider is down."))
+            job.wait("resume")
         if job.value == "sleeper":
             job.sleep("nap", f"{SLEEP_MS}ms")
         if job.value in WAITERS:
@@ -73,6 +83,7 @@ def main(path, topic):
             compare("missed", job.wait("missed", 0), None)
             compare("approval", job.wait("approval", timeout_ms=SLEEP_MS), WAITERS[job.value])
         step("last", None)
+        return {"a set"} if job.value == "unstorable" else None
 
     # The package compares the deadline of a sleep or a wait with Python's clock.
     clock = mock.patch("time.time", lambda: support.clock.now_ms() / 1000)

@@ -8,6 +8,7 @@ import sqlite3
 import struct
 import subprocess
 import tempfile
+from collections.abc import Callable, Iterable
 
 import support
 from released import dump, package_worker
@@ -25,9 +26,13 @@ TABLES["e7dbedf"] = [*TABLES["e213b4c"], "msg_runs", "msg_sets"]
 TABLES["3d2d655"] = [*TABLES["e7dbedf"], "msg_steps"]
 TABLES["79beee4"] = [*TABLES["3d2d655"], "msg_signals"]
 TABLES["ac92d9b"] = [*TABLES["79beee4"], "msg_subscriptions"]
-TABLES["68be3cf0"] = TABLES["211da1d"] = TABLES["ac92d9b"]
+TABLES["06132a2e"] = TABLES["68be3cf0"] = TABLES["211da1d"] = TABLES["ac92d9b"]
 STORED_HIDDEN_COLUMNS = ("max_attempts", "part_of", "wait_for", "on_failure", "keep_ms", "for_pause", "holds")
-STORED_HIDDEN_COLUMNS += ("result_type", "value_type", "fair_groups", "pauses_new", "event_id", "event_topic")
+STORED_HIDDEN_COLUMNS += ("result_type", "value_type", "fair_groups", "pauses_new", "event_id", "event_topic", "extra")
+SUBCLASS = '{"class_name":"com.example.OrderMsg","cents":{"$numberLong":"1990"}}'
+FAR_EXPIRY_MS = 4_700_000_000_000  # This is a time in the year 2118.
+# The tags of an outbox row that are new in version 0.9.0.
+EDIT_TAGS = {62, 63, *range(140, 155), *range(160, 167), 170, 171}
 
 
 def enqueue_sql(topic, value, **options):
@@ -414,6 +419,55 @@ def fill_mended_jobs(node):
     node.rows("UPDATE msg_jobs SET topic = 'mended' WHERE id = ?", moved)
 
 
+def fill_inheriting_policies(node: support.Worker) -> None:
+    """One row inherits a limit and lifts another, and a worker has stored the options of a task."""
+    insert = "INSERT INTO msg_policies(topic, max_claimed, max_attempts) VALUES (?, ?, ?)"
+    node.rows(insert, "report.*", 1, 3)
+    node.rows(insert, "report.eu", "none", None)
+    node.rows("SELECT msg_task_retries(?)", json.dumps({"report.task": {"max_attempts": 1}}))
+    node.rows("SELECT msg_task_history(?)", json.dumps(["report.task"]))
+    for topic in ("report.eu", "report.task"):
+        for value in (1, 2):
+            enqueue(node, topic, value)
+
+
+def fill_paused_schedules(node: support.Worker) -> None:
+    """Both schedules are paused, but one is to run once. No node may claim afterwards, or it would send that tick."""
+    insert = "INSERT INTO msg_schedules(name, schedule, topic, value, paused) VALUES (?1, '@every 1h', 'rested', ?1, 1)"
+    for name in ("paused", "once"):
+        node.rows(insert, name)
+    node.rows("UPDATE msg_schedules SET next_at = datetime('now') WHERE name = 'once'")
+
+
+def fill_lifetimes(node: support.Worker) -> None:
+    """Jobs with a lifetime are claimed, wait for a signal beyond their expiry, or have been postponed and edited."""
+    claimed(node, "mortal", "claimed", ttl_ms=DECADES_MS)
+    node.rows(wait_sql(claimed(node, "mortal", "waiting", ttl_ms=DECADES_MS // 2)))
+    job = enqueue(node, "mortal", "edited", ttl_ms=DECADES_MS, delay_ms=DECADES_MS // 2)
+    for change in ("deliver_at = 1000000000000", "priority = 1", "map = '{}'"):
+        node.rows(f"UPDATE msg_jobs SET {change} WHERE id = ?", job)
+
+
+def fill_corrected_signal(node: support.Worker) -> None:
+    """The first signal of a dead letter has been deleted, and another has taken its name."""
+    job = claimed(node, "corrected", "dead")
+    node.rows("SELECT msg_signal(?1, 'approval', 'wrong'), msg_reject(?1, 'bad approval')", job)
+    node.rows("DELETE FROM msg_signals WHERE id = ?", job)
+    assert node.one("SELECT msg_signal(?, 'approval', 'right')", job) == 1
+
+
+def outbox_tags(sql: str) -> set[int]:
+    """The tags of all fields in the outbox rows of a saved host file."""
+    tags = set()
+    for row in re.findall(r"""(?m)^INSERT INTO "msg_store_outbox" .*X'(\w+)'\);$""", sql):
+        body, offset = bytes.fromhex(row), 1
+        while offset < len(body):
+            tag, length = struct.unpack_from("<BI", body, offset)
+            tags.add(tag)
+            offset += 5 + length
+    return tags
+
+
 def commit(node, *statements):
     """Runs the statements in a transaction that writes the host's file, and therefore its outbox."""
     for sql in ("BEGIN IMMEDIATE", "CREATE TABLE app(x)", *statements, "COMMIT"):
@@ -499,6 +553,75 @@ class Record(support.Case):
         fill_grouped_events(shop, worker)
         fill_mended_jobs(shop)
         self.write(self.record(shop, worker, [*self.outboxes_since_0_6_0(), self.grouped_event_outbox], export=True))
+
+    def test_06132a2e(self) -> None:
+        self.release = "06132a2e"
+        shop, worker = self.start_messaging()
+        fill_grouped_events(shop, worker)
+        fill_mended_jobs(shop)
+        fill_inheriting_policies(shop)
+        fill_lifetimes(worker)
+        fill_corrected_signal(worker)
+        self.fill_failures(shop)
+        last = [lambda: fill_paused_schedules(shop)]
+        if support.MONGODB:
+            last.append(self.fill_java_jobs(shop, worker))
+            self.fill_next_layout()
+        outboxes = [*self.outboxes_since_0_6_0(), self.grouped_event_outbox, self.edit_outbox]
+        files = self.record(shop, worker, outboxes, export=True, last=last)
+        if support.MONGODB:
+            commands = map(json.loads, files[dump.DUMP].splitlines())
+            documents = [command["documents"][0] for command in commands if "insert" in command]
+            fields = {name for document in documents for name in document.get("sq", {})}
+            self.assertEqual({"life", "ttl", "own", "moving", "origin", "edit", "removed_steps"} - fields, set())
+            self.assertEqual(sum("revoked" in document["_id"] for document in documents), 1)
+            self.assertEqual([document["next"] for document in documents if "next" in document], [dump.STORE])
+        self.write(files)
+
+    def fill_failures(self, shop: support.Worker) -> None:
+        """The release's own Python package records a step's failure, and a result that it cannot store."""
+        enqueue(shop, "fallback", "compensated")
+        self.assertEqual(self.run_package("fallback"), [["compensated", 1, [*STEPS, "refused"]]])
+        enqueue(shop, "kept.unstorable", "unstorable")
+        self.assertEqual(self.run_package("kept.unstorable"), [["unstorable", 1, [*STEPS, "last"]]])
+
+    def fill_java_jobs(self, shop: support.Worker, worker: support.Worker) -> Callable[[], None]:
+        """Each job is named after what happens to it. The returned function kills one whose move is refused."""
+        shop.rows("INSERT INTO msg_jobs(topic, value, extra) VALUES ('subclass', 'ready', ?)", SUBCLASS)
+        shop.rows(
+            """INSERT INTO msg_messages(topic, exclusive, recipients, reason, sender, timestamp)
+               VALUES ('addressed', 1, '["worker"]', 'imported as dead', 'shop', ?)""",
+            support.clock.now_ms(),
+        )
+
+        def collection(topic: str) -> str:
+            return f"msg_{topic}" if support.LAYOUT == "multi" else "msg"
+
+        def claimed_java_job(topic: str, value: str) -> str:
+            job = enqueue(shop, topic, value, ttl_ms=DECADES_MS)
+            admin.update(database, collection(topic), {"_id": {"$oid": job}}, {"$unset": {"sq.own": 1}})
+            self.assertEqual(worker.one("SELECT id FROM msg_claim(?)", topic), job)
+            return job
+
+        admin, database = self.class_admin(), support.database_of(self.path)
+        claimed_java_job("java", "claimed")
+        worker.rows("SELECT msg_reject(?, 'no stock')", claimed_java_job("java", "moved"))
+        self.assertEqual(shop.one("SELECT msg_cancel(?)", claimed_java_job("java", "cancelled")), 1)
+        moving = claimed_java_job("swept", "moving")
+
+        def kill_without_move() -> None:
+            # This replaces the validator of refused_outbox, so it refuses that method's job too.
+            refused = [{"value": "late"}, {"value": "moving", "sq.origin": {"$exists": True}}]
+            admin.run(database, {"collMod": collection("swept"), "validator": {"$nor": refused}})
+            worker.rows("SELECT msg_reject(?, 'no stock')", moving)
+
+        return kill_without_move
+
+    def fill_next_layout(self) -> None:
+        """Another queue is moving to the layout under test, and a node of its former layout is still open."""
+        former = "standard" if support.LAYOUT == "multi" else "multi"
+        self.host("former", queue="relaid", layout=former).rows("SELECT msg_claim('relaid')")
+        enqueue(self.host("next", queue="relaid", layout=dump.STORE, implementation_check="ignore"), "relaid", "new")
 
     def export(self):
         """The release's own Python package exports the jobs."""
@@ -588,14 +711,16 @@ class Record(support.Case):
         fill_matches(shop, worker)
         return shop, worker
 
-    def record(self, shop, worker, outboxes, export=False):
-        """Adds the messages, and returns the files by name.
+    def record(self, shop, worker, outboxes, export=False, last=()):
+        """Adds the messages, calls the functions in `last`, and returns the files by name.
 
         On MongoDB, each of `outboxes` prepares host files and returns a function that finishes and saves them. The
         server's data is saved between these two steps, so the commits of the second have not reached the saved server.
         """
         finishers = [prepare(shop) for prepare in outboxes if support.MONGODB]
         fill(shop, worker, BATCH[self.release])
+        for function in last:
+            function()
         files = self.snapshot(shop)
         tables = TABLES[self.release]
         files[dump.TABLES] = dump.to_lines(
@@ -623,7 +748,7 @@ class Record(support.Case):
         """One file has a row that was delivered, one has waiting rows, and one belongs to an offline node."""
         delivered, waiting, offline = self.host("delivered"), self.host("waiting"), self.host("offline", offline=True)
         commit(delivered, "SELECT msg_enqueue('relayed', 'already processed')")
-        self.assertEqual(shop.one("SELECT msg_purge('relayed')"), 1)
+        support.until(lambda: shop.one("SELECT msg_purge('relayed')") == 1)
         shop.rows("INSERT INTO msg_jobs(topic, value, key) VALUES ('relayed', 'replaced', 'draft')")
         settlements = []
         for call in ("ack({!r})", "reject({!r}, 'no stock')", "retry({!r}, 'no route')", "snooze({!r}, 1)"):
@@ -755,6 +880,45 @@ class Record(support.Case):
         def finish():
             commit(node, *statements)
             return self.save_outboxes(events=len(statements))
+
+        return finish
+
+    def edit_outbox(self, _shop: support.Worker) -> Callable[[], Iterable[tuple[str, str]]]:
+        """The waiting rows of this file have every kind of edit. Each job is named after what happens to it."""
+        node, topic = self.host("edits"), "edited"
+        node.rows("SELECT msg_reject(?, 'no stock')", claimed(node, topic, "revived"))
+        node.rows("INSERT INTO msg_policies(topic, keep_ms) VALUES (?, ?)", topic, DECADES_MS)
+        claimed(node, topic, "deleted under its claim")
+        jobs = {value: enqueue(node, topic, value) for value in ("preferred", "postponed", "cancelled", "moved")}
+        for value in ("wrong", "contested"):
+            enqueue(node, topic, value, map={"a": 1})
+        enqueue(node, topic, "replaced", key="draft")
+        enqueue(node, topic, "member", part_of="edited")
+        enqueue(node, topic, "waiter", wait_for="edited")
+        new_topic = topic if support.LAYOUT == "multi" else "rerouted"  # That layout cannot change a topic.
+        where = f"WHERE topic = '{topic}' AND value"
+        statements = [
+            f"UPDATE msg_jobs SET state = 'ready' {where} = 'revived'",
+            f"DELETE FROM msg_jobs {where} = 'deleted under its claim' AND token NOTNULL",
+            f"UPDATE msg_jobs SET priority = 1, ttl = {DECADES_MS} WHERE id = '{jobs['preferred']}'",
+            f"UPDATE msg_jobs SET deliver_at = {FAR_EXPIRY_MS} WHERE id = '{jobs['postponed']}'",
+            f"SELECT msg_cancel('{jobs['cancelled']}')",
+            f"UPDATE msg_jobs SET topic = '{new_topic}', priority = 2 WHERE id = '{jobs['moved']}'",
+            f"""UPDATE msg_jobs SET value = 'mended', map = '{{"b":2}}' {where} = 'wrong' AND map ->> 'a' = 1""",
+            f"DELETE FROM msg_jobs {where} = 'contested'",
+            f"DELETE FROM msg_jobs {where} = 'member'",
+            enqueue_sql(topic, "withdrawn", key="draft", on_duplicate="replace"),
+            f"DELETE FROM msg_jobs {where} = 'withdrawn'",
+            enqueue_sql(topic, "duplicate", key="k"),
+            f"""INSERT INTO msg_messages(topic, value, exclusive, extra, delete_at)
+                VALUES ('{topic}', 'subclass', 1, '{SUBCLASS}', {FAR_EXPIRY_MS})""",
+        ]
+
+        def finish() -> Iterable[tuple[str, str]]:
+            commit(node, *statements)
+            [(name, sql)] = self.save_outboxes(edits=len(statements))
+            self.assertEqual(EDIT_TAGS - outbox_tags(sql), set())
+            return [(name, sql)]
 
         return finish
 

@@ -1,15 +1,18 @@
 """Data that the released versions wrote (record_released.py) opens whole and can be worked off."""
 
 import json
+import os
 from contextlib import closing
 from datetime import datetime, timezone
+from unittest import mock
 from zoneinfo import ZoneInfo
 
 import support
-from record_released import BATCH, DECADES_MS, TABLES
+from record_released import BATCH, DECADES_MS, FAR_EXPIRY_MS, SUBCLASS, TABLES
 from released import dump, package_worker
 
 TYPED = [None, 2**63 - 1, 19.99, "Grüße", b"\x00\xff", "[1,{}]"]
+BEFORE_0_9_0 = ("0.1.0", "e213b4c", "e7dbedf", "3d2d655", "79beee4", "ac92d9b", "211da1d", "68be3cf0")
 
 
 def epoch_ms(*fields, zone):
@@ -92,6 +95,15 @@ class ReleasedData(support.Case):
         checks = [self.check_export, self.check_former_limits, *self.checks_since_0_7_0(), self.check_mended_jobs]
         self.check_release("68be3cf0", [*checks, *self.checks_after_decades()])
 
+    def test_06132a2e(self) -> None:
+        checks = [self.check_export_with_steps, self.check_paused_schedules]
+        checks += [self.check_java_jobs, self.check_next_layout] if support.MONGODB else []
+        checks += [*self.checks_since_0_7_0(), self.check_mended_jobs, self.check_inheriting_policies]
+        checks += [self.check_step_failure, self.check_corrected_signal, self.check_lifetimes]
+        checks += [self.check_edit_outbox] if support.MONGODB else []
+        checks.insert(checks.index(self.check_statuses) + 1, self.check_lost_result)
+        self.check_release("06132a2e", [*checks, *self.checks_after_decades(), self.check_wait_outlasts_lifetime])
+
     def checks_after_decades(self):
         """These checks come last, because they move the clock past every recorded lifetime."""
         return [self.check_expiry_of_runs, self.check_sleep_ends, self.check_wait_ends]
@@ -131,7 +143,7 @@ class ReleasedData(support.Case):
         for name in TABLES[release]:
             with self.subTest(f"{name} reads as it did in the release"):
                 rows = [row for table, row in recorded if table == name]
-                if name == "msg_policies":
+                if name == "msg_policies" and release in BEFORE_0_9_0:
                     rows = [policy_as_read_today(row) for row in rows]
                 self.assertEqual(dump.table(shop, name, list(rows[0])), rows)
 
@@ -545,13 +557,13 @@ class ReleasedData(support.Case):
         self.assert_replayed(shop, "awaiting", forgotten=1)
 
     def check_paused_pattern(self, worker, shop):
-        """The pause extends to a new policy, and each row that the release has paused is resumed by itself."""
+        """The pause extends to a new policy, and each row that a release before 0.9.0 has paused stays paused."""
         shop.rows("INSERT INTO msg_policies(topic, max_claimed) VALUES ('sms.today', 1)")
         shop.enqueue("sms.today", "today")
         self.assertEqual(worker.claims("sms.*"), [])
         shop.rows("SELECT msg_resume_topic('sms.*')")
         paused = shop.column("SELECT topic FROM msg_topics WHERE topic GLOB 'sms*' AND paused")
-        self.assertEqual(paused, ["sms.after", "sms.before"])
+        self.assertEqual(paused, ["sms.after", "sms.before"] if self.release in BEFORE_0_9_0 else [])
         shop.rows("SELECT msg_resume_topic('sms.after'), msg_resume_topic('sms.before')")
         self.assertEqual(
             shop.rows("SELECT topic, max_claimed FROM msg_policies WHERE topic GLOB 'sms*' ORDER BY topic"),
@@ -667,16 +679,156 @@ class ReleasedData(support.Case):
         self.assertEqual(shop.one("SELECT msg_redrive('mended')"), 1)
         self.assertCountEqual(self.work_off(worker, "mended"), ['{"n":2}', "moved"])
 
-    def check_export(self, _worker, shop):
+    def check_export(self, _worker, shop, *flags):
         """Today's package imports the recorded export into a new file, which then has the same jobs as the queue."""
         path, export = f"{self.path}.imported", dump.folder(self.release) / dump.EXPORT
         support.connect(path, load=False).close()
-        package_worker.python(["-m", "sqlite_msg", "import", path, str(export), "--target", "local"])
+        package_worker.python(["-m", "sqlite_msg", "import", path, str(export), "--target", "local", *flags])
         jobs = """SELECT id, topic, value, msg, map, additional, sender, recipients, priority, key, "group", part_of,
             wait_for, max_attempts, state = 'dead' FROM msg_jobs WHERE topic <> 'swept' ORDER BY id"""
         with closing(support.connect(path)) as imported:
             imported.execute("SELECT msg_open('local')")
             self.assertEqual(imported.execute(jobs).fetchall(), shop.rows(jobs))
+
+    def check_export_with_steps(self, worker: support.Db, shop: support.Db) -> None:
+        """The export names every step and signal, which the import drops on request, and has the class of a job."""
+        lines = dump.read_lines(self.release, dump.EXPORT)
+        stored = "SELECT id, name FROM msg_steps UNION ALL SELECT id, name FROM msg_signals"
+        exported = [(job["id"], step.get("name") or step["signal"]) for job in lines for step in job.get("steps", [])]
+        self.assertCountEqual(exported, shop.rows(stored))
+        classes = [json.loads(job["extra"]) for job in lines if job.get("extra")]
+        self.assertEqual(classes, [json.loads(SUBCLASS)] if support.MONGODB else [])
+        self.check_export(worker, shop, "--ignore", "steps", *(["--ignore", "extra"] if support.MONGODB else []))
+
+    def check_paused_schedules(self, worker: support.Db, shop: support.Db) -> None:
+        """Only the tick that the user has asked for is sent, and both schedules stay paused until they are resumed."""
+        self.assertEqual(self.work_off(worker, "rested", 1), ["once"])
+        schedules = "SELECT paused, next_at > ? FROM msg_schedules WHERE topic = 'rested'"
+        support.until(lambda: shop.rows(schedules, 0) == [(1, None)] * 2)
+        shop.rows("UPDATE msg_schedules SET paused = 0 WHERE topic = 'rested'")
+        self.assertEqual(shop.rows(schedules, support.clock.now_ms()), [(0, 1)] * 2)
+        shop.rows("DELETE FROM msg_schedules WHERE topic = 'rested'")
+
+    def check_lost_result(self, _worker: support.Db, shop: support.Db) -> None:
+        job = shop.one("SELECT id FROM msg_runs WHERE topic = 'kept.unstorable' AND outcome = 'done'")
+        program = f"""
+import sqlite3, sqlite_msg
+db = sqlite3.connect({self.path!r})
+sqlite_msg.load(db, {support.target_of(self.path)!r})
+try:
+    sqlite_msg.result(db, {job!r})
+except sqlite_msg.ResultLost as error:
+    print(error.reason)
+db.close()
+"""
+        self.assertIn("set", package_worker.python(["-c", program]))
+        shop.rows("DELETE FROM msg_runs WHERE id = ?", job)  # A later check counts all runs.
+
+    def check_inheriting_policies(self, worker: support.Db, shop: support.Db) -> None:
+        """The rows inherit from a recorded and from a new wider row, and a starting worker has nothing to change."""
+        shop.rows("INSERT INTO msg_policies(topic, backoff_ms) VALUES ('rep*', 7)")
+        limits = "SELECT msg_policy(?1, 'max_claimed'), msg_policy(?1, 'max_attempts'), msg_policy(?1, 'backoff_ms')"
+        self.assertEqual(shop.rows(limits, "report.eu"), [(None, 3, 7)])
+        self.assertEqual(shop.rows(limits, "report.task"), [(1, 1, 7)])
+        self.assertEqual(shop.one("SELECT msg_policy('report.task', 'keep_ms')"), 7 * 24 * support.HOUR_MS)
+        declare = "SELECT msg_task_retries(?), msg_task_history(json_array('report.task'))"
+        self.assertEqual(shop.rows(declare, json.dumps({"report.task": {"max_attempts": 1}})), [(0, 0)])
+
+        self.assertEqual(worker.one("SELECT sum(msg_ack(id, token)) FROM msg_claim('report.eu', 2)"), 2)
+        [job] = worker.claims("report.task")
+        worker.rows("SELECT msg_retry(?, 'failed')", job["id"])
+        self.assert_states(shop, "report.task", dead=["1"], ready=["2"])
+
+    def check_step_failure(self, _worker: support.Db, shop: support.Db) -> None:
+        """The handler catches the recorded error by its class, and the step's function is not called again."""
+        self.assertEqual(shop.one("SELECT msg_signal(id, 'resume') FROM msg_jobs WHERE topic = 'fallback'"), 1)
+        self.assert_replayed(shop, "fallback", compensated=1)
+
+    def check_corrected_signal(self, worker: support.Db, shop: support.Db) -> None:
+        self.assertEqual(shop.one("SELECT msg_redrive('corrected')"), 1)
+        job = worker.claim("corrected")["id"]
+        self.assertEqual(shop.rows("SELECT name, value FROM msg_signals WHERE id = ?", job), [("approval", "right")])
+        self.assertEqual(worker.one("SELECT msg_snooze(?, '1h', NULL, NULL, 'approval')", job), 1)
+        self.assertEqual(self.work_off(worker, "corrected"), ["dead"])
+
+    def check_lifetimes(self, worker: support.Db, shop: support.Db) -> None:
+        """A released job gets its expiry back, and keeps its id and its lifetime as a dead letter."""
+        lifetime = "SELECT id, ttl, delete_at - timestamp FROM msg_messages WHERE topic = 'mortal' AND value = ?"
+        [(job, _, _)] = shop.rows(lifetime, "claimed")
+        self.assertEqual(worker.one("SELECT msg_release(id, token) FROM msg_locks WHERE id = ?", job), 1)
+        self.assertEqual(shop.rows(lifetime, "claimed"), [(job, DECADES_MS, DECADES_MS)])
+        self.assertEqual(shop.rows(lifetime, "edited")[0][1], DECADES_MS)
+        self.assertEqual([each["value"] for each in worker.claims("mortal")], ["edited", "claimed"])
+        worker.rows("SELECT msg_reject(?, 'no stock')", job)
+        self.assertEqual(shop.rows(lifetime, "claimed")[0][:2], (job, DECADES_MS))
+        self.assertEqual(worker.one("SELECT msg_ack(id, token) FROM msg_locks WHERE topic = 'mortal'"), 1)
+
+    def check_wait_outlasts_lifetime(self, worker: support.Db, shop: support.Db) -> None:
+        """The clock is past the expiry of the job that waits for a signal, so it becomes a dead letter."""
+        reason = "SELECT reason FROM msg_jobs WHERE topic = 'mortal' AND value = 'waiting' AND state = 'dead'"
+        [expired] = support.until(lambda: not worker.claims("mortal") and shop.column(reason))
+        self.assertRegex(expired, "^expired")
+
+    def check_java_jobs(self, worker: support.Db, shop: support.Db) -> None:
+        """Both dead letters end up under a new id, by which and by whose first id they are found."""
+        self.assertEqual(worker.rows("SELECT extra, msg_ack(id, token) FROM msg_claim('subclass')"), [(SUBCLASS, 1)])
+        self.assertEqual(shop.one("SELECT msg_redrive('addressed')"), 1)
+        self.assertEqual(self.work_off(worker, "addressed", 1), [None])
+
+        documents = [line["documents"][0] for line in dump.read_lines(self.release, dump.DUMP) if "insert" in line]
+        [moved] = [each["sq"]["origin"]["$oid"] for each in documents if "origin" in each.get("sq", {})]
+        [moving] = [each["_id"]["$oid"] for each in documents if "moving" in each.get("sq", {})]
+        sweep = "SELECT id FROM msg_claim('swept') WHERE value = 'neither'"
+        support.until(lambda: not worker.rows(sweep) and not shop.state(moving))
+        for first_id in (moved, moving):
+            self.assertIsNone(shop.state(first_id))
+            self.assertEqual(shop.one("SELECT msg_status(?) ->> 'state'", first_id), "dead")
+        self.assertEqual(shop.column("SELECT value FROM msg_jobs WHERE topic = 'swept' AND state = 'dead'"), ["moving"])
+
+        self.assert_states(shop, "java", dead=["moved"], claimed=["claimed"])
+        self.assertEqual(worker.one("SELECT msg_ack(id, token) FROM msg_locks WHERE topic = 'java'"), 1)
+        self.assertEqual(shop.one("SELECT msg_redrive('java')"), 1)
+        self.assertEqual(self.work_off(worker, "java"), ["moved"])
+
+    def check_next_layout(self, _worker: support.Db, _shop: support.Db) -> None:
+        """The nodes of the former layout have gone, so a node that names none gets the one that was stored as next."""
+        node = self.db(options={"queue": "relaid", "layout": "auto"}, path=f"{self.path}.relaid")
+        self.assertEqual(node.one("SELECT msg_config('layout')"), dump.STORE)
+        self.assertEqual(node.rows("SELECT value, msg_ack(id, token) FROM msg_claim('relaid')"), [("new", 1)])
+        node.close()
+
+    def check_edit_outbox(self, worker: support.Db, shop: support.Db) -> None:
+        """The file knows its queue under another address. One job has changed since its edit, and one key is taken."""
+        topic, path = "edited", f"{self.path}.edits"
+        shop.rows("UPDATE msg_jobs SET value = 'changed' WHERE topic = ? AND value = 'contested'", topic)
+        winner = shop.enqueue(topic, "winner", key="k")
+        sql = dict(dump.read_lines(self.release, dump.OUTBOXES))["edits"]
+        dump.restore_outbox(self, path, sql.replace(dump.PLACEHOLDER, f"former:1/{support.database_of(self.path)}"))
+        with closing(support.connect(path)) as file, mock.patch.dict(os.environ):
+            del os.environ["MSG_TARGET"]
+            self.assertFails("MongoDB", file.execute, "SELECT msg_enqueue('lost', 1)")
+        self.assertEqual(self.db(path=path).one("SELECT msg_flush(20000)"), 0)
+
+        runs = "SELECT value, error FROM msg_runs WHERE topic = ? AND outcome = 'cancelled'"
+        removed = dict.fromkeys(("deleted under its claim", "cancelled", "member", "withdrawn"))
+        removed |= {"replaced": "replaced", "duplicate": f"duplicate of {winner}"}
+        self.assertEqual(dict(shop.rows(runs, topic)), removed)
+        for value, column, expected in (
+            ("preferred", "ttl", DECADES_MS),
+            ("postponed", "deliver_at", FAR_EXPIRY_MS),
+            ("mended", "map", '{"b":2}'),
+            ("subclass", "extra", SUBCLASS),
+            ("subclass", "delete_at", FAR_EXPIRY_MS),
+        ):
+            stored = shop.one(f"SELECT {column} FROM msg_messages WHERE topic = ? AND value = ?", topic, value)
+            self.assertEqual(stored, expected, (value, column))
+
+        first = ["preferred", "moved"] if support.LAYOUT == "multi" else ["preferred"]
+        done = self.work_off(worker, topic)
+        self.assertEqual(done[: len(first)], first)
+        self.assertCountEqual(done[len(first) :], ["revived", "mended", "changed", "winner", "subclass"])
+        self.assertEqual(self.work_off(worker, "rerouted"), [] if "moved" in first else ["moved"])
+        self.assert_states(shop, topic, delayed=["postponed"], dead=["waiter"])
 
     def check_expiry_of_runs(self, _worker, shop):
         """The recorded runs last for the keep_ms that applied when they ended."""
