@@ -3,7 +3,7 @@
 Fenced blocks, by language (a block in another one needs `not run`):
   console  lines `$ COMMAND` run in bash, `sqlite> ` (continued by `   ...> `) in the shell that the last
            `$ sqlite3 ...` of the terminal opened; the other lines are the output. Ids, times and automatic sender ids
-           are normalised.
+           are normalised. An id that the page has shown as output stands for the real one in later statements.
   sql      runs in an empty database with msg loaded; it must not fail, and must print the line of each `-- prints LINE`.
   python   runs by python3; c: is compiled with -lsqlite3 and run. They must not fail.
 Comments right before a block change that:
@@ -12,6 +12,7 @@ Comments right before a block change that:
                                      standing for the server; `mongodb, ` may also precede the notes below
   <!-- file NAME -->                 is saved under that name instead of being run
   <!-- continues -->                 sql: in the database of the sql block before
+  <!-- eventually -->                console: each query is repeated until it prints what the page says
   <!-- terminal NAME -->             console: in a terminal of its own, kept between blocks ("1" if not named)
   <!-- terminal NAME, waits -->      the same, but its last statement ends only during the next block of another
                                      terminal
@@ -29,6 +30,7 @@ import subprocess
 import sys
 import tempfile
 import threading
+import time
 import unittest
 
 SOURCE = os.environ.get("MSG_SOURCE") or os.path.dirname(
@@ -38,6 +40,7 @@ SQLITE3 = os.environ.get("SQLITE3") or "sqlite3"
 SERVERS = re.compile(r"mongodb://(db1,db2,db3/app|127\.0\.0\.1:27717/shop)\?replicaSet=rs0")
 # This is a call that names its target, with its settings if it has any.
 OPEN = re.compile(r"(?P<start>msg_open\('[^']*')(?:, '(?P<settings>{.*?})')?\)")
+ID = re.compile(r"\b[0-9a-f]{24}\b")
 PATIENCE_S = 60
 
 ANY_FENCE = re.compile(r"^\s*(?:```|~~~)", re.MULTILINE)
@@ -74,7 +77,7 @@ def blocks(text):
 
 
 def normalise(text):
-    text = re.sub(r"\b[0-9a-f]{24}\b", "<id>", text)
+    text = ID.sub("<id>", text)
     text = re.sub(r"\b1[0-9]{12}\b", "<time>", text)
     text = re.sub(r"\b[a-z0-9.-]+-sqlite3[a-z0-9.-]*-[0-9]+-[0-9]+\b", "<node>", text)
     # Shells differ: in what they call an error, in the lines of boxes, in alignment, in where they wrap cells.
@@ -142,6 +145,16 @@ class Shell:
                 return output
             output += line
 
+    def poll(self, query, wanted):
+        """Repeats a query until it prints `wanted` or an error, or the patience ends. Returns its last output."""
+        deadline = time.monotonic() + PATIENCE_S
+        while True:
+            self.send(query)
+            output = normalise(self.take(self.sent))
+            if output == normalise(wanted) or output.startswith("Error:") or time.monotonic() > deadline:
+                return output
+            time.sleep(0.1)
+
     def close(self):
         self.process.stdin.close()
         self.process.wait(PATIENCE_S)
@@ -160,6 +173,7 @@ class Page:
             os.symlink(os.path.join(SOURCE, name), os.path.join(self.directory, name))
         self.shells, self.waiting, self.errors = {}, None, []
         self.running = {}
+        self.real_ids = {}
         self.database = 0
         self.ran = {"console": 0, "sql": 0, "python": 0, "c": 0}
         if len(ANY_FENCE.findall(text)) != 2 * len(list(blocks(text))):
@@ -190,6 +204,7 @@ class Page:
             self.errors.append("line %d: %s: %s" % (line, type(error).__name__, error))
 
     def compare(self, line, what, got, wanted):
+        self.real_ids.update(zip(ID.findall(wanted), ID.findall(got)))
         if normalise(got) != normalise(wanted):
             self.errors.append("line %d: %s\n--- printed\n%s\n--- the page says\n%s" % (
                 line, what, normalise(got), normalise(wanted)))
@@ -239,6 +254,10 @@ class Page:
                 self.compare(line, text, self.command(line, ["bash", "-c", text]), wanted)
             else:
                 shell = self.shells[name]
+                text = ID.sub(lambda shown: self.real_ids.get(shown[0], shown[0]), text)
+                if note == "eventually":
+                    self.compare(line, text, shell.poll(text, wanted), wanted)
+                    continue
                 shell.send(text)
                 if waits and i == len(todo) - 1:
                     self.waiting = (line, text, shell, shell.sent, wanted)
@@ -277,6 +296,8 @@ wal
 sqlite> SELECT msg_enqueue('work',
    ...>        'hello');
 0123456789abcdef01234567
+sqlite> SELECT value FROM msg_jobs WHERE id = '0123456789abcdef01234567';
+hello
 sqlite> SELECT msg_send('no*', 1);
 Runtime error: msg: INVALID: topic 'no*' holds a GLOB character: send to an exact name, listen with patterns
 ```
@@ -311,6 +332,7 @@ SELECT nothing();
         for text in ("```console\n$ echo 1\n2\n```\n", "```sql\nSELECT nothing();\n```\n",
                      "```console\n$ sqlite3 :memory:\nsqlite> SELECT 1;\n2\n```\n",
                      "```console\n$ sqlite3 :memory:\nsqlite> SELECT 1;\n```\n",
+                     "<!-- eventually -->\n```console\n$ sqlite3 :memory:\nsqlite> SELECT missing();\n```\n",
                      "```python\nraise SystemExit(1)\n```\n", "```java\nclass A {}\n```\n",
                      "```sql\nSELECT 1;  -- prints 2\n```\n",
                      "  ```sql\n  SELECT nothing();\n  ```\n"):
