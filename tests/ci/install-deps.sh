@@ -57,6 +57,7 @@ check_test() {
   check_python
   need tzdata test -e /usr/share/zoneinfo/Europe/Berlin
   want openssl command -v openssl
+  want curl command -v curl
 }
 check_test_all() {
   check_test
