@@ -226,8 +226,9 @@ static void refused_requests_send_nothing(void **state) {
   make_request(&a, "ask", &m);
   a.call.blind = true;
   assert_int_equal(msg_node_request(a.node, &a.call, &m, 100, 1, &id, &list, &err), MSG_MISUSE);
-  assert_string_equal(err.text, "request on 'ask': inside this transaction nothing new can arrive: "
-                                "COMMIT first, or collect into a TEMP table, then wait");
+  assert_string_equal(err.text, "request on 'ask': nothing new can arrive while this transaction "
+                                "or statement locks the file: COMMIT first, or collect the rows "
+                                "into a TEMP table, then wait");
   a.call.blind = false;
   assert_int_equal(msg_node_request(a.node, &a.call, &m, 100, 0, &id, &list, &err), MSG_INVALID);
   assert_int_equal(msg_node_request(a.node, &a.call, &m, -1, 1, &id, &list, &err), MSG_INVALID);

@@ -165,8 +165,9 @@ static void a_blind_wait_is_refused(void **state) {
   int64_t began = msg_clock_mono_ms();
   assert_int_equal(msg_node_await(a.node, &a.call, "t", 60000, 1, NULL, &list, &err), MSG_MISUSE);
   assert_string_equal(err.text,
-                      "await on 't': inside this transaction nothing new can arrive: COMMIT "
-                      "first, or collect into a TEMP table, then wait");
+                      "await on 't': nothing new can arrive while this transaction or statement "
+                      "locks the file: COMMIT first, or collect the rows into a TEMP table, then "
+                      "wait");
   assert_int_equal(msg_node_claim(a.node, &a.call, "t", 1, 0, 60000, NULL, &list, &err),
                    MSG_MISUSE);
   assert_int_equal(msg_node_claim(a.node, &a.call, "t", 1, 0, 0, NULL, &list, &err), MSG_TIMEOUT);

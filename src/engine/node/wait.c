@@ -57,8 +57,8 @@ void msg_wait_mark(msg_wait *w) {
 
 int msg_wait_blind(const char *verb, const char *topic, msg_err *err) {
   return msg_err_set(err, MSG_MISUSE,
-                     "%s on '%s': inside this transaction nothing new can arrive: COMMIT first, or "
-                     "collect into a TEMP table, then wait",
+                     "%s on '%s': nothing new can arrive while this transaction or statement locks "
+                     "the file: COMMIT first, or collect the rows into a TEMP table, then wait",
                      verb, msg_show(topic ? topic : "*").s);
 }
 
