@@ -23,12 +23,13 @@ int64_t msg_update_min_delete_at(const msg_update *u, const msg_message *m, int6
   const int64_t due_ms = u->has_deliver_at ? u->deliver_at_ms
                          : u->makes_ready  ? 0
                                            : m->deliver_at_ms;
-  /* Programs give a short ttl to let a message expire now, even a delayed one. */
-  const bool is_lengthened = u->has_ttl && m->ttl_ms > 0 && ttl_ms >= m->ttl_ms;
-  if (!u->keeps_alive || (!is_lengthened && due_ms <= m->deliver_at_ms) || ttl_ms <= 0 ||
-      ttl_ms > MSG_DURATION_MAX_MS || due_ms > MSG_TIME_MAX_MS)
+  if (!u->keeps_alive || ttl_ms <= 0 || ttl_ms > MSG_DURATION_MAX_MS || due_ms > MSG_TIME_MAX_MS)
     return 0;
-  return due_ms >= (u->has_ttl ? now_ms + ttl_ms : m->delete_at_ms) ? due_ms + ttl_ms : 0;
+  /* A wait for a signal may have no end, and its job becomes a dead letter when it expires. */
+  if (u->has_ttl && !m->signal)
+    return due_ms > now_ms ? due_ms + ttl_ms : 0;
+  const int64_t delete_at_ms = u->has_ttl ? now_ms + ttl_ms : m->delete_at_ms;
+  return due_ms > m->deliver_at_ms && due_ms >= delete_at_ms ? due_ms + ttl_ms : 0;
 }
 
 msg_message msg_update_result(const msg_update *u, const msg_message *m, int64_t now_ms) {

@@ -67,9 +67,9 @@ int msg_find_take_first(msg_find *find, msg_message *out, msg_err *err);
 int msg_find_by_id(msg_session *s, msg_filter filter, const msg_oid *id, msg_message *out,
                    msg_err *err);
 
-/** If a later time or a longer ttl would let `m` expire before it is due, it gets its whole
- *  lifetime from then. This returns the time before which it must not expire, or 0. It reads the
- *  delivery time, the ttl and the expiry that `m` has before the update. */
+/** A new ttl counts from the time when `m` is due. So does its old one, if a later time would let
+ *  it expire first. This returns the time before which it must not expire, or 0. It reads the
+ *  delivery time, the ttl, the expiry and the signal that `m` has before the update. */
 int64_t msg_update_min_delete_at(const msg_update *u, const msg_message *m, int64_t now_ms);
 /** Returns the message as the update would leave it, except for states that depend on other jobs.
  *  The result borrows from both arguments. */

@@ -159,12 +159,28 @@ class Expiry(Repairs):
         self.assertLasts(self.postpone(self.me.enqueue("t"), 5 * HOUR_MS, ", ttl = '2h'"), 2 * HOUR_MS)
         self.assertIsNone(self.postpone(self.me.enqueue("t", ttl_ms=HOUR_MS), 5 * HOUR_MS, ", ttl = NULL"))
 
-    def test_only_a_shorter_lifetime_ends_before_a_delayed_job_is_due(self):
-        id = self.me.enqueue("t", delay_ms=5 * HOUR_MS, ttl_ms=HOUR_MS)
+    def test_a_new_lifetime_counts_from_when_a_delayed_job_is_due(self):
+        for options in {}, {"ttl_ms": HOUR_MS}:
+            id = self.me.enqueue("t", delay_ms=5 * HOUR_MS, **options)
+            for hours in 2, 2, 1, 6:
+                self.assertLasts(self.postpone(id, 0, f", ttl = '{hours}h'"), hours * HOUR_MS)
+            self.assertLasts(self.postpone(id, 0, ", ttl = '3h', state = 'ready'"), 3 * HOUR_MS)
+
+    def test_delayed_jobs_with_a_short_new_lifetime_still_run(self):
+        self.me.rows("INSERT INTO msg_jobs(topic, value, delay_ms) VALUES ('t', 1, '1d'), ('t', 2, '1d')")
+        self.me.rows("UPDATE msg_jobs SET ttl = '1h'")
+        clock.advance(24 * HOUR_MS + 60000)
+        self.assertEqual(sorted(self.me.claim("t", wait_ms=15000)["value"] for _ in range(2)), [1, 2])
+
+    def test_a_new_lifetime_bounds_an_endless_wait_for_a_signal(self):
         for _ in range(2):
-            self.assertLasts(self.postpone(id, 0, ", ttl = '2h'"), 2 * HOUR_MS)
-        self.assertLasts(self.postpone(id, 0, ", ttl = '1h'"), -4 * HOUR_MS)
-        self.assertLasts(self.postpone(id, 0, ", ttl = '3h', state = 'ready'"), 3 * HOUR_MS)
+            self.me.enqueue("t")
+            id = self.me.claim("t")["id"]
+            self.me.rows("INSERT INTO msg_acks(id, action, signal) VALUES (?, 'snooze', 'go')", id)
+        self.me.rows("UPDATE msg_jobs SET ttl = '1h'")
+        first, second = self.me.column("SELECT delete_at FROM msg_jobs")
+        for delete_at in first, second:
+            self.assertLasts(delete_at - clock.now_ms(), HOUR_MS)
 
     def test_a_dead_letter_that_is_revived_for_later_still_runs(self):
         id = self.me.enqueue("t", ttl_ms=HOUR_MS)

@@ -390,7 +390,8 @@ class Store(support.Case):
     def end_lives(self):
         for id in filter(None, dict.fromkeys(self.pick("ready", "delayed", "blocked") for _ in range(3))):
             if self.model.messages[id].state == "blocked" or self.random.random() < .5:
-                self.one.rows("UPDATE msg_messages SET ttl = 1 WHERE id = ?", id)
+                due = "deliver_at = min(deliver_at, ?)"  # A lifetime counts from that time.
+                self.one.rows(f"UPDATE msg_messages SET ttl = 1, {due} WHERE id = ?", int(time.time() * 1000) - 5, id)
                 self.model.drop(id)
         self.sweep()
 

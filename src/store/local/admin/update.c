@@ -140,13 +140,17 @@ static int read_min_delete_at(msg_local_session *s, const msg_local_item *item,
       "SELECT ttl * timing_out, coalesce(delete_at, ?2) FROM @.msg_store_message WHERE seq = ?1";
   sqlite3_stmt *stmt = NULL;
   int rc = msg_local_bound(s, sql, &stmt, err, "ii", item->seq, (int64_t)MSG_NEVER);
+  msg_message m = {.id = *w->id, .deliver_at_ms = item->deliver_at_ms};
   if (rc == MSG_OK && (rc = msg_local_row(s, stmt, err)) == MSG_OK) {
-    const msg_message m = {.deliver_at_ms = item->deliver_at_ms,
-                           .ttl_ms = sqlite3_column_int64(stmt, 0),
-                           .delete_at_ms = sqlite3_column_int64(stmt, 1)};
-    *out = msg_update_min_delete_at(w->update, &m, w->now_ms);
+    m.ttl_ms = sqlite3_column_int64(stmt, 0);
+    m.delete_at_ms = sqlite3_column_int64(stmt, 1);
   }
   msg_local_done(s, stmt);
+  if (rc == MSG_OK && w->update->has_ttl && m.deliver_at_ms > w->now_ms &&
+      (rc = msg_local_wait_read(s, &m, err)) == MSG_AUTH)
+    rc = MSG_OK; /* An UPDATE must not need a right to the table of waits. */
+  *out = msg_update_min_delete_at(w->update, &m, w->now_ms);
+  msg_message_clear(&m);
   return rc;
 }
 
