@@ -5,6 +5,7 @@
 
 #include "base/str.h"
 #include "model/coerce.h"
+#include "model/json.h"
 #include "model/run.h"
 
 #define JSON_SUBTYPE 'J' /* 74: SQLite's own mark */
@@ -33,6 +34,13 @@ int msg_value_read(sqlite3_value *v, msg_value *out, msg_err *err) {
   case SQLITE_BLOB: return read_bytes(v, false, out, err);
   default: *out = (msg_value){0}; return MSG_OK;
   }
+}
+
+int msg_value_read_updated(sqlite3_value *v, bool was_json, msg_value *out, msg_err *err) {
+  const int rc = msg_value_read(v, out, err);
+  if (rc == MSG_OK && was_json && out->type == MSG_TEXT)
+    out->json = msg_json_parse(out->p, out->n) != NULL;
+  return rc;
 }
 
 int msg_value_holds(const msg_value *now, sqlite3_value *v, bool *out, msg_err *err) {

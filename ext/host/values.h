@@ -8,6 +8,9 @@
 /** Borrow: valid as long as v, and until v is converted. The JSON subtype is carried over.
  *  Errors: MSG_NOMEM. */
 int msg_value_read(sqlite3_value *v, msg_value *out, msg_err *err);
+/** Reads the new value of a column. SQLite drops the JSON subtype on the way to xUpdate, so a value
+ *  that was JSON stays JSON while it is well-formed. */
+int msg_value_read_updated(sqlite3_value *v, bool was_json, msg_value *out, msg_err *err);
 /** Is v what `now` is already? Their JSON subtypes do not matter. Errors: MSG_NOMEM. */
 int msg_value_holds(const msg_value *now, sqlite3_value *v, bool *out, msg_err *err);
 /** Returns SQLite's result code. `lifetime` is SQLITE_STATIC or SQLITE_TRANSIENT. */

@@ -98,7 +98,8 @@ static int merge(const msg_record_row *row, const msg_schedule *old, char **body
   s.job.topic = (char *)topic;
   s.job.value = old->job.value;
   if (rc == MSG_OK && msg_record_row_gives(row, VALUE))
-    rc = msg_value_read(row->columns[VALUE], &s.job.value, err);
+    rc = msg_value_read_updated(row->columns[VALUE], row->updates && old->job.value.json,
+                                &s.job.value, err);
   if (rc == MSG_OK && msg_store_has(row->call->session->store, MSG_CAP_SERVER))
     rc = row->call->session->ops->validate(row->call->session, &s.job, err);
   if (rc == MSG_OK)

@@ -6,7 +6,6 @@
 #include "ext/host/values.h"
 #include "ext/vtab/columns.h"
 #include "ext/vtab/marks.h"
-#include "model/json.h"
 #include "model/rpc.h"
 
 /* --- what an UPDATE has read --------------------------------------------------------------- */
@@ -101,16 +100,6 @@ static int set_change(msg_update *u, int f, sqlite3_value *v, msg_err *err) {
   return rc;
 }
 
-/* SQLite drops the JSON subtype on the way to xUpdate, so a value that was JSON stays JSON while it
- * is well-formed. */
-static int read_value(const scanned_columns *scanned, sqlite3_value *v, msg_value *out,
-                      msg_err *err) {
-  const int rc = msg_value_read(v, out, err);
-  if (rc == MSG_OK && scanned->is_json && out->type == MSG_TEXT)
-    out->json = msg_json_parse(out->p, out->n) != NULL;
-  return rc;
-}
-
 /* What one row of an UPDATE changes. `options.m` holds the new content. */
 typedef struct change {
   msg_connection *c;
@@ -144,9 +133,10 @@ static int read_content(change *w, int column, sqlite3_value *v, msg_err *err) {
     return msg_content_refuse_claimed(&w->row->id, err);
   if (!*hash)
     *hash = scanned->hashes[column];
-  return column == MSG_FIELD_TOPIC   ? msg_insert_read_topic(v, &w->options, err)
-         : column == MSG_FIELD_VALUE ? read_value(scanned, v, &w->options.m.value, err)
-                                     : msg_insert_read_map(w->c, v, &w->options, err);
+  return column == MSG_FIELD_TOPIC ? msg_insert_read_topic(v, &w->options, err)
+         : column == MSG_FIELD_VALUE
+             ? msg_value_read_updated(v, scanned->is_json, &w->options.m.value, err)
+             : msg_insert_read_map(w->c, v, &w->options, err);
 }
 
 static int read_change(change *w, int column, sqlite3_value *v, msg_err *err) {

@@ -46,6 +46,21 @@ class Schedules(support.Case):
         self.assertEqual(len(self.node.claims("u", wait_ms=15000)), 1)
         self.assertEqual(self.node.one("SELECT count(*) FROM msg_jobs WHERE topic = 'u'"), 1)
 
+    def test_an_update_keeps_a_json_value_json(self):
+        insert = "INSERT OR REPLACE INTO msg_schedules(name, schedule, topic, value) VALUES ('s', '@daily', 't', {})"
+        for sql, expected in (
+            (insert.format("json_object('a', 1)"), {"a": 1}),
+            ("""UPDATE msg_schedules SET value = json('{"a":2}')""", {"a": 2}),
+            ("UPDATE msg_schedules SET value = json_set(value, '$.a', 3) WHERE name = 's'", {"a": 3}),
+            (insert.format("'[4]'"), "[4]"),
+            ("UPDATE msg_schedules SET value = '[5]'", "[5]"),
+            (insert.format("json_array(6)"), [6]),
+            ("UPDATE msg_schedules SET value = '[7'", "[7"),
+        ):
+            self.node.rows(sql)
+            self.node.rows("UPDATE msg_schedules SET next_at = ?", hours_ago(1))
+            self.assertEqual(self.node.claim("t", wait_ms=15000)["value"], expected, sql)
+
     def test_conditions_on_the_name_select_what_they_do_in_an_ordinary_table(self):
         for name in ("a", "A", "b", "7"):
             self.node.rows(ADD, name, "@yearly", "t", 0, None, None)
