@@ -31,8 +31,9 @@ class NarrowRole(Case):
 
     def test_the_rest_is_shown_and_what_is_missing_is_named(self) -> None:
         db = self.connect(isolation_level=None)
-        job = sqlite_msg.enqueue(db, "mail", "welcome")
-        column(db, "SELECT msg_reject(id, 'declined', token) FROM msg_claim('mail', 1, '1h')")
+        dead_letter = "'mail', 'welcome', 'declined', datetime('now')"
+        db.execute(f"INSERT INTO msg_jobs(topic, value, reason, timestamp) VALUES ({dead_letter})")
+        [job] = column(db, "SELECT id FROM msg_jobs")
         shown = self.command("show", job)
         for words in "welcome", "declined", "may not read the runs", "may not read the steps":
             self.assertIn(words, shown)

@@ -148,7 +148,8 @@ static int take(consumer *c, const msg_call *call, msg_list *out, msg_err *err) 
   msg_dispatcher *d = call->autocommit ? msg_dispatcher_find(node) : NULL;
   if (!d)
     return MSG_OK;
-  int rc = msg_policies_acquire(node, call, &c->policies, err);
+  int rc = c->claim ? msg_policies_for_claim(node, call, &c->policies, err)
+                    : msg_policies_acquire(node, call, &c->policies, err);
   if (c->claim) {
     c->token = msg_oid_new();
   } else if (rc == MSG_OK) {

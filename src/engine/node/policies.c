@@ -59,6 +59,7 @@ static int refresh(msg_node *node, const msg_call *call, msg_err *err) {
       (rc == MSG_UNAVAILABLE && (call->buffered || (has_time && node->has_policies)))) {
     rc = MSG_OK;
   } else if (has_read) {
+    cache->is_forbidden = rc == MSG_AUTH && !msg_session_is_local(session);
     rc = MSG_OK;
     cache->due_ms = now_ms + MSG_POLICIES_REFRESH_MS;
     cache->read_ms = msg_clock_now_ms();
@@ -104,6 +105,24 @@ int msg_policies_require(msg_node *node, const msg_call *call, msg_policies **ou
   *out = NULL;
   const int loaded = msg_policies_load(call->session, out, err);
   return loaded == MSG_AUTH ? MSG_OK : loaded;
+}
+
+int msg_policies_for_claim(msg_node *node, const msg_call *call, msg_policies **out, msg_err *err) {
+  int rc = msg_policies_acquire(node, call, out, err);
+  if (rc != MSG_OK || !node->policies->is_forbidden)
+    return rc;
+  msg_policies_release(*out);
+  *out = NULL;
+  msg_err why = MSG_ERR_INIT;
+  rc = msg_policies_load(msg_call_looks(call), out, &why);
+  if (rc == MSG_AUTH)
+    return msg_err_set(err, rc,
+                       "claim: the policies' limits and pauses cannot be read: the user needs the "
+                       "right find on the collection 'sq.records.%s' (%s)",
+                       node->queue, why.text);
+  if (rc != MSG_OK && err)
+    *err = why;
+  return rc;
 }
 
 int64_t msg_policies_current_keep_ms(msg_node *node, const char *topic) {

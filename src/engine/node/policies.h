@@ -21,6 +21,7 @@ typedef struct msg_policy_cache {
   _Atomic int64_t due_ms;  /* The monotonic time of the next read; 0 before the first. */
   _Atomic int64_t read_ms; /* The wall-clock time of the last read. */
   atomic_uint generation;
+  atomic_bool is_forbidden; /* The server has refused the last read. */
 } msg_policy_cache;
 
 /** Returns an empty copy with one reference, or NULL if memory is out. */
@@ -33,6 +34,8 @@ void msg_policy_cache_release(msg_policy_cache *cache);
 int msg_policies_acquire(msg_node *node, const msg_call *call, msg_policies **out, msg_err *err);
 /** Does the same for a removal, but fails rather than return outdated policies. */
 int msg_policies_require(msg_node *node, const msg_call *call, msg_policies **out, msg_err *err);
+/** Does the same for a claim, but fails with MSG_AUTH if the server does not show the policies. */
+int msg_policies_for_claim(msg_node *node, const msg_call *call, msg_policies **out, msg_err *err);
 /** Returns the topic's keep_ms, or MSG_KEEP_UNKNOWN if the copy is outdated. This reads nothing. */
 int64_t msg_policies_current_keep_ms(msg_node *node, const char *topic);
 /** Whether the last known policies keep history for any topic. This reads nothing. */

@@ -355,7 +355,7 @@ static int look_for_claim(claiming *c, msg_list *out, msg_err *err) {
   msg_use *u = c->use;
   msg_policies *policies = NULL;
   int64_t retry_ms = MSG_NEVER;
-  int rc = msg_policies_acquire(u->node, c->call, &policies, err);
+  int rc = msg_policies_for_claim(u->node, c->call, &policies, err);
   c->policies = policies;
   if (rc == MSG_OK && msg_throttle_applies(policies, c->query->pattern)) {
     c->epoch = 0; /* Offers only wake this claim. They pass to other claims when it ends. */

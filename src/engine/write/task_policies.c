@@ -157,7 +157,7 @@ int msg_tasks_set_retries(msg_node *node, const msg_call *call, const msg_texts 
     declared |= retries[i].given;
   *changed = 0;
   const int rc = declare((declaration){node, call, topics, retries, changed}, err);
-  /* No policy applies to a user who may not read them, so that user has nothing to clear. */
+  /* A user who may not read the policies learns that from the claim, which names the right. */
   return rc == MSG_AUTH && !declared && *changed == 0 ? MSG_OK : rc;
 }
 

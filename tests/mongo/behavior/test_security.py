@@ -133,9 +133,21 @@ class Rights(OwnServer):
         self.allow_only_messages_and()
         a = self.open("a")
         event = a.send("order.placed")
-        self.assertIsNone(a.claim("billing"))
+        self.assertEqual(a.rows("SELECT id FROM msg_jobs"), [])
         self.admin.run(self.database, {"updateUser": USER, "roles": ["readWrite"]})
         self.assertEqual(a.claim("billing", wait_ms=20000)["event_id"], event)
+
+    def test_a_claim_needs_the_right_to_read_the_policies(self):
+        self.open("operator").rows("SELECT msg_pause_topic('paused')")
+        self.allow_only_messages_and()
+        a = self.open("a")
+        a.enqueue("paused")
+        job = a.enqueue("work")
+        for sql in "SELECT msg_claim('paused')", "SELECT id FROM msg_claim('*')", "SELECT msg_work('*', 'SELECT 1')":
+            self.assertIn("find on the collection 'sq.records.msg'", self.assertFails("msg: AUTH", a.rows, sql))
+        records = {"resource": {"db": self.database, "collection": "sq.records.msg"}, "actions": ["find"]}
+        self.admin.run(self.database, {"grantPrivilegesToRole": "narrow", "privileges": [records]})
+        self.assertEqual([claimed["id"] for claimed in a.claims("*")], [job])
 
     def test_only_a_task_with_retry_options_needs_the_right_to_read_the_policies(self):
         self.allow_only_messages_and()
@@ -192,7 +204,7 @@ class Rights(OwnServer):
     def test_a_user_who_cannot_migrate_batch_leases_is_refused_until_the_rights_are_granted(self):
         write_lease(self, ["done"], done=True, lease_ms=-1000)
         write_lease(self, ["open"], lease_ms=-1000)
-        self.allow_only_messages_and()
+        self.allow_only_messages_and("sq.records.msg")
         a = self.open("a")
         a.enqueue("mail")
         for sql in "SELECT * FROM msg_claim('work')", "SELECT * FROM msg_topics":
@@ -206,7 +218,7 @@ class Rights(OwnServer):
     def test_a_batch_lease_without_jobs_does_not_stop_a_user_who_cannot_remove_it(self):
         write_lease(self, ["done"], done=True)
         self.admin.delete(self.database, "msg", {})
-        self.allow_only_messages_and()
+        self.allow_only_messages_and("sq.records.msg")
         self.grant_on_leases("find")
         a = self.open("a")
         job = a.enqueue("work")
