@@ -5,6 +5,7 @@
 #include "base/hash.h"
 #include "base/mem.h"
 #include "engine/coordination/schedule.h"
+#include "engine/coordination/unserved_task.h"
 #include "engine/coordination/zone_file.h"
 #include "engine/flow/admission.h"
 #include "engine/node/copier.h"
@@ -121,11 +122,14 @@ static int run_tick(msg_session *session, void *arg, msg_err *err) {
   if (rc == MSG_OK)
     rc = msg_zone_file_load(&schedule.cron, &zone, err);
   bool stalled = msg_cron_is_stalled(schedule.planned_ms, schedule.next_ms, covered_ms);
+  bool is_covered = false;
   if (rc == MSG_OK && (stalled || schedule.next_ms <= covered_ms)) {
     if (stalled) {
       schedule.series = msg_oid_new(); /* The old receipt covers the coming ticks. */
       schedule.next_ms = covered_ms;
-    } else {
+    } else if ((rc = msg_unserved_task_check(session, t->name, &schedule.job, &is_covered, err)) ==
+                   MSG_OK &&
+               !is_covered) {
       rc = send_job(t, session, &schedule, &covered_ms, err);
     }
     msg_schedule_advance(&schedule, zone, schedule.next_ms, covered_ms);

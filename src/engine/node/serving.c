@@ -50,6 +50,31 @@ const char *msg_serving_pattern(const char *record, const msg_participant *parti
   return current ? end + 1 : NULL;
 }
 
+typedef struct worker_search {
+  msg_texts records;
+  const char *topic;
+  bool is_found;
+} worker_search;
+
+static int find_worker(void *arg, const msg_participant *participant) {
+  worker_search *search = arg;
+  for (size_t i = 0; participant->alive && i < search->records.n; i++) {
+    const char *pattern = msg_serving_pattern(search->records.at[i], participant);
+    search->is_found |= pattern && msg_pattern_match_text(pattern, search->topic);
+  }
+  return MSG_OK;
+}
+
+int msg_serving_has_worker(msg_session *session, const char *topic, bool *out, msg_err *err) {
+  worker_search search = {.topic = topic};
+  int rc = msg_serving_load(session, &search.records, err);
+  if (rc == MSG_OK)
+    rc = session->ops->membership.presence_list(session, find_worker, &search, err);
+  msg_texts_clear(&search.records);
+  *out = search.is_found;
+  return rc;
+}
+
 static int spare_participant(void *arg, const msg_participant *participant) {
   msg_texts *records = arg;
   for (size_t i = 0; i < records->n; i++)

@@ -33,5 +33,7 @@ int msg_serving_after_claim(msg_node *node, msg_session *session, const char *pa
 int msg_serving_load(msg_session *session, msg_texts *records, msg_err *err);
 /** Return the pattern of such a record if it belongs to the participant, or else NULL. */
 const char *msg_serving_pattern(const char *record, const msg_participant *participant);
+/** Tell whether a live worker has recorded a pattern that matches the topic. */
+int msg_serving_has_worker(msg_session *session, const char *topic, bool *out, msg_err *err);
 
 #endif

@@ -61,6 +61,30 @@ class Schedules(support.Case):
             self.node.rows("UPDATE msg_schedules SET next_at = ?", hours_ago(1))
             self.assertEqual(self.node.claim("t", wait_ms=15000)["value"], expected, sql)
 
+    def tick(self, times):
+        for _ in range(times):
+            self.node.rows("UPDATE msg_schedules SET next_at = ?", hours_ago(0.5))
+            support.until(lambda: not self.node.claims("idle") and self.next_at() > hours_ago(0))
+        return dict(self.node.rows("SELECT topic, count(*) FROM msg_jobs GROUP BY topic"))
+
+    def test_one_job_stands_for_the_ticks_of_a_task_that_no_worker_has(self):
+        for name, topic in ("tasks.old", "tasks.old"), ("mail", "mail"), ("mine", "tasks.other"):
+            self.node.rows(ADD, name, "@every 1h", topic, "tick", None, None)
+        self.node.rows("SELECT id FROM msg_claim('/^tasks[.](new|newer)$/') WHERE renew = 1")
+        self.node.enqueue("tasks.old", "other arguments")
+        self.node.enqueue("tasks.old", "tick", ttl_ms=HOUR_MS)
+        self.assertEqual(self.tick(3), {"tasks.old": 3, "mail": 3, "tasks.other": 3})
+
+    def test_a_task_gets_every_tick_while_its_worker_lives(self):
+        worker = self.db()
+        worker.rows("SELECT id FROM msg_claim('/^tasks[.](old|new)$/') WHERE renew = 1")
+        self.node.rows(ADD, "tasks.old", "@every 1h", "tasks.old", "tick", None, None)
+        self.assertEqual(self.tick(3), {"tasks.old": 3})
+        worker.close()
+        self.assertEqual(self.tick(2), {"tasks.old": 3})
+        self.node.claim("tasks.old", HOUR_MS)  # A plain claim does not record what it serves.
+        self.assertEqual(self.tick(2), {"tasks.old": 5})
+
     def test_conditions_on_the_name_select_what_they_do_in_an_ordinary_table(self):
         for name in ("a", "A", "b", "7"):
             self.node.rows(ADD, name, "@yearly", "t", 0, None, None)
