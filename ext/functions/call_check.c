@@ -30,10 +30,11 @@ struct condition {
 typedef struct check {
   const char *sql;
   msg_side_effect_lookup lookup;
-  const sqlite3_vtab *claims;
+  msg_receiver receiver;
+  msg_dropped_rows dropped;
   int claim_count;
   size_t calls;
-  const char *last_function; /* This is NULL if the last call was a claim. */
+  const char *last_function; /* This is NULL if the last call was to the receiver. */
   bool follows_limit;        /* The previous instruction has counted a limit down. */
   struct condition condition;
   struct sorter *sorters;
@@ -43,9 +44,39 @@ typedef struct check {
   msg_err refusal;
 } check;
 
+static const char *offset_advice(void) {
+  return sqlite3_libversion_number() < MATERIALIZED_SINCE ? " LIMIT -1 OFFSET 0" : "";
+}
+
+/* --- messages that the statement drops ----------------------------------------------------- */
+
+static int refuse_dropping(check *k, const char *cause) {
+  const char *name = k->receiver.name;
+  if (k->receiver.key_columns)
+    msg_err_set(&k->refusal, MSG_MISUSE,
+                "%s: the jobs that %s drops would stay leased: select id or token too, so that "
+                "they are given back",
+                name, cause);
+  else
+    msg_err_set(&k->refusal, MSG_MISUSE,
+                "%s: the messages that %s drops would count as received: select them all, or, to "
+                "discard the others, write WITH received AS MATERIALIZED (SELECT * FROM "
+                "%s(...)%s) SELECT ... FROM received",
+                name, cause, name, offset_advice());
+  return SQLITE_ABORT;
+}
+
+static int check_dropping(check *k, const msg_instruction *in) {
+  bool found = false;
+  const int rc = msg_dropped_rows_visit(&k->dropped, &k->receiver, in, &found);
+  return found ? refuse_dropping(k, "a condition or join") : rc;
+}
+
 /* --- calls under a sort with a limit ------------------------------------------------------- */
 
 static int refuse_sort(check *k) {
+  if (!k->last_function && !k->receiver.key_columns)
+    return refuse_dropping(k, "ORDER BY with LIMIT");
   if (k->last_function)
     msg_err_set(&k->refusal, MSG_MISUSE,
                 "%s: SQLite would call it for more rows than ORDER BY with LIMIT shows: choose the "
@@ -92,12 +123,10 @@ static bool ends_branch(const msg_instruction *in) {
   return msg_instruction_is_among(in, ENDS);
 }
 
-static const char *offset_advice(void) {
-  return sqlite3_libversion_number() < MATERIALIZED_SINCE ? " LIMIT -1 OFFSET 0" : "";
-}
-
 /* SQLite may copy a common table expression to each of its uses. No branch needs its own claim. */
 static int count_claim(check *k) {
+  if (!k->receiver.key_columns)
+    return SQLITE_OK;
   const int written = ++k->claim_count > 1 ? msg_sql_count_calls(k->sql, "msg_claim") : 0;
   if (written == 0 || k->claim_count <= written)
     return SQLITE_OK;
@@ -167,7 +196,10 @@ static int check_conditions(check *k, const msg_instruction *in) {
 static int check_instruction(void *arg, const msg_instruction *in) {
   check *k = arg;
   const char *function = msg_instruction_is(in, "Function") ? k->lookup(in->p4) : NULL;
-  if (function || msg_instruction_is_on(in, "VOpen", k->claims)) {
+  int rc = k->receiver.table ? check_dropping(k, in) : SQLITE_OK;
+  if (rc != SQLITE_OK)
+    return rc;
+  if (function || msg_instruction_is_on(in, "VOpen", k->receiver.table)) {
     k->calls++;
     k->last_function = function;
     if (function && !k->condition.is_followed)
@@ -176,18 +208,19 @@ static int check_instruction(void *arg, const msg_instruction *in) {
   }
   for (size_t i = 0; i < k->tally_count && ends_branch(in); i++)
     k->tallies[i].compiled = 0;
-  const int rc = check_conditions(k, in);
+  rc = check_conditions(k, in);
   return rc == SQLITE_OK ? check_sorters(k, in) : rc;
 }
 
 static int check_statement(msg_connection *c, sqlite3_stmt *running, msg_side_effect_lookup lookup,
-                           const sqlite3_vtab *claims, msg_err *err) {
+                           msg_receiver receiver, msg_err *err) {
   check k = {
-      .sql = sqlite3_sql(running), .lookup = lookup, .claims = claims, .refusal = MSG_ERR_INIT};
+      .sql = sqlite3_sql(running), .lookup = lookup, .receiver = receiver, .refusal = MSG_ERR_INIT};
   msg_program program = {0};
   if (msg_sql_selects_only_values(k.sql)) /* This spares each send of a script an EXPLAIN. */
-    return msg_verdict_add(c, running, claims, 0, true, err);
+    return msg_verdict_add(c, running, receiver.table, 0, true, err);
   const int code = msg_program_visit(c->db, running, &program, check_instruction, &k);
+  msg_dropped_rows_clear(&k.dropped);
   msg_free(k.sorters);
   msg_free(k.tallies);
   if (k.refusal.rc != MSG_OK)
@@ -196,15 +229,15 @@ static int check_statement(msg_connection *c, sqlite3_stmt *running, msg_side_ef
     return msg_err_nomem(err);
   if (code == SQLITE_INTERRUPT)
     return msg_sqlite_fail(c->db, code, "nested statement", err);
-  return msg_verdict_add(c, running, claims, program.schemas, true, err);
+  return msg_verdict_add(c, running, receiver.table, program.schemas, true, err);
 }
 
-int msg_call_check(msg_connection *c, msg_side_effect_lookup lookup, const sqlite3_vtab *claims,
+int msg_call_check(msg_connection *c, msg_side_effect_lookup lookup, msg_receiver receiver,
                    msg_err *err) {
   int rc = MSG_OK;
   for (sqlite3_stmt *s = sqlite3_next_stmt(c->db, NULL); s && rc == MSG_OK;
        s = sqlite3_next_stmt(c->db, s))
-    if (sqlite3_stmt_busy(s) && sqlite3_sql(s) && !msg_verdict_find(c, s, claims))
-      rc = check_statement(c, s, lookup, claims, err);
+    if (sqlite3_stmt_busy(s) && sqlite3_sql(s) && !msg_verdict_find(c, s, receiver.table))
+      rc = check_statement(c, s, lookup, receiver, err);
   return rc;
 }

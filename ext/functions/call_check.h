@@ -7,15 +7,16 @@
 #define MSG_EXT_CALL_CHECK_H
 
 #include "ext/connection/connection.h"
+#include "ext/functions/dropped_rows.h"
 
 /** Takes a call as EXPLAIN shows it, such as "msg_send(2)". Returns the function's static name if
  *  it sends, receives, settles or edits, or else NULL. */
 typedef const char *(*msg_side_effect_lookup)(const char *call);
 
-/** Call this before a function with a side effect runs, and before the table `claims` leases jobs.
- *  For a function, `claims` is NULL. A statement whose program cannot be read passes.
+/** Call this before a function with a side effect runs, and before a table takes messages.
+ *  For a function, `receiver` is zeroed. A statement whose program cannot be read passes.
  *  Errors: MSG_MISUSE, which shows the right spelling; MSG_NOMEM; MSG_INTERRUPTED. */
-int msg_call_check(msg_connection *c, msg_side_effect_lookup lookup, const sqlite3_vtab *claims,
+int msg_call_check(msg_connection *c, msg_side_effect_lookup lookup, msg_receiver receiver,
                    msg_err *err);
 
 #endif

@@ -4,7 +4,8 @@
  * inner loop, a subquery), and gets the same rows. An await marks a message seen when its row is
  * stepped to; all at once only if a LIMIT says how many will be. LIMIT never gives more rows than
  * count or max do without it. A claim keeps only the jobs whose id or token the statement has read,
- * unless it uses neither column (transaction/unread.h). */
+ * unless it uses neither column (transaction/unread.h). Other statements that would drop rows are
+ * refused (functions/dropped_rows.h). */
 #include <string.h>
 
 #include "base/mem.h"
@@ -452,6 +453,16 @@ static int select_run(receive_cursor *c, int bits, const char *plan, int argc, s
   return start((msg_receive_table *)c->base.pVtab, c->run, plan, argv, err);
 }
 
+/* A statement may drop answers to its own request, because no other statement expects them. */
+static int check_statement(const msg_receive_table *t, msg_err *err) {
+  msg_receiver receiver = {.table = &t->table.base, .name = t->form->name};
+  if (t->form == &msg_receive_request)
+    return MSG_OK;
+  for (int i = 0; t->form->claims && i < ALL_FIELDS; i++)
+    receiver.key_columns |= (uint64_t)(key_bit(FIELDS[i]) != 0) << i;
+  return msg_call_check(t->table.c, msg_function_with_side_effect, receiver, err);
+}
+
 static int receive_filter(sqlite3_vtab_cursor *cursor, int bits, const char *plan, int argc,
                           sqlite3_value **argv) {
   receive_cursor *c = (receive_cursor *)cursor;
@@ -467,8 +478,8 @@ static int receive_filter(sqlite3_vtab_cursor *cursor, int bits, const char *pla
   int rc = bits & LATE_BIT ? too_late(t, &err) : msg_time_bounds_check(argv + argc, bounds, &err);
   if (rc == MSG_OK)
     rc = msg_temp_tables_make(t->table.c, &created, &err);
-  if (rc == MSG_OK && !created && t->form->claims && !c->runs)
-    rc = msg_call_check(t->table.c, msg_function_with_side_effect, cursor->pVtab, &err);
+  if (rc == MSG_OK && !created && !c->runs)
+    rc = check_statement(t, &err);
   if (rc == MSG_OK && !created)
     rc = select_run(c, bits, plan, argc, argv, &err);
   if (rc == MSG_OK && !created && t->form->claims)

@@ -95,22 +95,21 @@ static void limit_bounds_an_await(void **state) {
   assert_int_equal(unseen(), 2);
 }
 
-/* What SQLite filters away was handed out all the same; what it did not come to was not. */
-static void a_filter_keeps_limit_away_from_the_await(void **state) {
+static void an_await_whose_rows_would_be_dropped_is_refused(void **state) {
   (void)state;
   broadcast(10);
-  assert_int_equal(host_int(db, "SELECT value FROM msg_await('news', 0) WHERE value > 2 LIMIT 1"),
-                   3);
-  assert_int_equal(unseen(), 7);
+  host_fails(db, SQLITE_ERROR, "would count as received",
+             "SELECT value FROM msg_await('news', 0) WHERE value > 2 LIMIT 1");
+  host_fails(db, SQLITE_ERROR, "would count as received",
+             "SELECT value FROM msg_await('news', 0) ORDER BY value DESC LIMIT 1");
+  assert_int_equal(unseen(), 10);
 }
 
-static void offset_and_order_keep_limit_away(void **state) {
+static void offset_keeps_limit_away(void **state) {
   (void)state;
   broadcast(6);
   assert_int_equal(host_int(db, "SELECT value FROM msg_await('news', 0) LIMIT 1 OFFSET 2"), 3);
-  assert_int_equal(
-      host_int(db, "SELECT value FROM msg_await('news', 0) ORDER BY value DESC LIMIT 1"), 6);
-  assert_int_equal(unseen(), 0);
+  assert_int_equal(unseen(), 3);
 }
 
 static void await_without_a_topic_takes_everything_listened_to(void **state) {
@@ -237,8 +236,9 @@ static void limit_bounds_a_claim(void **state) {
           "SELECT count(*) FROM (SELECT * FROM msg_claim('work', 2) WHERE priority = 5 LIMIT 1)"),
       0);
   assert_int_equal(claimed(), 4);
-  host_run(db, "SELECT value FROM msg_claim('work', 2) WHERE abs(priority) = 5 LIMIT 1");
-  assert_int_equal(claimed(), 6);
+  host_fails(db, SQLITE_ERROR, "select id or token",
+             "SELECT value FROM msg_claim('work', 2) WHERE abs(priority) = 5");
+  assert_int_equal(claimed(), 4);
 }
 
 static void a_claim_keeps_the_jobs_that_are_read(void **state) {
@@ -456,8 +456,8 @@ int main(void) {
       TEST(await_stops_at_max_and_at_the_window),
       TEST(a_row_is_seen_when_it_is_stepped_to),
       TEST(limit_bounds_an_await),
-      TEST(a_filter_keeps_limit_away_from_the_await),
-      TEST(offset_and_order_keep_limit_away),
+      TEST(an_await_whose_rows_would_be_dropped_is_refused),
+      TEST(offset_keeps_limit_away),
       TEST(await_without_a_topic_takes_everything_listened_to),
       TEST(await_shows_the_whole_message),
       TEST(await_waits_for_the_first_row_only),

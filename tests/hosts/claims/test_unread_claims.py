@@ -86,9 +86,31 @@ class RejectedJobs(Mail):
         self.worker.con.execute(f"SELECT id FROM {CLAIM}").close()
         self.assertEqual(self.jobs(), [CLAIMED, READY, READY, READY])
 
-    def test_a_statement_that_uses_neither_id_nor_token_keeps_all(self):
-        self.assertEqual(self.worker.column(f"SELECT key FROM {CLAIM} WHERE value ->> 'kind' = 'none'"), [])
-        self.assertEqual(self.jobs(), [CLAIMED] * 4)
+    def test_a_statement_that_uses_neither_id_nor_token_may_not_reject_jobs(self):
+        for columns in "key", "value", "count(*)":
+            for rest in (
+                "WHERE key + 0 = 2",
+                "WHERE key BETWEEN '0' AND '9' AND key + 0 = 2",
+                "WHERE value ->> 'kind' = 'bill'",
+                "WHERE priority > 0 AND value ->> 'kind' = 'bill'",
+                "WHERE key NOT IN ('0', '2')",
+                "JOIN kinds ON kinds.rowid = value ->> 'kind'",
+            ):
+                with self.subTest(columns=columns, rest=rest):
+                    error = self.assertFails("MISUSE", self.worker.rows, f"SELECT {columns} FROM {CLAIM} {rest}")
+                    self.assertIn("select id or token", error)
+        self.assertUntouched()
+
+    def test_conditions_that_are_tested_before_leasing_need_neither_id_nor_token(self):
+        for condition in (
+            "key IN ('1', '3')",
+            "key = '1' OR key = '3'",
+            "key BETWEEN '1' AND '3' AND key <> '2'",
+            "value LIKE '%bill%' AND renew = 1",
+        ):
+            self.assertEqual(self.worker.column(f"SELECT key FROM {CLAIM} WHERE {condition}"), ["1", "3"])
+            self.assertEqual(self.jobs(), [READY, CLAIMED, READY, CLAIMED])
+            self.release_all()
 
     def test_a_released_job_is_not_renewed(self):
         self.worker.con.executescript("CREATE TEMP TABLE seen(id, token)")

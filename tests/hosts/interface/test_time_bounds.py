@@ -20,7 +20,6 @@ TIMES = {
     "msg_rates('1h', 'mail')": ["time"],
     "msg_cursors": ["last_event"],
     "msg_claim('mail')": ["timestamp", "deliver_at", "delete_at", "until"],
-    "msg_await('news', 0)": ["timestamp", "deliver_at", "delete_at"],
 }
 
 
@@ -80,7 +79,10 @@ class TimeBounds(support.Case):
     def test_equality_with_text_matches_no_row(self):
         for table, columns in TIMES.items():
             for column in columns:
-                self.assertEqual(self.n.rows(f"SELECT 1 FROM {table} WHERE {column} = '' OR {column} IN ('7d', 1)"), [])
+                if (table, column) == ("msg_claim('mail')", "until"):
+                    continue  # A claim fails if it rejects all the jobs that it has leased.
+                for condition in "= ''", "IN ('7d', 1)":
+                    self.assertEqual(self.n.rows(f"SELECT 1 FROM {table} WHERE {column} {condition}"), [])
                 self.assertEqual(self.n.rows(f"SELECT * FROM {table} WHERE {column} = ?", "7d"), [])
 
     def test_a_delete_changes_nothing_for_any_text(self):
@@ -102,7 +104,7 @@ class TimeBounds(support.Case):
                 self.assertEqual(self.n.one(sql, small), count, (table, small))
             self.assertEqual(self.n.one(sql, "9000000000000"), 0)
         self.assertEqual(self.n.one("SELECT count(*) FROM msg_rates('1h', 'mail') WHERE time > 5 AND acked"), 1)
-        self.assertEqual(self.n.one("SELECT count(*) FROM msg_claim('mail') WHERE until > '5'"), 1)
+        self.assertEqual(self.n.one("SELECT count(id) FROM msg_claim('mail') WHERE until > '5'"), 1)
 
 
 if __name__ == "__main__":

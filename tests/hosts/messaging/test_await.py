@@ -309,13 +309,41 @@ class Rows(support.Case):
         self.assertEqual(a.column("SELECT value FROM msg_await('news', 0, 100) LIMIT 2"), [0, 1])
         self.assertEqual(a.values("news"), [2, 3, 4])
 
-    def test_a_filter_of_sqlite_does_not_cut_before_it(self):
+    def test_a_statement_that_would_drop_messages_is_refused(self):
         a, b = self.db("a"), self.db("b")
-        a.one("SELECT msg_listen('news')")
-        for i in range(6):
-            b.send("news", i)
-        self.assertEqual(
-            a.column("SELECT value FROM msg_await('news', 0, 100) WHERE value % 2 = 1 LIMIT 2"), [1, 3])
+        a.con.executescript("CREATE TABLE orders(n INTEGER PRIMARY KEY); SELECT msg_listen('news')")
+        ids = [b.send("news", i) for i in range(4)]
+        for table in "msg_await('news', 0, 10)", f"msg_answers('{ids[0]}', 0)":
+            for rest in (
+                "WHERE value = 2",
+                "WHERE value % 2 = 1 LIMIT 2",
+                "WHERE value = 1 OR topic LIKE 'x%'",
+                "WHERE value IN (SELECT n FROM orders)",
+                "JOIN orders ON n = value",
+                "ORDER BY value DESC LIMIT 1",
+            ):
+                with self.subTest(table=table, rest=rest):
+                    error = self.assertFails("MISUSE", a.rows, f"SELECT value FROM {table} {rest}")
+                    self.assertIn("would count as received", error)
+        offset = " LIMIT -1 OFFSET 0" if "OFFSET" in error else ""
+        advised = f"WITH received AS MATERIALIZED (SELECT * FROM msg_await('news', '5s', 10){offset})"
+        self.assertEqual(a.column(f"{advised} SELECT value FROM received WHERE value % 2 = 0"), [0, 2])
+
+    def test_a_statement_that_uses_every_message_is_not_refused(self):
+        a, b = self.db("a"), self.db("b")
+        a.con.executescript("CREATE TABLE orders(n INTEGER PRIMARY KEY); SELECT msg_listen('news')")
+        news = "msg_await('news', '5s', 1) m"
+        for sql in (
+            f"SELECT CASE WHEN value > 5 THEN 0 ELSE value END FROM {news} WHERE node = 'a'",
+            f"SELECT max(value), topic FROM {news}",
+            f"SELECT count(*), count(*) FILTER (WHERE value > 5) FROM {news}",
+            f"SELECT DISTINCT value FROM {news} ORDER BY 1",
+            f"SELECT value, n FROM {news} LEFT JOIN orders ON n = value",
+            f"SELECT e.value FROM {news}, json_each(json_array(m.value)) e",
+            f"INSERT OR IGNORE INTO orders SELECT value FROM {news} RETURNING n",
+        ):
+            b.send("news", 1)
+            self.assertEqual(a.column(sql), [1], sql)
 
     def run_again(self, path):
         a, b = self.db("a", path=path), self.db("b", path=path)
