@@ -33,6 +33,28 @@ async def naps(how):
         await asyncio.sleep(0.02)
     await asyncio.sleep(0.1)
 
+@tasks.task(max_attempts=1)
+async def pays(then=None):
+    import asyncio
+    with open("paid", "a") as paid:
+        print(tasks.current_job.id, file=paid)
+    gate = first.setdefault("gate", asyncio.Barrier(3))
+    await gate.wait()  # The three jobs go on in one turn of the loop.
+    if then == "waits":
+        await asyncio.sleep(9999)
+    return "paid"
+
+@tasks.task(max_attempts=1)
+async def blocks_after_payments():
+    import asyncio
+    gate = first.setdefault("gate", asyncio.Barrier(3))
+    while gate.n_waiting < 2:
+        await asyncio.sleep(0.01)
+    await gate.wait()
+    await asyncio.sleep(0)
+    announce("hung", os.getpid())
+    time.sleep(9999)
+
 @tasks.task
 def until_stopping(name):
     announce(name, os.getpid())
@@ -92,11 +114,23 @@ class Local(Command):
         self.assertEqual(self.db.execute("SELECT count(*) FROM done").fetchall(), [(2,)])
 
     def test_a_timeout_costs_concurrent_jobs_nothing(self):
-        jobs = [self.enqueue("naps", None, max_attempts=1), self.enqueue("naps", None, timeout_ms="1h")]
+        jobs = [self.enqueue("naps", None, max_attempts=2), self.enqueue("naps", None, timeout_ms="1h")]
         hung = self.enqueue("naps", "block", timeout_ms="10m", max_attempts=1)
         self.burst_with_a_hung_job("--concurrency", "3", after_s=602)
         self.assertEqual(self.summary(*jobs, hung), [("done", 1), ("done", 1), ("dead", 1)], self.log())
         self.assertEqual(self.log().count("ERROR"), 1, self.log())
+
+    def test_a_timeout_repeats_no_job_on_its_last_attempt(self):
+        finished, running = self.enqueue("pays"), self.enqueue("pays", "waits")
+        hung = self.enqueue("blocks_after_payments", timeout_ms="10m")
+        self.stop_clock()
+        self.start("--burst", "--concurrency", "3")
+        self.assertEqual(finished.result(timeout_ms=PATIENCE_S * 1000), "paid")
+        self.time_out(602)
+        until(lambda: self.summary(running, hung) == [("dead", 1)] * 2)
+        self.assertIn("because of another job", running.status()["error"])
+        until(lambda: f"{running.id} (attempt 1) failed: Its process ended because of another job" in self.log())
+        self.assertCountEqual((self.folder / "paid").read_text().split(), [finished.id, running.id])
 
     def test_the_other_threads_finish_before_a_process_is_killed_for_a_timeout(self):
         (self.folder / "patient").touch()

@@ -24,19 +24,23 @@ _RELEASE = (
     "SELECT json_extract(value, '$[0]'), json_extract(value, '$[1]'), 'release', 1 FROM json_each(?)"
 )
 _FAIL = "INSERT OR IGNORE INTO msg_acks(id, token, action, error) VALUES (?, ?, ?, ?)"
+_IS_LAST = "attempts >= coalesce(max_attempts, msg_policy(topic, 'max_attempts'), msg_config('max_attempts'))"
+_LAST_ATTEMPTS = f"SELECT id, attempts FROM msg_jobs WHERE id IN (SELECT value FROM json_each(?)) AND {_IS_LAST}"
 # Another worker may have settled the job first, and may even have made further attempts.
 _IS_FINAL = (
-    "SELECT attempts = ?2 AND (state = 'dead' OR state = 'claimed' "
-    "AND attempts >= coalesce(max_attempts, msg_policy(topic, 'max_attempts'), msg_config('max_attempts'))), "
+    f"SELECT attempts = ?2 AND (state = 'dead' OR state = 'claimed' AND {_IS_LAST}), "
     "delete_at FROM msg_jobs WHERE id = ?1"
 )
 _ATTEMPT_STATE = "SELECT msg_attempt_state(?, ?)"
+_UNSETTLED = "Its process ended because of another job, after this job had begun its last attempt."
 
 Connect = Callable[[], sqlite3.Connection]
 
 
 class Settlement(threading.Thread):
     """Takes an attempt from the `failed` jobs and logs them, and returns the `innocent` ones at no cost.
+
+    An innocent job that has begun its last attempt must not run again, so it fails too.
 
     It is a thread because the file may be locked by a hung process, which the supervisor has yet to
     kill, and because a handler of the log may wait for a mail server.
@@ -51,13 +55,14 @@ class Settlement(threading.Thread):
         self._noticed_at = time.monotonic()
         self._is_final: dict[Entry, bool | None] = {}  # None means that the job has ended in another way.
         self._done: set[Entry] = set()  # A job can go on running after job.complete().
+        self._spent: list[Entry] = []  # These innocent jobs have begun their last attempt.
 
     def run(self) -> None:
         try:
             self._write_when_available()
         finally:
             self.is_writing = False
-            for job in self._failed:
+            for job in self._failed + self._spent:
                 self._log_failure(job)
 
     def _write_when_available(self) -> None:
@@ -73,17 +78,22 @@ class Settlement(threading.Thread):
                 time.sleep(_RETRY_S)
 
     def _write(self, db: sqlite3.Connection) -> None:
-        if self._innocent:
+        if started := [job.id for job in self._innocent if job.has_started]:
+            last = query(db, _LAST_ATTEMPTS, json.dumps(started))
+            self._spent = [job for job in self._innocent if job.has_started and (job.id, job.attempts) in last]
+        if released := [(job.id, job.token) for job in self._innocent if job not in self._spent]:
             with db:
-                query(db, _RELEASE, json.dumps([(job.id, job.token) for job in self._innocent]))
-        for job in self._failed:
+                query(db, _RELEASE, json.dumps(released))
+        for job in self._failed + self._spent:
             found = query(db, _IS_FINAL, job.id, job.attempts)
             self._is_final[job] = bool(found[0][0]) if found else None
             if not found and query(db, _ATTEMPT_STATE, job.id, job.attempts) == [("done",)]:
                 self._done.add(job)
             is_rejected = job.is_timeout_final and not self._death
             with db:
-                if not self._death:  # A retry waits for its backoff. The job may have blocked its lease's renewals.
+                if job in self._spent:
+                    query(db, _FAIL, job.id, job.token, "retry", _UNSETTLED)
+                elif not self._death:  # A retry waits for its backoff. The job may have blocked its lease's renewals.
                     query(db, _FAIL, job.id, job.token, "reject" if is_rejected else "retry", _timeout_error(job))
                 elif self._is_final[job]:  # MongoDB cannot see that the process has died.
                     query(db, _FAIL, job.id, job.token, "retry", "max_attempts: the worker's process ended")
@@ -95,12 +105,16 @@ class Settlement(threading.Thread):
 
     def _log_failure(self, job: Entry) -> None:
         is_final = self._is_final.get(job, False)
+        if is_final is None and job in self._spent:  # The process has settled it at the last moment.
+            return
         if is_final is None and not job.is_running:
             _log.warning("The process %s just after job %s had ended.", self._death, job.id)
             return
         outcome: Outcome = "lost" if self._death else "failed"
         cause = f"Its process {self._death}." if self._death else _timeout_error(job)
-        if job in self._done:
+        if job in self._spent:
+            outcome, cause = "failed", _UNSETTLED
+        elif job in self._done:
             outcome, cause = "done", f"The job was completed, but its handler did not return. {cause}"
         cause += " The job is now a dead letter." if is_final else ""
         duration_ms = (self._noticed_at - job.started_at) * 1000

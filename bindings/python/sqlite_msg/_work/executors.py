@@ -153,12 +153,16 @@ class EventLoop(Executor):
                 self._finish(attempt)
 
     def _create_task(self, attempt: Attempt, scope: Scope) -> None:
-        def on_done(_: object) -> None:
-            del self._tasks[attempt]
-            self._finish(attempt)
+        def finish(_: object = None) -> None:
+            if self._tasks.pop(attempt, None):
+                self._finish(attempt)
 
-        self._tasks[attempt] = self._loop.create_task(scope.run_on_loop(attempt))
-        self._tasks[attempt].add_done_callback(on_done)
+        async def run() -> None:
+            await scope.run_on_loop(attempt)
+            finish()  # The callback waits for the loop's next turn, which another job may block.
+
+        self._tasks[attempt] = self._loop.create_task(run())
+        self._tasks[attempt].add_done_callback(finish)
 
     def _finish(self, attempt: Attempt) -> None:
         if attempt.phase == "claimed":  # Its task was cancelled, or its loop closed, before the handler began.
