@@ -60,6 +60,7 @@ int msg_renewing_claimed(msg_connection *c, msg_opened *o, const msg_list *jobs,
     options.start = i < claim->slots ? MSG_START_IN_SLOT : MSG_START_AHEAD;
     if (!claim->slots || job->runs_alone) /* Such a job has to wait for the running ones. */
       options.start = MSG_START_ANY_TIME;
+    options.settles_alone = job->settles_alone;
     options.sender_deletes = job->sender_deletes;
     rc = msg_renewal_add(o->renewal, &keys[i], job->until_ms - job->since_ms, options, err);
   }

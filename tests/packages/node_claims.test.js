@@ -197,6 +197,24 @@ for (const prefix of ["", "async "]) {
   });
 }
 
+test("a handler that hangs does not make a job on its last attempt run again", async () => {
+  resumeClock();
+  enqueue(0, 2, { maxAttempts: 1 });
+  const [seen, mayFinish] = [[], Promise.withResolvers()];
+  const leaseEnd = () => column("SELECT until FROM msg_locks WHERE topic = ? ORDER BY until DESC", topic)[0];
+  const handler = async ({ value }) => {
+    seen.push(value);
+    if (value === 0) return mayFinish.promise;
+    // The other job finishes, but its acknowledgement would begin only after this turn of the event loop.
+    await new Promise((resolve) => (setImmediate(resolve), mayFinish.resolve(0)));
+    const before = leaseEnd();
+    skip(25 * 60_000);
+    blockUntil(() => leaseEnd() > before || claimed()[0] !== 0);
+  };
+  await worker(handler, { concurrency: 2, timeoutMs: "10m" }).run();
+  assert.deepEqual([seen, results()[0]], [[0, 1], 0]);
+});
+
 test("a stop settles the finished jobs, and refunds the others", async () => {
   enqueue(0, 30);
   const stopped = worker(async ({ value }) => (value === 8 && stopped.stop(), value));

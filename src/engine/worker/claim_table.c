@@ -117,6 +117,7 @@ int msg_renewal_add(msg_renewal *renewal, const msg_claim_key *key, int64_t leas
                .ack_at_ms = MSG_NEVER,
                .uncommitted = options.uncommitted,
                .release_on_hang = options.release_on_hang,
+               .settles_alone = options.settles_alone,
                .sender_deletes = options.sender_deletes};
   c->renew_at_ms = now_ms + third_of(c);
   if (options.start != MSG_START_ANY_TIME)

@@ -27,7 +27,7 @@ typedef struct claim {
   int64_t pauses, left_ms;    /* During a pause there is no deadline, and this time is left. */
   int64_t stopped_ms;         /* While there is no deadline, the clock has stood since this time. */
   enum msg_claim_state state; /* Any state but MSG_CLAIM_HELD ends the work on the claim. */
-  bool uncommitted, settling, release_on_hang, sender_deletes;
+  bool uncommitted, settling, release_on_hang, settles_alone, sender_deletes;
   bool abandoned;      /* The worker has tried to settle the claim, or has given it up. */
   bool released;       /* The claim counts as lost. The store learns that before `state` changes. */
   int64_t wait_ms;     /* See msg_renewal_options. */

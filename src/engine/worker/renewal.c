@@ -67,6 +67,8 @@ static bool finds_hang_locked(round_state *r) {
 /* The wait of a third of the lease spares the jobs that a responsive worker is about to start or
  * to settle. No worker can do that during an outage, so the wait begins anew after one. */
 static bool is_stuck_locked(round_state *r, const claim *c) {
+  if (c->settles_alone && c->has_started)
+    return false;
   int64_t since_ms = c->stopped_ms > r->outage_ms ? c->stopped_ms : r->outage_ms;
   return c->release_on_hang && state_of(c, r->now_ms) == MSG_CLAIM_HELD && !c->uncommitted &&
          !c->settling && c->deadline_ms == MSG_NEVER && c->pauses == 0 &&

@@ -34,6 +34,7 @@ typedef struct msg_renewal_options {
   /* The thread releases the claim for free if its clock has stood for a third of its lease, while a
    * claim of this process on the same queue is past its timeout and unsettled. */
   bool release_on_hang;
+  bool settles_alone; /* The job must not run again, so no hang releases it once it has started. */
   /* The thread releases a job that was claimed ahead for free, unless it starts within this time.
    * It also waits this long before it acknowledges a finished job. */
   int64_t wait_ms;

@@ -408,6 +408,20 @@ class Hangs(Case):
         again = self.other.column("SELECT id FROM msg_claim('t', 9)")
         self.assertEqual(again, [job["id"] for job in released] + [later])
 
+    def test_a_job_that_has_begun_its_last_attempt_is_not_released(self):
+        self.me.enqueue("t", 1, max_attempts=1)
+        sql = "SELECT id, token FROM msg_claim('t', 1, ?) WHERE renew = 1 AND release_on_hang = 1 AND slots = 1"
+        [last] = self.me.dicts(sql, self.LEASE_MS)
+        hung, finished = self.claim_many(2)
+        for job in last, finished:
+            self.timeout(job, "1h")
+            self.timeout(job, None)
+        self.timeout(hung, 1)
+        self.pass_a_third(last)
+        self.await_release(finished)
+        self.pass_a_third(last)
+        self.settle(last)
+
     def test_a_job_whose_clock_is_paused_counts_as_running(self):
         hung, timed, untimed, unstarted = self.claim_many(4)
         self.timeout(timed, "1h")
