@@ -652,24 +652,28 @@ static int run_and_commit(msg_worker *w, job *jobs, size_t *finished, size_t *n,
 /* After an error, this keeps the finished jobs from running again. Its own session works although
  * the host's connection is interrupted. */
 static void acknowledge_finished(msg_worker *w, job *jobs, size_t n) {
-  msg_session *session = NULL;
-  msg_err ignored = MSG_ERR_INIT;
-  const msg_settle how = {.verb = MSG_SETTLE_ACK, .is_worker = true};
+  msg_settle_item *items = NULL;
+  size_t count = 0, cap = 0;
   take_over(w, jobs, n);
-  int rc = MSG_OK;
   for (job *j = jobs; j < jobs + n; j++) {
     if (!j->is_finished || j->error || j->stopped_worker)
       continue;
-    msg_settle_item item = item_of(w, j);
-    item.result = w->handler.has_run ? &j->run_value : &j->result;
-    if (rc == MSG_OK && !session)
-      rc = msg_unfinished_open_session(w->o, &session);
-    if (rc == MSG_OK && !j->is_settled)
-      rc = msg_node_settle(w->o->node, &(msg_call){.session = session}, &how, &item, 1, &ignored);
-    w->done += j->is_settled || item.done;
+    w->done += j->is_settled;
+    if (j->is_settled || msg_grow(&items, &cap, count + 1, sizeof *items) != MSG_OK)
+      continue;
+    items[count] = item_of(w, j);
+    items[count++].result = w->handler.has_run ? &j->run_value : &j->result;
   }
-  if (session)
-    session->ops->session_close(session);
+  msg_call call = {0};
+  if (count > 0 && msg_unfinished_open_session(w->o, &call.session) == MSG_OK) {
+    const msg_settle how = {.verb = MSG_SETTLE_ACK, .is_worker = true};
+    msg_err ignored = MSG_ERR_INIT;
+    if (msg_node_settle(w->o->node, &call, &how, items, count, &ignored) == MSG_OK)
+      for (size_t i = 0; i < count; i++)
+        w->done += items[i].done;
+    call.session->ops->session_close(call.session);
+  }
+  msg_free(items);
 }
 
 static int report_failures(const msg_worker *w, const job *jobs, size_t n, int rc, msg_err *err) {

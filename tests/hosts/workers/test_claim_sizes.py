@@ -143,6 +143,22 @@ class Workers(Case):
         self.assertIn(first, (self.special, self.special + 1))
         self.assertEqual((left, attempts, self.runs()), (JOBS - first, 0, [(n, 1, "done", n) for n in range(first)]))
 
+    def test_the_finished_jobs_share_a_store_call_after_an_interrupt(self):
+        calls, before = "SELECT value FROM msg_stats WHERE name = 'store_calls'", []
+
+        def interrupt(value):
+            if value == 80:  # The claims begin with the jobs 0, 1, 5 and 21.
+                before.extend([self.me.one(calls), self.app.one("SELECT min(value) FROM msg_jobs")])
+                self.me.interrupt()
+
+        self.me.con.create_function("interrupt", 1, interrupt)
+        self.fill(85)
+        with clock.paused():
+            self.assertFails("interrupted", lambda: self.work(run="SELECT interrupt(:value)"))
+        self.assertLess(self.me.one(calls) - before[0], 10)
+        self.assertEqual(before[1], 21)
+        self.assertIn(len(self.runs()), (80, 81))
+
     def test_jobs_on_their_last_attempt_are_claimed_alone(self):
         self.fill(30, max_attempts=1)
         self.assertEqual(self.work(HANDLE), 30)
