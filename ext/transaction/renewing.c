@@ -116,6 +116,8 @@ int msg_renewing_settle(msg_connection *c, msg_opened *o, msg_call *call, const 
                        : msg_node_settle(o->node, call, &marked, items, n, err);
   bool follows = rc == MSG_OK && renewed > 0 && msg_connection_in_transaction(c, o);
   for (size_t i = 0; rc == MSG_OK && renewed > 0 && i < n; i++) {
+    if (!items[i].done && how->verb == MSG_SETTLE_ACK)
+      items[i].done = msg_renewal_may_have_acked(&keys[i]);
     if (items[i].done)
       keys[done++] = keys[i];
     else

@@ -380,6 +380,13 @@ static bool is_open(const job *j) {
 
 static const char CLAIM_ENDED[] = "the job was removed or its claim ended before the commit";
 
+/* Fails a job whose claim is gone, unless the renewal thread may have acknowledged it. */
+static int note_claim_gone(const msg_worker *w, job *j, msg_err *err) {
+  const msg_claim_key key = msg_claim_key_of(&j->m->id, j->m->token);
+  j->is_settled = msg_renewal_may_have_acked(&key);
+  return j->is_settled ? MSG_OK : fail(w, j, CLAIM_ENDED, err);
+}
+
 /* On a server, a check of each claim would cost a round trip under the write lock. */
 static msg_settle_item item_of(const msg_worker *w, const job *j) {
   return (msg_settle_item){.id = j->m->id,
@@ -409,7 +416,7 @@ static int settle_open(const msg_worker *w, enum msg_settle_verb verb, job *jobs
   for (size_t i = 0, k = 0; rc == MSG_OK && i < n; i++) {
     if (is_open(&jobs[i]) && !items[k++].done) {
       lost = true;
-      rc = fail(w, &jobs[i], CLAIM_ENDED, err);
+      rc = note_claim_gone(w, &jobs[i], err);
     }
   }
   msg_free(items);
@@ -458,7 +465,7 @@ static bool fail_lost_jobs(const msg_worker *w, job *jobs, size_t n) {
   for (size_t i = 0, k = 0; k < count; i++) {
     if (items[k].claim != jobs[i].m || items[k++].done)
       continue;
-    jobs[i].is_lost = jobs[i].error || fail(w, &jobs[i], CLAIM_ENDED, &ignored) == MSG_OK;
+    jobs[i].is_lost = jobs[i].error || note_claim_gone(w, &jobs[i], &ignored) == MSG_OK;
     found = found || jobs[i].is_lost;
   }
   msg_free(items);

@@ -174,6 +174,14 @@ size_t msg_renewal_take_over(const msg_node *node, msg_settle_item *items, size_
   return acknowledged;
 }
 
+bool msg_renewal_may_have_acked(const msg_claim_key *key) {
+  msg_global_lock();
+  const claim *c = msg_claim_find_locked(&key->id, key->token, NULL);
+  const bool is_in_doubt = c && c->is_ack_in_doubt;
+  msg_global_unlock();
+  return is_in_doubt;
+}
+
 void msg_renewal_note(const msg_claim_key *keys, size_t n, enum msg_claim_event event) {
   int64_t now_ms = msg_clock_mono_ms();
   msg_global_lock();

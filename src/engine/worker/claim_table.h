@@ -37,6 +37,7 @@ typedef struct claim {
   msg_value result;
   bool is_ahead, has_started;
   enum { ACK_NONE, ACK_WRITING, ACK_WRITTEN } ack; /* This is about the thread's acknowledgement. */
+  bool is_ack_in_doubt;   /* One that has failed may have reached the server. */
   char *progress;         /* This is the JSON text that was last reported, or NULL. */
   bool progress_changed;  /* The store does not have it yet, */
   int64_t progress_at_ms; /* and gets it no sooner than this. */

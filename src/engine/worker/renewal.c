@@ -247,6 +247,7 @@ static void apply_ack_locked(const round_state *r, claim *c, task *t) {
   if (t->rc == MSG_OK) {
     msg_claim_finish_locked(c, MSG_CLAIM_LOST, r->now_ms);
   } else {
+    c->is_ack_in_doubt |= t->rc == MSG_UNAVAILABLE;
     c->result = t->result;
     t->result = (msg_value){0};
     c->ack_at_ms = msg_clock_mono_ms() + (t->rc == MSG_BUSY ? LOCKED_RETRY_MS : CHECK_MS);
@@ -260,6 +261,10 @@ static void apply_locked(const round_state *r, task *t) {
   msg_value_clear(&t->result);
   if (!c || c->state != MSG_CLAIM_HELD)
     return;
+  if (t->doubted) /* The job is still there, so no acknowledgement has removed it. */
+    c->is_ack_in_doubt = false;
+  if (t->absent && c->is_ack_in_doubt)
+    c->ack = ACK_WRITTEN;
   /* After the lease has ended, another worker may have finished the job. */
   bool in_lease = r->now_ms < c->renewed_ms + c->lease_ms;
   if (t->renews && t->rc == MSG_OK)

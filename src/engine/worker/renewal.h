@@ -73,6 +73,9 @@ size_t msg_renewal_find(const msg_node *node, const msg_settle_item *items, size
 /** Keep the thread from acknowledging the items, because the caller is about to settle them. Set
  *  `done` for those that it has acknowledged already, and return their number. */
 size_t msg_renewal_take_over(const msg_node *node, msg_settle_item *items, size_t n);
+/** Tell whether the thread may have acknowledged the job without learning of it. If the worker's
+ *  own acknowledgement then finds the claim gone, the job is done. */
+bool msg_renewal_may_have_acked(const msg_claim_key *key);
 /** Apply an event to those of the claims that the table has. */
 void msg_renewal_note(const msg_claim_key *keys, size_t n, enum msg_claim_event event);
 /** Start the job and its clock, or stop that with 0. These two return false for an unknown claim,
