@@ -4,6 +4,7 @@
 #include <string.h>
 
 #include "base/clock.h"
+#include "engine/worker/renewal.h"
 #include "ext/connection/nested.h"
 #include "ext/worker/commits.h"
 
@@ -50,12 +51,18 @@ static void note_other_writer(msg_connection *c, msg_opened *o, int64_t now_ms) 
   o->yield.records_until_ms = last < 0 ? 0 : now_ms + SHARED_MS;
 }
 
+/* The renewal thread has a connection of its own. An application's commit can hide behind one of
+ * that thread, but only at a time when other connections do get the lock. */
+static bool has_renewal_committed(const msg_opened *o) {
+  return o->schema && msg_renewal_has_written(o->node, o->yield.looked_at_ms);
+}
+
 /* A connection that waits for the lock leaves no trace, but one that has committed does. */
 static void look_for_other_writers(msg_connection *c, msg_opened *o, int64_t now_ms) {
   char text[24];
   if (ask(c, o, "data_version", text)) {
     int64_t version = strtoll(text, NULL, 10);
-    if (o->yield.data_version && version != o->yield.data_version)
+    if (o->yield.data_version && version != o->yield.data_version && !has_renewal_committed(o))
       note_other_writer(c, o, now_ms);
     else if (now_ms < o->yield.records_until_ms)
       o->yield.last_commit = msg_worker_last_commit(c, o);

@@ -52,6 +52,7 @@ typedef struct renewer {
   msg_gate *gate;
   int users;
   int64_t wake_at_ms, linger_until_ms;
+  int64_t wrote_at_ms; /* The thread's last write has ended then. During one it is MSG_NEVER. */
 } renewer;
 
 struct msg_renewal {

@@ -36,7 +36,7 @@ typedef struct task {
 
 typedef struct round_state {
   msg_node *node;
-  const renewer *renewer; /* If this is NULL, the round covers all claims on the node's queue. */
+  renewer *renewer; /* If this is NULL, the round covers all claims on the node's queue. */
   msg_session *session;
   msg_err *failure; /* This may be NULL. */
   bool in_transaction;
@@ -165,6 +165,26 @@ static void note_failure(round_state *r, int rc, msg_err *err) {
     *r->failure = *err;
 }
 
+/* Returns the earlier time. */
+static int64_t note_write(const round_state *r, int64_t at_ms) {
+  if (!r->renewer)
+    return 0;
+  msg_global_lock();
+  const int64_t earlier_ms = r->renewer->wrote_at_ms;
+  r->renewer->wrote_at_ms = at_ms;
+  msg_global_unlock();
+  return earlier_ms;
+}
+
+bool msg_renewal_has_written(const msg_node *node, int64_t since_ms) {
+  bool found = false;
+  msg_global_lock();
+  for (const msg_renewal *r = renewals; r && !found; r = r->next)
+    found = r->renewer && r->renewer->wrote_at_ms >= since_ms && shares_queue(r->node, node);
+  msg_global_unlock();
+  return found;
+}
+
 static bool shares_call(const task *first, const task *t) {
   if (first->acks)
     return t->acks;
@@ -200,7 +220,9 @@ static void write_tasks(round_state *r) {
     msg_call call = {.session = r->session};
     msg_err err = MSG_ERR_INIT;
     if (n > 0 && rc == MSG_OK) {
+      const int64_t earlier_ms = note_write(r, MSG_NEVER);
       rc = msg_node_settle(r->node, &call, &how, items, n, &err);
+      note_write(r, rc == MSG_OK ? msg_clock_mono_ms() : earlier_ms);
       note_failure(r, rc, &err);
     }
     for (size_t k = 0; k < n; k++) {

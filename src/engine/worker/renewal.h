@@ -91,6 +91,9 @@ int64_t msg_renewal_job_us(msg_renewal *renewal);
  *  Returns the time until the timeout, or MSG_NEVER if the clock is not running afterwards. */
 int64_t msg_renewal_pause(const msg_claim_key *key, bool pauses);
 
+/** Tell whether a thread may have settled or renewed claims on the node's queue since this time. */
+bool msg_renewal_has_written(const msg_node *node, int64_t since_ms);
+
 /** Do on `session` what is due for the claims on the node's queue. This is for a connection that
  *  keeps the thread out of the file, or that can have no thread. What fails is tried again later,
  *  and *failure gets the last such error. */

@@ -4,7 +4,7 @@
 import os
 
 import support
-from support import HOUR_MS, clock
+from support import HOUR_MS, clock, until
 
 BUSY_MS = 500  # A worker is too young for the long pause at this age.
 ACK = "INSERT INTO msg_acks(id, token) SELECT id, token FROM msg_claim('t', 1, ?)"
@@ -74,6 +74,20 @@ class Workers(support.Case):
         self.start()
         self.workers[0].one("SELECT msg_yield_ms(0)")
         self.assertEqual(self.pausing(), [False] * 3)
+
+    def test_a_worker_does_not_pause_for_the_commit_of_its_renewal_thread(self) -> None:
+        self.start()
+        alone = self.workers[:1]
+        clock.shared.elapse(6000)  # The other workers have stopped.
+        alone[0].one("SELECT msg_yield_ms(0)")
+        self.assertEqual(self.pausing(workers=alone), [False])
+        [job] = alone[0].rows("SELECT id, token FROM msg_claim('t', 1, ?) WHERE renew = 1", HOUR_MS)
+        alone[0].one("SELECT msg_claim_finish(?, ?)", *job)
+        clock.shared.elapse(150)
+        until(lambda: alone[0].rows("SELECT 1 FROM msg_jobs WHERE id = ?", job[0]) == [])
+        self.assertEqual(self.pausing(workers=alone), [False])
+        self.write()
+        self.assertEqual(self.pausing(workers=alone), [True])
 
     def test_a_settlement_that_was_rolled_back_hides_no_commit(self):
         self.start()
