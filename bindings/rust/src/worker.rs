@@ -2,7 +2,7 @@ use crate::StopHandle;
 use crate::claim::Scope;
 use crate::ending::Ending;
 use crate::message::{Message, PARAMETERS};
-use rusqlite::functions::{Context, FunctionFlags};
+use rusqlite::functions::FunctionFlags;
 use rusqlite::types::{Null, Value};
 use rusqlite::{Connection, Result, ToSql, params};
 use std::cell::RefCell;
@@ -101,9 +101,14 @@ impl Worker {
         let (db, handler) = (&self.db, RefCell::new(handler));
         // The mutex guards the ending of the last attempt, unless its handler has succeeded.
         let ending = Arc::new(Mutex::new(None));
-        let last = Arc::clone(&ending);
+        // The mutex guards the id of the last message, if its handler's failure is in the log.
+        let logged_id = Arc::new(Mutex::new(None));
+        let (last, logged) = (Arc::clone(&ending), Arc::clone(&logged_id));
         db.create_scalar_function("msg_rust_handler", -1, flags(), move |context| {
-            let result = handle(context, &mut *handler.borrow_mut());
+            let message = Message::read(|i| context.get_raw(i + 1));
+            let result = handle(&message, context.get(0).ok(), &mut *handler.borrow_mut());
+            let is_logged = matches!(result, Err(Ending::Retry(_) | Ending::Reject(_)));
+            *logged.lock().unwrap() = is_logged.then_some(message.id);
             *last.lock().unwrap() = result.as_ref().err().cloned();
             match result {
                 Err(ending @ Ending::Retry(_)) => Err(ending.to_error()),
@@ -119,15 +124,15 @@ impl Worker {
             })
         })?;
         // This error keeps the SQL of `commit` from running. msg_work ignores it if the job is settled.
-        let last = Arc::clone(&ending);
         db.create_scalar_function("msg_rust_fail", 1, flags(), move |_| {
-            let ending = last.lock().unwrap();
+            let ending = ending.lock().unwrap();
             ending.as_ref().map_or(Ok(Null), |it| Err(it.to_error()))
         })?;
+        // This may also be called for an earlier job of the same claim, which has been lost.
         db.create_scalar_function("msg_rust_on_error", 4, flags(), move |context| {
-            if let None | Some(Ending::Snooze(_)) = ending.lock().unwrap().take() {
-                let [reason, id, topic] =
-                    [0, 1, 2].map(|i| context.get::<String>(i).unwrap_or_default());
+            let [reason, id, topic] =
+                [0, 1, 2].map(|i| context.get::<String>(i).unwrap_or_default());
+            if logged_id.lock().unwrap().as_ref() != Some(&id) {
                 log_failure(&topic, &id, &reason, context.get(3)?, "");
             }
             Ok(Null)
@@ -170,13 +175,13 @@ fn log_failure(topic: &str, id: &str, reason: &str, attempt: u32, claim: &str) {
 }
 
 fn handle<T>(
-    context: &Context,
+    message: &Message,
+    token: Option<String>,
     handler: &mut impl FnMut(&Message) -> HandlerResult<T>,
 ) -> Result<T, Ending> {
-    let message = Message::read(|i| context.get_raw(i + 1));
     let (id, topic) = (&message.id, &message.topic);
-    let scope = Scope::enter(id, context.get(0).ok());
-    let error = match catch_unwind(AssertUnwindSafe(|| handler(&message))) {
+    let scope = Scope::enter(id, token);
+    let error = match catch_unwind(AssertUnwindSafe(|| handler(message))) {
         Ok(Ok(result)) => return Ok(result),
         Ok(Err(error)) => error,
         Err(cause) => {

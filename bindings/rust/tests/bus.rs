@@ -6,9 +6,9 @@ use rusqlite::{Connection, OpenFlags, Params};
 use sqlite_msg::{Claim, Listener, Reject, Snooze, Worker};
 use std::cell::RefCell;
 use std::error::Error;
-use std::sync::mpsc;
+use std::sync::{Once, mpsc};
 use std::time::{Duration, Instant};
-use std::{io, thread};
+use std::{io, mem, thread};
 use tempfile::TempDir;
 
 const RECORD: &str = "INSERT INTO done VALUES (:result)";
@@ -207,10 +207,44 @@ impl log::Log for Logger {
     fn flush(&self) {}
 }
 
+fn capture_log() {
+    static ONCE: Once = Once::new();
+    ONCE.call_once(|| log::set_logger(&Logger).unwrap());
+    log::set_max_level(log::LevelFilter::Warn);
+    LOGGED.take();
+}
+
+#[test]
+fn a_lost_job_is_logged_beside_a_later_failure_of_its_claim() {
+    capture_log();
+    let (_folder, db, worker) = start();
+    db.execute_batch(
+        "WITH n(i) AS (SELECT 1 UNION SELECT i + 1 FROM n LIMIT 1000)
+         INSERT INTO msg_jobs(topic, value) SELECT 't', i FROM n",
+    )
+    .unwrap();
+    let (stop, (report, reported)) = (worker.stop_handle(), mpsc::channel());
+    let mut previous = String::new();
+    let ended = worker.max(1000).work("t", move |job| {
+        let earlier = mem::replace(&mut previous, job.id.clone());
+        // Only a job of the same claim can still be cancelled.
+        let cancel = "SELECT msg_cancel(?)";
+        if job.get::<u32>()? % 20 != 0 || column::<u8>(&db, cancel, [&earlier]) == [0] {
+            return Ok(Null);
+        }
+        report.send([earlier, job.id.clone()])?;
+        stop.stop()?;
+        Err("not now".into())
+    });
+    assert_eq!(ended, Ok(()));
+    let lines = LOGGED.take();
+    let count = |id: String| lines.iter().filter(|line| line.contains(&id)).count();
+    assert_eq!(reported.recv().unwrap().map(count), [1, 1], "{lines:?}");
+}
+
 #[test]
 fn each_failed_attempt_is_logged_once() {
-    log::set_logger(&Logger).unwrap();
-    log::set_max_level(log::LevelFilter::Warn);
+    capture_log();
     let (_folder, db, worker) = start();
     enqueue(&db, &[0, 1, 2, 3, 4]);
     let worker = worker.commit(RECORD).max(5);
