@@ -1,16 +1,18 @@
 """A hung handler or a lost job holds up no healthy jobs of a Python worker."""
 
 import itertools
+import sqlite3
 import threading
 import time
 import unittest
 from contextlib import closing
+from functools import partial
 from unittest import mock
 
 import sqlite_msg as msg
 from installed import LEASE_MS, MONGODB, PATIENCE_S, clock, column, needs, until
 from sqlite_msg._client.background import call_in_thread
-from sqlite_msg._work import claimer
+from sqlite_msg._work import claimer, scopes
 from test_threads import Threaded
 from test_worker import Queue, claim_whole_batches
 from test_worker import until as until_async
@@ -239,3 +241,39 @@ class TasksOnMongoDB(Tasks):
 
 class AsyncTasksOnMongoDB(AsyncTasks):
     target = MONGODB
+
+
+class OpenTransaction(Threaded):
+    def check_warning(self, connect, cause):
+        """A task returns in a write transaction, which the test ends when the worker has warned and tried again."""
+
+        def leave_open():
+            opened.append(self.enterContext(closing(connect(self.tasks.path))))
+            opened[0].execute("INSERT INTO done VALUES (1)")
+
+        def tries():
+            return sum("msg_acks" in sql for sql in self.statements if sql.startswith("INSERT"))
+
+        opened = []
+        job = self.enqueue(self.task(leave_open))
+        self.tasks._on_connect = lambda db: db.execute("PRAGMA busy_timeout = 10")
+        with self.assertLogs("sqlite_msg", "WARNING") as logs, mock.patch.object(scopes, "_WARN_AFTER_S", 0):
+            ended = call_in_thread(self.drain, "worker")
+            try:
+                until(lambda: tries() > 3)
+            finally:
+                opened[0].rollback()
+                self.assertEqual(ended.result(PATIENCE_S), 1)
+        [warning] = logs.output
+        self.assertRegex(warning, f"waits for the write lock.*{cause.format(id=job.id)}.*commit or roll back")
+        self.assertEqual(self.summary([job]), [("done", 1)])
+
+    def test_the_worker_names_the_job_that_has_left_it_open(self):
+        def connect(path):
+            msg.load(db := sqlite3.connect(path, check_same_thread=False))
+            return db
+
+        self.check_warning(connect, "{id} has left a write transaction open")
+
+    def test_the_worker_also_warns_if_it_does_not_know_the_connection(self):
+        self.check_warning(partial(sqlite3.connect, check_same_thread=False), "or a task has left")

@@ -6,6 +6,7 @@ A job without writes on that connection leaves its scope unacknowledged, and set
 import gc
 import itertools
 import logging
+import math
 import sqlite3
 import time
 from contextlib import suppress
@@ -24,8 +25,11 @@ from .transaction import (
     rollback,
     run_blocking,
 )
+from .write_locks import warn_of_wait
 
 _log = logging.getLogger("sqlite_msg")
+
+_WARN_AFTER_S = 4  # This is within the default busy timeout, so one whole wait for the lock is enough.
 
 
 class Scope:
@@ -112,6 +116,7 @@ class Scope:
     def _acknowledge(self, attempt: Attempt) -> None:
         db = self.db
         has_written = db.in_transaction and db.total_changes != self._changes
+        warns_at = time.monotonic() + _WARN_AFTER_S
         for tries in itertools.count():
             if tries:
                 self._wait_for_server()
@@ -122,6 +127,9 @@ class Scope:
             except sqlite3.OperationalError as error:
                 if has_written or not is_temporary(error) or (tries and self.state.stopped):
                     raise
+                if not is_outage(error) and time.monotonic() >= warns_at:
+                    warns_at = math.inf
+                    warn_of_wait(self.state.claimer.held(), self.state.worker._name_of)
             commit(db)  # The transaction has only read, and its snapshot may be too old for a write.
             if tries:
                 self.reset_cursors()

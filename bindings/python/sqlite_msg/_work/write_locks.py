@@ -67,6 +67,19 @@ def end_open_transactions(attempt: Attempt, name: str, rolls_back: bool) -> None
         )
 
 
+def warn_of_wait(held: list[Attempt], name_of: Callable[[Any], str]) -> None:
+    """Say why finished jobs cannot be acknowledged, and name the job that is to blame if it is among the `held`."""
+    cause = "Another program has it, or a task has left a write transaction open on a connection of its own."
+    for attempt in held:
+        if attempt.phase == "returned" and any(_write_transactions(attempt, with_scope=False).values()):
+            cause = f"The job {name_of(attempt.job)} {attempt.job.id} has left a write transaction open."
+    _log.warning(
+        "The worker waits for the write lock to acknowledge its finished jobs, which run again if it is stopped now. "
+        "%s A task must commit or roll back before it returns, for example by writing in a `with db:` block.",
+        cause,
+    )
+
+
 class LockWatcher:
     """During its `with` block, a thread warns of each of the `held` jobs whose own code keeps the write lock."""
 
