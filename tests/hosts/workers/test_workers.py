@@ -4,6 +4,7 @@ import json
 import sqlite3
 import threading
 import time
+from contextlib import ExitStack
 from unittest import mock
 
 import support
@@ -169,7 +170,10 @@ class Handlers(Case):
         lease_end = "SELECT min(until) FROM msg_locks"
 
         def outlast():
+            self.assertEqual(observer.column("SELECT value FROM msg_jobs WHERE state = 'claimed' ORDER BY 1"), [1, 2])
             if support.MONGODB:
+                paused.close()
+                until(lambda: jobs(observer, "t")[1] == (2, "ready", 0, None))
                 # The renewal comes after a third of the lease. With this step it extends the lease by half.
                 first_end = observer.one(lease_end)
                 clock.advance(lease_ms // 6)
@@ -179,10 +183,14 @@ class Handlers(Case):
                 clock.advance(lease_ms + 1)
 
         self.me.con.create_function("outlast", 0, outlast)
-        fill(self.me, "t", [1])
-        sql = f"SELECT outlast(); SELECT msg_claim('t'); {RECORD}"
-        self.assertEqual(work(self.me, "t", sql, max=1, lease_ms=lease_ms), 1)
-        self.assertEqual((self.take_done(), jobs(self.me, "t")), ([1], []))
+        fill(self.me, "t", [0, 1, 2])
+        # The write lock protects the waiting job too. On MongoDB, that job has been released and is free to take.
+        rival = "SELECT id FROM msg_claim('t')" + (" WHERE id = :id" if support.MONGODB else " WHERE :value = 1")
+        sql = f"SELECT outlast() WHERE :value = 1; {rival}; INSERT INTO done VALUES (:value || '/' || :attempts)"
+        with ExitStack() as paused:
+            paused.enter_context(clock.paused())  # All jobs seem quick, so the second claim has the last two.
+            self.assertEqual(work(self.me, "t", sql, max=3, lease_ms=lease_ms), 3)
+        self.assertEqual((self.take_done(), jobs(self.me, "t")), (["0/1", "1/1", "2/1"], []))
 
     def test_an_interrupt_gives_the_open_batch_back(self):
         db, entered = self.me, threading.Event()
