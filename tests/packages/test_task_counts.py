@@ -9,6 +9,7 @@ from urllib.parse import urlsplit
 
 import sqlite_msg
 from installed import MONGODB, SOURCE, Case, clock, column, needs
+from sqlite_msg._tasks.worker import TaskWorker
 
 sys.path.append(str(SOURCE / "tests/mongo"))
 from between import Between, is_sweep
@@ -34,26 +35,31 @@ class MongoDB(Case):
             db.execute("INSERT INTO shipments VALUES (?)", [n])
             self.tasks.current_job.complete(db)
 
-    def assert_commands(self, count, enqueue):
+    def assert_commands(self, count, enqueue, **options):
         db = self.enterContext(closing(self.tasks.connect()))
         db.execute("CREATE TABLE shipments(n)")
         with db:
             for n in range(TASKS + 2):
                 enqueue(db, n)
-        with clock.paused():
-            self.assertEqual(self.tasks.drain(), TASKS + 2)
+        with clock.paused(), closing(self.tasks._connect_worker()) as own:
+            self.tasks._declare(own)
+            worker = TaskWorker(self.tasks, own, idle_ms=0, handle_signals=False, **options)
+            self.assertEqual(worker.run(), TASKS + 2)
         commands = self.link.commands[self.positions[1] : self.positions[-1]]  # The first task creates indexes.
         sent = [each[:2] for each in commands if each.name != "getMore" and not is_sweep(each)]
         self.assertLessEqual(len(sent), count * TASKS + BACKGROUND, collections.Counter(sent))
         self.assertCountEqual(column(db, "SELECT n FROM shipments"), range(TASKS + 2))
 
-    def test_a_task_takes_ten_commands(self):
-        self.assert_commands(10, self.tasks.task(name="ship")(lambda n: self.ship(n)).enqueue)
+    def test_a_task_takes_eight_commands(self):
+        self.assert_commands(8, self.tasks.task(name="ship")(lambda n: self.ship(n)).enqueue, batch=1)
 
-    def test_a_task_with_a_step_takes_seventeen(self):
+    def test_quick_tasks_share_the_two_commands_of_their_claims(self):
+        self.assert_commands(6.25, self.tasks.task(name="ship")(lambda n: self.ship(n)).enqueue)
+
+    def test_a_task_with_a_step_takes_fifteen(self):
         task = self.tasks.task(name="ship")(lambda n: self.tasks.current_job.step("ship", self.ship, n))
-        self.assert_commands(17, task.enqueue)
+        self.assert_commands(15, task.enqueue, batch=1)
 
-    def test_a_responder_takes_ten(self):
+    def test_a_responder_takes_nine(self):
         self.tasks.responder("ship")(lambda call: self.ship(call.value))
-        self.assert_commands(10, lambda db, n: sqlite_msg.enqueue(db, "ship", n, call_timeout_ms="1h"))
+        self.assert_commands(9, lambda db, n: sqlite_msg.enqueue(db, "ship", n, call_timeout_ms="1h"), batch=1)
