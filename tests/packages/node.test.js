@@ -13,9 +13,8 @@ const vm = require("node:vm");
 const msg = require("sqlite-msg");
 const driver = require("./node_driver.js");
 
-const { LEASE_MS, block, codeOf, open, skip } = driver;
+const { LEASE_MS, PATIENCE_MS, block, blockUntil, codeOf, columnOf, open, skip, until } = driver;
 const target = process.env.MSG_TEST_TARGET;
-const PATIENCE_MS = 120_000;
 let db, topic, errors;
 
 beforeEach(() => {
@@ -27,7 +26,7 @@ beforeEach(() => {
 });
 afterEach(() => db.close());
 
-const column = (sql, ...parameters) => db.prepare(sql).all(...parameters).map((row) => Object.values(row)[0]);
+const column = (sql, ...parameters) => columnOf(db, sql, ...parameters);
 const record = (job) => db.prepare("INSERT INTO done VALUES (?)").run(job.value);
 const worker = (handler, options) =>
   new msg.Worker(db, topic, handler, { idleMs: 0, onError: (e) => errors.push(e), ...options });
@@ -36,14 +35,6 @@ const jobs = (what) => column(`SELECT ${what} FROM msg_jobs WHERE topic = ? ORDE
 const aborted = ({ signal }) => (signal.aborted ? undefined : once(signal, "abort"));
 
 const leaseEnd = (job) => column("SELECT until FROM msg_locks WHERE id = ?", job.id)[0];
-
-async function until(condition) {
-  for (const end = Date.now() + PATIENCE_MS; !condition(); await sleep(10)) assert.ok(Date.now() < end, `${condition}`);
-}
-
-function blockUntil(condition) {
-  for (const end = Date.now() + PATIENCE_MS; !condition(); block(10)) assert.ok(Date.now() < end, `${condition}`);
-}
 
 function policy(row, name = topic) {
   const sql = `INSERT INTO msg_policies(topic, ${Object.keys(row)})

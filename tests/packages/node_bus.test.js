@@ -10,11 +10,10 @@ const { setImmediate: nextTurn, setTimeout: sleep } = require("node:timers/promi
 const { promisify } = require("node:util");
 const threads = require("node:worker_threads");
 const msg = require("sqlite-msg");
-const { block, open } = require("./node_driver.js");
+const { PATIENCE_MS, block, columnOf, open, until } = require("./node_driver.js");
 
 const target = process.env.MSG_TEST_TARGET;
 const isLocal = target === "local";
-const PATIENCE_MS = 120_000;
 const TIMEOUT = { name: "TimeoutError", code: "MSG_TIMEOUT" };
 const printError = console.error;
 // `other` is a second connection, which sees only what is committed. `cleanups` run in reverse after each test.
@@ -41,7 +40,7 @@ function connect(settings, { file = `${topic}.db`, to = target, journal = "wal" 
   return connection;
 }
 
-const column = (sql, ...parameters) => other.prepare(sql).all(...parameters).map((row) => Object.values(row)[0]);
+const column = (sql, ...parameters) => columnOf(other, sql, ...parameters);
 const write = (value) => void db.prepare("INSERT INTO done VALUES (?)").run(value);
 const written = () => column("SELECT value FROM done ORDER BY 1");
 const jobs = (what = "value") => column(`SELECT ${what} FROM msg_jobs WHERE topic = ? ORDER BY value`, topic);
@@ -51,10 +50,6 @@ const onError = (error) => errors.push(error);
 const testIf = (condition) => (condition ? test : test.skip);
 const schemaOf = (validate) => ({ "~standard": { version: 1, vendor: "test", validate } });
 const double = (data) => (data?.n ? { value: 2 * data.n } : { issues: [{ message: "Required", path: ["n"] }] });
-
-async function until(condition) {
-  for (const end = Date.now() + PATIENCE_MS; !condition(); await sleep(10)) assert.ok(Date.now() < end, `${condition}`);
-}
 
 async function listen(pattern, options, connection = db) {
   const listener = await msg.listen(connection, pattern, options);

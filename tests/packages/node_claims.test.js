@@ -10,10 +10,10 @@ const { randomUUID } = require("node:crypto");
 const { afterEach, beforeEach, test } = require("node:test");
 const { setTimeout: sleep } = require("node:timers/promises");
 const msg = require("sqlite-msg");
-const { block, open, pauseClock, resumeClock, skip } = require("./node_driver.js");
+const { PATIENCE_MS, blockUntil, columnOf, open, openPair, pauseClock, resumeClock, skip, until } =
+  require("./node_driver.js");
 
 const target = process.env.MSG_TEST_TARGET;
-const PATIENCE_MS = 120_000;
 const OPTIONS = { idleMs: 0, leaseMs: "1h", onError: (error) => errors.push(error) };
 // `other` is a second connection, which sees only what is committed.
 let db, other, topic, errors;
@@ -21,9 +21,7 @@ let db, other, topic, errors;
 beforeEach(() => {
   topic = randomUUID();
   errors = [];
-  [db, other] = [open(`${topic}.db`), open(`${topic}.db`)];
-  db.exec("PRAGMA journal_mode = wal; PRAGMA synchronous = off; CREATE TABLE done(value)");
-  for (const connection of [db, other]) msg.load(connection, target, { queue: "claims" });
+  [db, other] = openPair(`${topic}.db`, "claims");
   db.prepare("INSERT INTO msg_policies(topic, keep_ms, backoff_ms) VALUES (?, '1h', '1h')").run(topic);
   pauseClock();
 });
@@ -33,7 +31,7 @@ afterEach(() => {
 });
 
 const range = (start, end) => Array.from({ length: end - start }, (_, i) => start + i);
-const column = (sql, ...parameters) => other.prepare(sql).all(...parameters).map((row) => Object.values(row)[0]);
+const column = (sql, ...parameters) => columnOf(other, sql, ...parameters);
 const jobs = (where = "1") => column(`SELECT value FROM msg_jobs WHERE topic = ? AND ${where} ORDER BY 1`, topic);
 const claimed = () => jobs("state = 'claimed'");
 const results = () => column("SELECT result FROM msg_runs WHERE topic = ? AND outcome = 'done' ORDER BY value", topic);
@@ -41,14 +39,6 @@ const answersTo = (id) => db.prepare("SELECT value FROM msg_answers(?, 0)").all(
 const enqueue = (start, end, options) => msg.enqueueMany(db, topic, range(start, end), options);
 const worker = (handler, options) => new msg.Worker(db, topic, handler, { ...OPTIONS, ...options });
 const taskWorker = (task) => new msg.Worker(db, [task], OPTIONS);
-
-async function until(condition) {
-  for (const end = Date.now() + PATIENCE_MS; !condition(); await sleep(10)) assert.ok(Date.now() < end, `${condition}`);
-}
-
-function blockUntil(condition) {
-  for (const end = Date.now() + PATIENCE_MS; !condition(); block(10)) assert.ok(Date.now() < end, `${condition}`);
-}
 
 /** Runs a worker in another process, and returns how that has ended. */
 function runProgram(handler) {

@@ -1,7 +1,9 @@
 // Gives the tests one way to use the driver that $MSG_DRIVER names. The default is better-sqlite3.
-// It also lets them move the clock of tests/support/clock.py, and record a step as an earlier attempt would.
+// It also lets them wait, move the clock of tests/support/clock.py, and record a step as an earlier attempt would.
 "use strict";
+const assert = require("node:assert/strict");
 const fs = require("node:fs");
+const { setTimeout: sleep } = require("node:timers/promises");
 const { getLoadablePath, load } = require("sqlite-msg");
 
 const DRIVERS = {
@@ -35,9 +37,28 @@ const open = (file, options = driver.options) => new driver.Database(file, optio
 // A released library has no controllable clock, so there the tests wait out a short lease in real time.
 const hasClock = fs.readFileSync(getLoadablePath()).includes("MSG_TEST_CLOCK");
 const LEASE_MS = hasClock ? 600_000 : 4000;
+const PATIENCE_MS = 120_000;
 const OFFSETS = { shift_ms: 0, paused_at_ms: 8, skipped_ms: 16 }; // These are members of struct shared_clock.
 
 const block = (ms) => Atomics.wait(new Int32Array(new SharedArrayBuffer(4)), 0, 0, ms);
+
+async function until(condition) {
+  for (const end = Date.now() + PATIENCE_MS; !condition(); await sleep(10)) assert.ok(Date.now() < end, `${condition}`);
+}
+
+function blockUntil(condition) {
+  for (const end = Date.now() + PATIENCE_MS; !condition(); block(10)) assert.ok(Date.now() < end, `${condition}`);
+}
+
+/** Opens two connections to a new file with the table `done`. The second one sees only what the first has committed. */
+function openPair(file, queue) {
+  const pair = [open(file), open(file)];
+  pair[0].exec("PRAGMA journal_mode = wal; PRAGMA synchronous = off; CREATE TABLE done(value)");
+  for (const connection of pair) load(connection, process.env.MSG_TEST_TARGET, { queue });
+  return pair;
+}
+
+const columnOf = (db, sql, ...parameters) => db.prepare(sql).all(...parameters).map((row) => Object.values(row)[0]);
 
 function changeClock(member, change) {
   const [file, value] = [fs.openSync(process.env.MSG_TEST_CLOCK, "r+"), new BigInt64Array(1)];
@@ -120,14 +141,19 @@ function randomFrom(seed) {
 module.exports = {
   ...driver,
   LEASE_MS,
+  PATIENCE_MS,
   advance,
   block,
+  blockUntil,
+  columnOf,
+  openPair,
   pauseClock,
   randomFrom,
   recordLate,
   resumeClock,
   skip,
   skipOwnClock,
+  until,
   name,
   open,
   codeOf: (error) => CODES[error.errcode & 0xff] ?? error.code,

@@ -10,34 +10,28 @@ const { afterEach, beforeEach, test } = require("node:test");
 const { setTimeout: sleep } = require("node:timers/promises");
 const threads = require("node:worker_threads");
 const msg = require("sqlite-msg");
-const { LEASE_MS, inTransaction, open, skip, skipOwnClock } = require("./node_driver.js");
+const { LEASE_MS, PATIENCE_MS, columnOf, inTransaction, open, openPair, skip, skipOwnClock, until } =
+  require("./node_driver.js");
 
 const target = process.env.MSG_TEST_TARGET;
 const isLocal = target === "local";
-const PATIENCE_MS = 120_000;
 // `other` is a second connection, which sees only what is committed.
 let db, other, topic, errors;
 
 beforeEach(() => {
   topic = randomUUID();
   errors = [];
-  [db, other] = [open(`${topic}.db`), open(`${topic}.db`)];
-  db.exec("PRAGMA journal_mode = wal; PRAGMA synchronous = off; CREATE TABLE done(value)");
-  for (const connection of [db, other]) msg.load(connection, target, { queue: "loop" });
+  [db, other] = openPair(`${topic}.db`, "loop");
   db.prepare("INSERT INTO msg_policies(topic, keep_ms, backoff_ms) VALUES (?, '1h', '1h')").run(topic);
 });
 afterEach(() => [db, other].forEach((connection) => connection.close()));
 
-const column = (sql, ...parameters) => other.prepare(sql).all(...parameters).map((row) => Object.values(row)[0]);
+const column = (sql, ...parameters) => columnOf(other, sql, ...parameters);
 const write = (value) => void db.prepare("INSERT INTO done VALUES (?)").run(value);
 const written = () => column("SELECT value FROM done ORDER BY 1");
 const jobs = (what) => column(`SELECT ${what} FROM msg_jobs WHERE topic = ? ORDER BY value`, topic);
 const worker = (handler, options) =>
   new msg.Worker(db, topic, handler, { idleMs: 0, onError: (e) => errors.push(e), ...options });
-
-async function until(condition) {
-  for (const end = Date.now() + PATIENCE_MS; !condition(); await sleep(10)) assert.ok(Date.now() < end, `${condition}`);
-}
 
 /** Returns a function whose promises resolve together, once it has been called `count` times. */
 function barrier(count, onOpen = () => {}) {

@@ -10,27 +10,25 @@ const { setTimeout: sleep } = require("node:timers/promises");
 const msg = require("sqlite-msg");
 const driver = require("./node_driver.js");
 
-const { LEASE_MS, block, codeOf, inTransaction, open, randomFrom, recordLate, skip, skipOwnClock } = driver;
+const { LEASE_MS, PATIENCE_MS, block, codeOf, columnOf, inTransaction, open, openPair } = driver;
+const { randomFrom, recordLate, skip, skipOwnClock } = driver;
 const target = process.env.MSG_TEST_TARGET;
 const isLocal = target === "local";
 const runsAll = Boolean(process.env.MSG_SLOW_TESTS);
 const slowTest = runsAll ? test : test.skip;
 const serverTest = isLocal ? test.skip : test;
-const PATIENCE_MS = 120_000;
 // `other` is a second connection, which sees only what is committed.
 let db, other, topic, errors;
 
 beforeEach(() => {
   topic = randomUUID();
   errors = [];
-  [db, other] = [open(`${topic}.db`), open(`${topic}.db`)];
-  db.exec("PRAGMA journal_mode = wal; PRAGMA synchronous = off; CREATE TABLE done(value)");
-  for (const connection of [db, other]) msg.load(connection, target, { queue: "steps" });
+  [db, other] = openPair(`${topic}.db`, "steps");
   db.prepare("INSERT INTO msg_policies(topic, backoff_ms, max_attempts) VALUES (?, 0, 1)").run(topic);
 });
 afterEach(() => [db, other].forEach((connection) => connection.close()));
 
-const column = (sql, ...parameters) => other.prepare(sql).all(...parameters).map((row) => Object.values(row)[0]);
+const column = (sql, ...parameters) => columnOf(other, sql, ...parameters);
 const write = (value) => void db.prepare("INSERT INTO done VALUES (?)").run(value);
 const written = () => column("SELECT value FROM done");
 const steps = (id) => column("SELECT name FROM msg_steps WHERE id = ? ORDER BY name", id);

@@ -6,9 +6,8 @@ const { once } = require("node:events");
 const { afterEach, beforeEach, test } = require("node:test");
 const { setTimeout: sleep } = require("node:timers/promises");
 const msg = require("sqlite-msg");
-const { open } = require("./node_driver.js");
+const { columnOf, open, openPair } = require("./node_driver.js");
 
-const target = process.env.MSG_TEST_TARGET;
 const WEEK_MS = 7 * 86_400_000;
 // `other` is a second connection, which sees only what is committed.
 let db, other, name, errors;
@@ -16,13 +15,11 @@ let db, other, name, errors;
 beforeEach(() => {
   name = randomUUID();
   errors = [];
-  [db, other] = [open(`${name}.db`), open(`${name}.db`)];
-  db.exec("PRAGMA journal_mode = wal; PRAGMA synchronous = off; CREATE TABLE done(value)");
-  for (const connection of [db, other]) msg.load(connection, target, { queue: "tasks" });
+  [db, other] = openPair(`${name}.db`, "tasks");
 });
 afterEach(() => [db, other].forEach((connection) => connection.close()));
 
-const column = (sql, ...parameters) => other.prepare(sql).all(...parameters).map((row) => Object.values(row)[0]);
+const column = (sql, ...parameters) => columnOf(other, sql, ...parameters);
 const write = (value, connection = db) => void connection.prepare("INSERT INTO done VALUES (?)").run(value);
 const written = () => column("SELECT value FROM done");
 const jobs = (what, topic = name) => column(`SELECT ${what} FROM msg_jobs WHERE topic = ? ORDER BY value`, topic);
