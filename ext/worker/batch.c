@@ -4,7 +4,6 @@
 
 #include "base/mem.h"
 #include "base/patience.h"
-#include "base/str.h"
 #include "engine/node/policies.h"
 #include "engine/outbox/channel.h"
 #include "engine/worker/renewal.h"
@@ -12,118 +11,10 @@
 #include "ext/host/errors.h"
 #include "ext/transaction/calls.h"
 #include "ext/transaction/unfinished.h"
-#include "ext/worker/yield.h"
+#include "ext/worker/run.h"
 #include "model/rpc.h"
 
-enum control { BEGIN, BEGIN_IMMEDIATE, COMMIT, ROLLBACK, SAVEPOINT, RELEASE, ROLLBACK_TO };
-static const char *const CONTROL_SQL[MSG_WORKER_CONTROLS] = {
-    "BEGIN",           "BEGIN IMMEDIATE",    "COMMIT", "ROLLBACK", "SAVEPOINT msg_job",
-    "RELEASE msg_job", "ROLLBACK TO msg_job"};
-enum { ROLLBACK_TRIES = 8, YIELD_TRIES = 4, FULL_PAUSE_MS = 10 };
-enum { OUTAGE_PAUSE_MS = 50 };
-
-/* One message of the batch. A broadcast request has no claim, and is never settled. */
-typedef struct job {
-  const msg_message *m;
-  bool is_ahead; /* It waits for other jobs of its claim, and can be given back. */
-  bool has_started;
-  bool is_settled;     /* The option `run` or the renewal thread has committed its settlement. */
-  bool is_finished;    /* Only its acknowledgement is left, which the renewal thread may make. */
-  char *error;         /* Once this is set, the handler does not run for the message again. */
-  bool stopped_worker; /* Its handler or its commit met an error that stops the worker. */
-  bool handled;        /* Its handler has run and left nothing that a rollback would undo. */
-  bool is_lost;        /* Its claim has ended for good, so nothing is left to settle. */
-  bool is_deferred;    /* The transaction makes the settlement that `run` could not make. */
-  msg_running_job run;
-  msg_value run_value; /* This is the value of the option `run`. */
-  msg_value result;
-} job;
-
-/* --- the transaction ----------------------------------------------------------------------- */
-
-int msg_worker_prepare(msg_worker *w, const char *run, const char *sql, bool answers,
-                       msg_err *err) {
-  int rc = msg_handler_compile(w->c, w->function, run, sql, answers, &w->handler, err);
-  for (int i = 0; rc == MSG_OK && i < MSG_WORKER_CONTROLS; i++)
-    rc = msg_nested_prepare(w->c, CONTROL_SQL[i], &w->control[i], err);
-  return rc;
-}
-
-void msg_worker_clear(msg_worker *w) {
-  msg_handler_clear(&w->handler);
-  msg_handler_clear(&w->on_error);
-  for (int i = 0; i < MSG_WORKER_CONTROLS; i++)
-    sqlite3_finalize(w->control[i]);
-}
-
-bool msg_worker_locks(const msg_worker *w) {
-  return msg_session_is_local(w->o->session) || w->handler.writes;
-}
-
-bool msg_worker_renews(const msg_worker *w) {
-  return !w->o->schema || w->handler.has_run;
-}
-
-bool msg_worker_is_stopping(const msg_worker *w) {
-  return w->handler.has_run && msg_waker_take(&w->c->waker);
-}
-
-static int execute(const msg_worker *w, enum control which, msg_err *err) {
-  int code = sqlite3_step(w->control[which]);
-  int rc = code == SQLITE_DONE ? MSG_OK : msg_handler_fail(w->c->db, code, w->function, err);
-  sqlite3_reset(w->control[which]);
-  return rc;
-}
-
-/* Waits for the file's lock until the host interrupts. */
-static int execute_waiting(const msg_worker *w, enum control which, msg_err *err) {
-  msg_patience backoff = msg_patience_of(MSG_DURATION_MAX_MS);
-  for (;;) {
-    int rc = execute(w, which, err);
-    if (rc != MSG_BUSY || (which == COMMIT && sqlite3_get_autocommit(w->c->db)))
-      return rc;
-    rc = msg_patience_wait(&backoff, msg_nested_interrupted(w->c), w->function, err);
-    if (rc != MSG_OK)
-      return rc;
-  }
-}
-
-/* An outage must not count as a refusal of the commit, which would fail the job. */
-static int commit(const msg_worker *w, msg_err *err) {
-  w->c->txn.prepare_rc = MSG_OK;
-  int rc = execute_waiting(w, COMMIT, err);
-  if (rc != MSG_OK && w->c->txn.prepare_rc == MSG_UNAVAILABLE)
-    rc = err->rc = MSG_UNAVAILABLE;
-  return rc;
-}
-
-/* While an interrupt is pending, SQLite runs no statement, but it rolls back when it refuses one
- * that would write. It then compiles only a single word, and VACUUM never runs in a transaction. */
-static void roll_back(const msg_worker *w) {
-  sqlite3 *db = w->c->db;
-  for (int i = 0; i < ROLLBACK_TRIES && !sqlite3_get_autocommit(db); i++) {
-    execute(w, ROLLBACK, NULL);
-    if (!sqlite3_get_autocommit(db))
-      execute(w, BEGIN_IMMEDIATE, NULL);
-    if (!sqlite3_get_autocommit(db))
-      sqlite3_exec(db, "VACUUM;", NULL, NULL, NULL);
-  }
-}
-
-/* The host's busy handler knows nothing of the workers' pauses. If it gets the lock during one, the
- * worker gives the lock back, because a whole batch could fill that pause. */
-static int begin(const msg_worker *w, msg_err *err) {
-  if (!msg_worker_locks(w))
-    return execute_waiting(w, BEGIN, err);
-  for (int tries = 0;; tries++) {
-    int rc = execute_waiting(w, BEGIN_IMMEDIATE, err);
-    int64_t pause_ms = w->has_backlog ? msg_worker_short_pause_ms(w->o) : 0;
-    if (rc != MSG_OK || pause_ms == 0 || tries == YIELD_TRIES)
-      return rc;
-    roll_back(w);
-    msg_clock_sleep_ms(pause_ms);
-  }
-}
+enum { FULL_PAUSE_MS = 10, OUTAGE_PAUSE_MS = 50 };
 
 /* SQLite compiles a broken statement against the schema that it has read last, so it would not
  * notice a migration that has repaired the table. This pragma checks the schema of every attached
@@ -138,30 +29,6 @@ static int refresh_schema(const msg_worker *w, msg_err *err) {
 }
 
 /* --- one job ------------------------------------------------------------------------------- */
-
-/* One job can cause these errors, by a huge value for example, but so can the machine. */
-static bool is_resource_error(int rc) {
-  return rc == MSG_NOMEM || rc == MSG_IO || rc == MSG_CORRUPT || rc == MSG_READONLY;
-}
-
-/* These errors may fail every other job too, so they must not use up attempts. */
-static bool stops_worker(int rc) {
-  return is_resource_error(rc) || rc == MSG_INTERRUPTED || rc == MSG_SHUTDOWN ||
-         rc == MSG_UNAVAILABLE;
-}
-
-static int fail(const msg_worker *w, job *j, const char *text, msg_err *err) {
-  char *error = msg_strdup(text[0] ? text : "the handler failed");
-  if (!error)
-    return msg_err_nomem(err);
-  /* The text may quote a blob or be cut inside a character, and MongoDB stores only UTF-8. */
-  msg_utf8_repair(error);
-  char id[MSG_OID_HEX + 1];
-  msg_oid_hex(&j->m->id, id);
-  sqlite3_log(SQLITE_WARNING, "msg: %s: message %s failed: %s", w->function, id, error);
-  j->error = error;
-  return MSG_OK;
-}
 
 /* Tells whether a write may go straight to a server, because nothing else has to commit with it. */
 static bool may_bypass_commit(const msg_worker *w) {
@@ -196,119 +63,6 @@ int msg_worker_flush_answers(msg_worker *w, bool last, msg_err *err) {
   return rc;
 }
 
-static int64_t store_now_ms(const msg_worker *w) {
-  return w->o->session->ops->records.now_ms(w->o->session);
-}
-
-static bool succeeded(const job *j) {
-  return !j->error && !j->is_deferred && (!j->run.settled || j->run.how.verb == MSG_SETTLE_ACK);
-}
-
-static int fail_if_expired(const msg_worker *w, job *j, msg_err *err) {
-  return msg_rpc_is_call(j->m) && j->m->delete_at_ms <= store_now_ms(w)
-             ? fail(w, j, "the call expired before its handler could start", err)
-             : MSG_OK;
-}
-
-static void note_running(const msg_worker *w, job *j) {
-  msg_running_job_clear(&j->run);
-  j->run = (msg_running_job){.id = j->m->id, .is_job = j->m->exclusive};
-  w->o->running = &j->run;
-}
-
-/* Starts the job and its claim's timer, with which the renewal retries a job that hangs. Returns
- * false if the job has waited too long, and is left to other workers. */
-static bool start(msg_worker *w, job *j) {
-  if (j->has_started)
-    return true;
-  if (j->is_ahead &&
-      (w->spent_us >= 2 * msg_claim_budget_us(&w->history) || msg_worker_is_stopping(w)))
-    return false;
-  const msg_claim_key key = msg_claim_key_of(&j->m->id, j->m->token);
-  const int64_t timeout_ms = w->timeout_ms ? w->timeout_ms : MSG_DURATION_MAX_MS;
-  if (msg_worker_renews(w) && j->m->token[0] && !msg_renewal_set_timeout(&key, timeout_ms, 0))
-    return false;
-  j->has_started = true;
-  return true;
-}
-
-/* If only the acknowledgement is left, it can wait for the next jobs. Should one of those be slow,
- * the renewal thread makes it. */
-static void finish(const msg_worker *w, job *j, const msg_value *result) {
-  const msg_claim_key key = msg_claim_key_of(&j->m->id, j->m->token);
-  j->is_finished = !w->handler.answers && succeeded(j) && !j->run.settled &&
-                   result->n <= MSG_RUN_FIELD_MAX && msg_renewal_finish(&key, result);
-}
-
-/* Executes `run`, and stops the claim's timer. A broadcast has no claim, so the worker reads the
- * clock itself to tell whether `run` is late. */
-static int run_timed(const msg_worker *w, job *j, bool *is_late, msg_err *err) {
-  const msg_claim_key key = msg_claim_key_of(&j->m->id, j->m->token);
-  const int64_t began_ms = msg_clock_mono_ms();
-  int rc = msg_handler_run_first(&w->handler, j->m, &j->run_value, err);
-  msg_renewal_set_timeout(&key, 0, 0);
-  *is_late = w->timeout_ms > 0 && msg_clock_mono_ms() - began_ms >= w->timeout_ms;
-  return rc;
-}
-
-/* From the snapshot of an unfinished statement, the worker could never get the write lock. */
-static int check_statements_finished(const msg_worker *w, const char *option, msg_err *err) {
-  if (sqlite3_txn_state(w->c->db, NULL) == SQLITE_TXN_NONE)
-    return MSG_OK;
-  return msg_err_set(err, MSG_MISUSE,
-                     "%s: a function in %s has left a statement unfinished: reset it", w->function,
-                     option);
-}
-
-/* Executes the option `run`, outside a transaction. */
-static int run_first(const msg_worker *w, job *j, msg_err *err) {
-  sqlite3 *db = w->c->db;
-  int rc = fail_if_expired(w, j, err);
-  if (rc != MSG_OK || j->error)
-    return rc;
-  bool is_late;
-  note_running(w, j);
-  rc = run_timed(w, j, &is_late, err);
-  w->o->running = NULL;
-  if (!sqlite3_get_autocommit(db)) {
-    roll_back(w);
-    j->run.settled = j->run.is_blocked = false;
-    if (rc == MSG_OK)
-      rc = msg_err_set(err, MSG_BACKEND, "a function in run has left a transaction open");
-  }
-  j->stopped_worker = is_resource_error(rc);
-  if (stops_worker(rc))
-    return rc;
-  if (check_statements_finished(w, "run", err) != MSG_OK)
-    return MSG_MISUSE;
-  if (is_late) {
-    j->run.needs_room = false; /* The attempt counts, even if `run` has met a full topic. */
-    rc = msg_err_set(err, MSG_TIMEOUT, "The handler exceeded its timeout of %lld ms.",
-                     (long long)w->timeout_ms);
-  }
-  j->is_deferred = j->handled = j->run.is_blocked;
-  if (j->run.settled || j->is_deferred || (rc == MSG_OK && !j->run.rejection))
-    return MSG_OK;
-  return fail(w, j, j->run.rejection ? j->run.rejection : err->text, err);
-}
-
-/* Executes the option `on_error` if the attempt has failed, outside a transaction. */
-static int report_failure(const msg_worker *w, const job *j, msg_err *err) {
-  const msg_settle *own = &j->run.how;
-  bool has_given_up =
-      (j->run.settled || j->is_deferred) && (own->failed || own->verb == MSG_SETTLE_REJECT);
-  if (w->on_error.n == 0 || (!j->error && !has_given_up))
-    return MSG_OK;
-  const msg_value error = msg_value_text(j->error ? j->error : own->reason);
-  int rc = msg_handler_run(&w->on_error, j->m, &error, NULL, err);
-  roll_back(w);
-  if (rc == MSG_INTERRUPTED || rc == MSG_NOMEM)
-    return rc;
-  if (rc != MSG_OK)
-    sqlite3_log(SQLITE_WARNING, "msg: %s: the option on_error failed: %s", w->function, err->text);
-  return check_statements_finished(w, "on_error", err);
-}
-
 /* Virtual tables such as FTS5 drop the extended code. The plain code counts if the connection's
  * share of its caches is smaller than they are, which shows that others use them too. */
 static bool is_table_locked(const msg_worker *w, const msg_err *err) {
@@ -329,14 +83,14 @@ static bool is_locked_by_others(const msg_worker *w, const msg_err *err) {
 
 /* Runs the handler in a savepoint. The transaction must be repeated after MSG_LOCKED, because the
  * handler's failure ended it, and after MSG_BUSY, because another connection has a lock. */
-static int handle(msg_worker *w, job *j, msg_err *err) {
+static int handle(msg_worker *w, msg_job *j, msg_err *err) {
   sqlite3 *db = w->c->db;
   bool wants_result = w->handler.answers || msg_policies_known_to_keep(w->o->node);
   int violations = 0, unused;
-  int rc = w->handler.has_run ? MSG_OK : fail_if_expired(w, j, err);
-  if (rc != MSG_OK || j->error || (rc = execute(w, SAVEPOINT, err)) != MSG_OK)
+  int rc = w->handler.has_run ? MSG_OK : msg_job_fail_if_expired(w, j, err);
+  if (rc != MSG_OK || j->error || (rc = msg_worker_execute(w, MSG_WORKER_SAVEPOINT, err)) != MSG_OK)
     return rc;
-  note_running(w, j);
+  msg_job_note_running(w, j);
   msg_value_clear(&j->result);
   w->c->last_native_error = 0;
   rc = msg_handler_run(&w->handler, j->m, &j->run_value, wants_result ? &j->result : NULL, err);
@@ -352,43 +106,43 @@ static int handle(msg_worker *w, job *j, msg_err *err) {
                        "%s: a function in the handler ended the transaction: remove its COMMIT or "
                        "ROLLBACK",
                        w->function);
-  if (rc == MSG_OK && w->handler.answers && succeeded(j))
+  if (rc == MSG_OK && w->handler.answers && msg_job_succeeded(j))
     rc = reply(w, j->m, &j->result, err);
   if (rc == MSG_OK)
     rc = msg_run_truncate(&j->result, MSG_RUN_FIELD_MAX, err);
   /* A virtual table may write only now. If that fails, the savepoint is already gone. */
   bool can_undo = rc != MSG_OK;
   if (rc == MSG_OK)
-    rc = execute(w, RELEASE, err);
-  j->stopped_worker = is_resource_error(rc);
-  if (rc == MSG_OK || stops_worker(rc) || (rc == MSG_BUSY && is_locked_by_others(w, err)))
+    rc = msg_worker_execute(w, MSG_WORKER_RELEASE, err);
+  j->stopped_worker = msg_worker_is_resource_error(rc);
+  if (rc == MSG_OK || msg_worker_must_stop(rc) || (rc == MSG_BUSY && is_locked_by_others(w, err)))
     return rc;
   /* After a plain SQLITE_CORRUPT, SQLite refuses all further writes of the transaction. */
   can_undo = can_undo && !sqlite3_get_autocommit(db) && err->native != SQLITE_CORRUPT;
-  rc = fail(w, j, j->run.rejection ? j->run.rejection : err->text, err);
+  rc = msg_job_fail(w, j, j->run.rejection ? j->run.rejection : err->text, err);
   if (rc != MSG_OK)
     return rc;
-  rc = can_undo ? execute(w, ROLLBACK_TO, err) : MSG_LOCKED;
-  return rc == MSG_OK ? execute(w, RELEASE, err) : rc;
+  rc = can_undo ? msg_worker_execute(w, MSG_WORKER_ROLLBACK_TO, err) : MSG_LOCKED;
+  return rc == MSG_OK ? msg_worker_execute(w, MSG_WORKER_RELEASE, err) : rc;
 }
 
 /* --- the batch ----------------------------------------------------------------------------- */
 
-static bool is_open(const job *j) {
+static bool is_open(const msg_job *j) {
   return j->m->token[0] && !j->error && !j->run.settled && !j->is_deferred && !j->is_settled;
 }
 
 static const char CLAIM_ENDED[] = "the job was removed or its claim ended before the commit";
 
 /* Fails a job whose claim is gone, unless the renewal thread may have acknowledged it. */
-static int note_claim_gone(const msg_worker *w, job *j, msg_err *err) {
+static int note_claim_gone(const msg_worker *w, msg_job *j, msg_err *err) {
   const msg_claim_key key = msg_claim_key_of(&j->m->id, j->m->token);
   j->is_settled = msg_renewal_may_have_acked(&key);
-  return j->is_settled ? MSG_OK : fail(w, j, CLAIM_ENDED, err);
+  return j->is_settled ? MSG_OK : msg_job_fail(w, j, CLAIM_ENDED, err);
 }
 
 /* On a server, a check of each claim would cost a round trip under the write lock. */
-static msg_settle_item item_of(const msg_worker *w, const job *j) {
+static msg_settle_item item_of(const msg_worker *w, const msg_job *j) {
   return (msg_settle_item){.id = j->m->id,
                            .token = j->m->token,
                            .result = is_open(j) ? &j->result : NULL,
@@ -396,7 +150,7 @@ static msg_settle_item item_of(const msg_worker *w, const job *j) {
 }
 
 /* Acknowledges or extends the open jobs. Those whose claim is gone fail, and give MSG_LOCKED. */
-static int settle_open(const msg_worker *w, enum msg_settle_verb verb, job *jobs, size_t n,
+static int settle_open(const msg_worker *w, enum msg_settle_verb verb, msg_job *jobs, size_t n,
                        msg_err *err) {
   msg_settle_item *items = msg_zalloc(n * sizeof *items);
   if (!items)
@@ -423,9 +177,9 @@ static int settle_open(const msg_worker *w, enum msg_settle_verb verb, job *jobs
   return rc == MSG_OK && lost ? MSG_LOCKED : rc;
 }
 
-static int retry_failed(const msg_worker *w, const job *jobs, size_t n, msg_err *err) {
+static int retry_failed(const msg_worker *w, const msg_job *jobs, size_t n, msg_err *err) {
   int rc = MSG_OK;
-  for (const job *j = jobs; rc == MSG_OK && j < jobs + n; j++) {
+  for (const msg_job *j = jobs; rc == MSG_OK && j < jobs + n; j++) {
     if ((!j->error && !j->is_deferred) || !j->m->token[0] || j->is_lost)
       continue;
     msg_call call;
@@ -448,12 +202,12 @@ static int retry_failed(const msg_worker *w, const job *jobs, size_t n, msg_err 
 
 /* A refused COMMIT does not name the claims that have ended. This finds them by extending all the
  * claims, while the write lock is free, and returns whether there are any. */
-static bool fail_lost_jobs(const msg_worker *w, job *jobs, size_t n) {
+static bool fail_lost_jobs(const msg_worker *w, msg_job *jobs, size_t n) {
   msg_settle_item *items = w->o->channel ? msg_zalloc(n * sizeof *items) : NULL;
   if (!items)
     return false;
   size_t count = 0;
-  for (const job *j = jobs; j < jobs + n; j++)
+  for (const msg_job *j = jobs; j < jobs + n; j++)
     if (j->m->token[0] && !j->is_lost && !j->is_settled)
       items[count++] = item_of(w, j);
   const msg_settle how = {.verb = MSG_SETTLE_EXTEND, .lease_ms = w->lease_ms};
@@ -473,9 +227,9 @@ static bool fail_lost_jobs(const msg_worker *w, job *jobs, size_t n) {
 }
 
 /* Lowers *n to the first job that may not start. */
-static int handle_all(msg_worker *w, job *jobs, size_t *n, msg_err *err) {
-  for (job *j = jobs; j < jobs + *n; j++) {
-    if (!start(w, j)) {
+static int handle_all(msg_worker *w, msg_job *jobs, size_t *n, msg_err *err) {
+  for (msg_job *j = jobs; j < jobs + *n; j++) {
+    if (!msg_job_start(w, j)) {
       *n = (size_t)(j - jobs);
       break;
     }
@@ -487,7 +241,7 @@ static int handle_all(msg_worker *w, job *jobs, size_t *n, msg_err *err) {
     if (rc != MSG_OK)
       return rc;
     if (!w->handler.has_run && may_bypass_commit(w)) {
-      finish(w, j, &j->result);
+      msg_job_finish(w, j, &j->result);
       j->handled = j->is_finished;
     }
   }
@@ -495,8 +249,8 @@ static int handle_all(msg_worker *w, job *jobs, size_t *n, msg_err *err) {
 }
 
 /* From now on, only the worker settles these jobs. */
-static void take_over(const msg_worker *w, job *jobs, size_t n) {
-  for (job *j = jobs; j < jobs + n; j++) {
+static void take_over(const msg_worker *w, msg_job *jobs, size_t n) {
+  for (msg_job *j = jobs; j < jobs + n; j++) {
     msg_settle_item item = {.id = j->m->id, .token = j->m->token};
     if (j->is_finished && msg_renewal_take_over(w->o->node, &item, 1))
       j->is_settled = true;
@@ -505,13 +259,13 @@ static void take_over(const msg_worker *w, job *jobs, size_t n) {
 
 /* Begins a transaction and does everything in it but the commit. MSG_LOCKED means that the
  * transaction must be repeated, without the jobs that have failed so far. */
-static int run_jobs(msg_worker *w, job *jobs, size_t *size, msg_err *err) {
+static int run_jobs(msg_worker *w, msg_job *jobs, size_t *size, msg_err *err) {
   size_t n = *size;
   msg_session *session = w->o->session;
   bool local = msg_session_is_local(session);
   for (size_t i = 0; i < n; i++)
     jobs[i].run.settled = false;
-  int rc = begin(w, err);
+  int rc = msg_worker_begin(w, err);
   take_over(w, jobs, n);
   if (rc == MSG_OK && w->sql_has_failed && w->handler.writes)
     rc = refresh_schema(w, err);
@@ -549,24 +303,24 @@ static int await_server(const msg_worker *w, int64_t *deadline_ms, msg_err *err)
     msg_clock_sleep_ms(OUTAGE_PAUSE_MS);
     rc = msg_nested_interrupted(w->c) ? MSG_INTERRUPTED : msg_health_ping(w->o->session, err);
   }
-  return stops_worker(rc) ? rc : MSG_OK;
+  return msg_worker_must_stop(rc) ? rc : MSG_OK;
 }
 
 /* A job returns to the queue if the worker gives up, but a broadcast would be lost. */
-static bool outlasts_outage(const msg_worker *w, const job *j) {
-  bool has_expired = j->m->delete_at_ms > 0 && j->m->delete_at_ms <= store_now_ms(w);
+static bool outlasts_outage(const msg_worker *w, const msg_job *j) {
+  bool has_expired = j->m->delete_at_ms > 0 && j->m->delete_at_ms <= msg_worker_store_now_ms(w);
   return j->handled || w->handler.has_run || (!j->m->token[0] && !has_expired);
 }
 
 /* Commits the jobs from *finished up to *n, and raises *finished as it goes. This lowers *n to the
  * first job that may not start. */
-static int commit_jobs(msg_worker *w, job *jobs, size_t *finished, size_t *n, msg_err *err) {
+static int commit_jobs(msg_worker *w, msg_job *jobs, size_t *finished, size_t *n, msg_err *err) {
   int rc = MSG_OK;
   bool singly = false;
   int64_t patient_until_ms = 0;
   msg_patience backoff = msg_patience_of(MSG_DURATION_MAX_MS);
   while (rc == MSG_OK && *finished < *n) {
-    job *first = &jobs[*finished];
+    msg_job *first = &jobs[*finished];
     const size_t wanted = singly ? 1 : *n - *finished;
     size_t size = wanted;
     rc = run_jobs(w, first, &size, err);
@@ -574,19 +328,19 @@ static int commit_jobs(msg_worker *w, job *jobs, size_t *finished, size_t *n, ms
       *n = *finished + size;
     bool committing = rc == MSG_OK;
     if (committing)
-      rc = commit(w, err);
+      rc = msg_worker_commit(w, err);
     if (rc == MSG_OK) {
       for (size_t i = 0; i < size; i++)
-        w->done += succeeded(&first[i]);
+        w->done += msg_job_succeeded(&first[i]);
       *finished += size;
       continue;
     }
-    roll_back(w);
+    msg_worker_roll_back(w);
     if (rc == MSG_BUSY && (!committing || is_table_locked(w, err))) {
       rc = msg_patience_wait(&backoff, msg_nested_interrupted(w->c), w->function, err);
       continue;
     }
-    bool refused = committing && !stops_worker(rc);
+    bool refused = committing && !msg_worker_must_stop(rc);
     if (refused && fail_lost_jobs(w, first, size)) {
       rc = MSG_OK;
       continue;
@@ -594,11 +348,11 @@ static int commit_jobs(msg_worker *w, job *jobs, size_t *finished, size_t *n, ms
     /* Each job gets its own transaction, because a refused commit does not name the job at fault,
      * and one job that stops the worker must not hold back those before it. After SQLITE_NOMEM the
      * connection runs no statement until this call has ended. */
-    if (size > 1 && (refused || (is_resource_error(rc) && rc != MSG_NOMEM))) {
+    if (size > 1 && (refused || (msg_worker_is_resource_error(rc) && rc != MSG_NOMEM))) {
       singly = true;
       rc = MSG_OK;
     } else if (refused && !first->error) {
-      rc = fail(w, first, err->text, err);
+      rc = msg_job_fail(w, first, err->text, err);
     } else if (refused) {
       rc = retry_failed(w, first, 1, err);
       ++*finished;
@@ -608,45 +362,21 @@ static int commit_jobs(msg_worker *w, job *jobs, size_t *finished, size_t *n, ms
       patient_until_ms = patient_until_ms ? patient_until_ms : msg_clock_mono_ms() + w->idle_ms;
       rc = await_server(w, &patient_until_ms, err);
     } else if (committing) {
-      first->stopped_worker = is_resource_error(rc);
+      first->stopped_worker = msg_worker_is_resource_error(rc);
     }
   }
   return rc;
 }
 
-/* Executes `run` for the jobs from `first` on, up to one that needs a transaction at once, and sets
- * *end past that one. This lowers *n to the first job that may not start. */
-static int run_until_commit(msg_worker *w, job *jobs, size_t first, size_t *end, size_t *n,
-                            msg_err *err) {
-  for (*end = first; *end < *n;) {
-    job *j = &jobs[*end];
-    if (!start(w, j)) {
-      *n = *end;
-      break;
-    }
-    const int64_t began_us = msg_clock_mono_us();
-    int rc = run_first(w, j, err);
-    w->spent_us += msg_clock_mono_us() - began_us;
-    if (rc != MSG_OK)
-      return rc;
-    ++*end;
-    if (w->handler.n == 1)
-      finish(w, j, &j->run_value);
-    if (!j->is_finished)
-      break;
-  }
-  return MSG_OK;
-}
-
 /* Runs the next jobs with the option `run`, and commits them. The arguments are commit_jobs's. */
-static int run_and_commit(msg_worker *w, job *jobs, size_t *finished, size_t *n, msg_err *err) {
+static int run_and_commit(msg_worker *w, msg_job *jobs, size_t *finished, size_t *n, msg_err *err) {
   size_t end;
-  int rc = run_until_commit(w, jobs, *finished, &end, n, err);
+  int rc = msg_worker_run_until_commit(w, jobs, *finished, &end, n, err);
   if (rc != MSG_OK || end == *finished)
     return rc;
-  job *last = &jobs[end - 1];
+  msg_job *last = &jobs[end - 1];
   last->is_settled = last->run.settled; /* If `run` has settled its job, that has committed. */
-  w->done += last->is_settled && succeeded(last);
+  w->done += last->is_settled && msg_job_succeeded(last);
   end -= last->is_settled;
   const int64_t began_us = msg_clock_mono_us();
   rc = commit_jobs(w, jobs, finished, &end, err);
@@ -658,11 +388,11 @@ static int run_and_commit(msg_worker *w, job *jobs, size_t *finished, size_t *n,
 
 /* After an error, this keeps the finished jobs from running again. Its own session works although
  * the host's connection is interrupted. */
-static void acknowledge_finished(msg_worker *w, job *jobs, size_t n) {
+static void acknowledge_finished(msg_worker *w, msg_job *jobs, size_t n) {
   msg_settle_item *items = NULL;
   size_t count = 0, cap = 0;
   take_over(w, jobs, n);
-  for (job *j = jobs; j < jobs + n; j++) {
+  for (msg_job *j = jobs; j < jobs + n; j++) {
     if (!j->is_finished || j->error || j->stopped_worker)
       continue;
     w->done += j->is_settled;
@@ -683,23 +413,13 @@ static void acknowledge_finished(msg_worker *w, job *jobs, size_t n) {
   msg_free(items);
 }
 
-static int report_failures(const msg_worker *w, const job *jobs, size_t n, int rc, msg_err *err) {
-  for (const job *j = jobs; j < jobs + n; j++) {
-    if (rc == MSG_OK)
-      rc = report_failure(w, j, err);
-    else if (rc != MSG_INTERRUPTED && rc != MSG_NOMEM) /* After these, no statement can run. */
-      report_failure(w, j, &(msg_err)MSG_ERR_INIT);
-  }
-  return rc;
-}
-
 int msg_worker_process(msg_worker *w, const msg_list *messages, msg_err *err) {
   const size_t n = messages->n;
-  job *jobs = msg_zalloc(n * sizeof *jobs);
+  msg_job *jobs = msg_zalloc(n * sizeof *jobs);
   if (!jobs)
     return msg_err_nomem(err);
   for (size_t i = 0; i < n; i++)
-    jobs[i] = (job){.m = &messages->at[i], .is_ahead = i > 0 && messages->at[i].token[0]};
+    jobs[i] = (msg_job){.m = &messages->at[i], .is_ahead = i > 0 && messages->at[i].token[0]};
 
   int rc = MSG_OK;
   size_t finished = 0, end = n, reported = 0;
@@ -708,7 +428,7 @@ int msg_worker_process(msg_worker *w, const msg_list *messages, msg_err *err) {
     rc = w->handler.has_run ? run_and_commit(w, jobs, &finished, &end, err)
                             : commit_jobs(w, jobs, &finished, &end, err);
     if (rc == MSG_OK && finished < end) {
-      rc = report_failures(w, jobs + reported, finished - reported, rc, err);
+      rc = msg_worker_report_failures(w, jobs + reported, finished - reported, rc, err);
       reported = finished;
     }
   }
@@ -718,7 +438,7 @@ int msg_worker_process(msg_worker *w, const msg_list *messages, msg_err *err) {
     suspect++;
   msg_unfinished_give_back(w->o, messages->at + finished, n - finished, suspect - finished,
                            rc == MSG_OK);
-  rc = report_failures(w, jobs + reported, n - reported, rc, err);
+  rc = msg_worker_report_failures(w, jobs + reported, n - reported, rc, err);
   w->delivered += (int64_t)end;
   if (end > 0 && messages->at->token[0])
     msg_claim_note_job_time(&w->history, w->spent_us / (int64_t)end);
