@@ -1,10 +1,12 @@
 """A hung handler or a lost job holds up no healthy jobs of a Python worker."""
 
+import gc
 import itertools
 import sqlite3
 import threading
 import time
 import unittest
+import warnings
 from contextlib import closing
 from functools import partial
 from unittest import mock
@@ -244,7 +246,7 @@ class AsyncTasksOnMongoDB(AsyncTasks):
 
 
 class OpenTransaction(Threaded):
-    def check_warning(self, connect, cause):
+    def check_warnings(self, connect, *expected):
         """A task returns in a write transaction, which the test ends when the worker has warned and tried again."""
 
         def leave_open():
@@ -264,8 +266,9 @@ class OpenTransaction(Threaded):
             finally:
                 opened[0].rollback()
                 self.assertEqual(ended.result(PATIENCE_S), 1)
-        [warning] = logs.output
-        self.assertRegex(warning, f"waits for the write lock.*{cause.format(id=job.id)}.*commit or roll back")
+        expected += ("waits for the write lock.*commit or roll back",)
+        for line, pattern in zip(logs.output, expected, strict=True):
+            self.assertRegex(line, pattern.format(id=job.id))
         self.assertEqual(self.summary([job]), [("done", 1)])
 
     def test_the_worker_names_the_job_that_has_left_it_open(self):
@@ -273,7 +276,34 @@ class OpenTransaction(Threaded):
             msg.load(db := sqlite3.connect(path, check_same_thread=False))
             return db
 
-        self.check_warning(connect, "{id} has left a write transaction open")
+        self.check_warnings(connect, "{id} has left a write transaction open, which keeps the write lock")
 
     def test_the_worker_also_warns_if_it_does_not_know_the_connection(self):
-        self.check_warning(partial(sqlite3.connect, check_same_thread=False), "or a task has left")
+        self.check_warnings(partial(sqlite3.connect, check_same_thread=False))
+
+
+class UnclosedConnection(Threaded):
+    def test_its_transaction_is_rolled_back_when_the_task_ends(self):
+        def forget(fails):
+            db = self.tasks.connect()
+            db.execute("INSERT INTO done VALUES (1)")
+            if fails:
+                raise ValueError
+
+        self.tasks._on_connect = None
+        task = self.task(forget)
+        self.enterContext(warnings.catch_warnings(action="ignore", category=ResourceWarning))
+        gc.disable()
+        self.addCleanup(gc.enable)
+        for fails in False, True:
+            job = self.enqueue(task, fails)
+            with self.assertLogs("sqlite_msg", "WARNING") as logs:
+                self.drain()
+            self.assertIn(f"{job.id} has left a write transaction open, which was rolled back", logs.output[0])
+            with self.db:
+                self.db.execute("INSERT INTO done VALUES (2)")
+        self.assertEqual(self.done(), [2, 2])
+
+
+class UnclosedConnectionOnMongoDB(UnclosedConnection):
+    target = MONGODB

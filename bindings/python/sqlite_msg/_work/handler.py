@@ -13,7 +13,7 @@ from .loops import watched
 from .reasons import timeout_error
 from .state import RunState
 from .transaction import stepwise
-from .write_locks import end_open_transactions
+from .write_locks import end_open_transactions, end_unclosed_connections
 
 _log = logging.getLogger("sqlite_msg")
 
@@ -33,7 +33,7 @@ async def call_handler(state: RunState, scope: JobScope, attempt: Attempt, may_a
         if attempt.ending is not DONE and (decision := decision_in(error)):
             _warn_of_discarded_writes(state, attempt, decision)
         raise
-    if attempt.completion or checkouts:
+    if attempt.completion or attempt.loaded or checkouts:
         _close(state, attempt, None)
 
 
@@ -42,9 +42,10 @@ def _close(state: RunState, attempt: Attempt, error: BaseException | None) -> No
         if attempt.completion:
             attempt.completion.close(error)
     finally:
-        if checkouts and state.is_original_process():
-            is_over = error is not None or attempt.completion is not None
-            end_open_transactions(attempt, state.worker._name_of(attempt.job), rolls_back=is_over)
+        if (checkouts or attempt.loaded) and state.is_original_process():
+            name = state.worker._name_of(attempt.job)
+            end_open_transactions(attempt, name, rolls_back=error is not None or attempt.completion is not None)
+            end_unclosed_connections(attempt, name, error)
 
 
 def _warn_of_discarded_writes(state: RunState, attempt: Attempt, decision: BaseException) -> None:

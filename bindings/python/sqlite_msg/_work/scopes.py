@@ -25,11 +25,15 @@ from .transaction import (
     rollback,
     run_blocking,
 )
-from .write_locks import warn_of_wait
 
 _log = logging.getLogger("sqlite_msg")
 
 _WARN_AFTER_S = 4  # This is within the default busy timeout, so one whole wait for the lock is enough.
+_WAITS_FOR_LOCK = (
+    "The worker waits for the write lock to acknowledge its finished jobs, which run again if it is stopped now. "
+    "Another program has the lock, or a task has left a write transaction open. A task must commit or roll back "
+    "before it returns, for example by writing in a `with db:` block."
+)
 
 
 class Scope:
@@ -129,7 +133,7 @@ class Scope:
                     raise
                 if not is_outage(error) and time.monotonic() >= warns_at:
                     warns_at = math.inf
-                    warn_of_wait(self.state.claimer.held(), self.state.worker._name_of)
+                    _log.warning(_WAITS_FOR_LOCK)
             commit(db)  # The transaction has only read, and its snapshot may be too old for a write.
             if tries:
                 self.reset_cursors()

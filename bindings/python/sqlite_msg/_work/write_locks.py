@@ -9,6 +9,7 @@ import logging
 import sqlite3
 import threading
 import time
+import traceback
 from collections.abc import Callable
 from contextlib import suppress
 from typing import Any
@@ -59,25 +60,28 @@ def end_open_transactions(attempt: Attempt, name: str, rolls_back: bool) -> None
         user = checkout.user and checkout.user()
         if is_undone := bool(rolls_back and user and checkout.thread == threading.get_ident()):
             roll_back(user)
-        _log.warning(
-            "The job %s %s has left a write transaction open, which %s. Open each session in a `with` block.",
-            name,
-            attempt.job.id,
-            "was rolled back" if is_undone else "keeps the write lock until it ends",
-        )
+        _warn_of_open_transaction(attempt, name, is_undone, "Open each session in a `with` block.")
 
 
-def warn_of_wait(held: list[Attempt], name_of: Callable[[Any], str]) -> None:
-    """Say why finished jobs cannot be acknowledged, and name the job that is to blame if it is among the `held`."""
-    cause = "Another program has it, or a task has left a write transaction open on a connection of its own."
-    for attempt in held:
-        if attempt.phase == "returned" and any(_write_transactions(attempt, with_scope=False).values()):
-            cause = f"The job {name_of(attempt.job)} {attempt.job.id} has left a write transaction open."
-    _log.warning(
-        "The worker waits for the write lock to acknowledge its finished jobs, which run again if it is stopped now. "
-        "%s A task must commit or roll back before it returns, for example by writing in a `with db:` block.",
-        cause,
-    )
+def end_unclosed_connections(attempt: Attempt, name: str, error: BaseException | None) -> None:
+    """Do the same for a connection that the handler has opened, and that only the garbage collector can close."""
+
+    def has_write_lock() -> bool:
+        return any(ask_engine("SELECT msg_write_transaction(?)", serial) for serial in serials)
+
+    pooled = (serial_of(checkout.db) for checkout in checkouts.copy().values())
+    serials = set(attempt.loaded) - {0, serial_of(attempt.scope.opened), *pooled}
+    if not has_write_lock():
+        return
+    if error:
+        traceback.clear_frames(error.__traceback__)  # The handler's variables would keep the connection.
+    gc.collect()
+    _warn_of_open_transaction(attempt, name, not has_write_lock(), "Write in a `with db:` block.")
+
+
+def _warn_of_open_transaction(attempt: Attempt, name: str, is_undone: bool, remedy: str) -> None:
+    effect = "was rolled back" if is_undone else "keeps the write lock until it ends"
+    _log.warning("The job %s %s has left a write transaction open, which %s. %s", name, attempt.job.id, effect, remedy)
 
 
 class LockWatcher:
