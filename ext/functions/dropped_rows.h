@@ -13,8 +13,8 @@
 typedef struct msg_receiver {
   const sqlite3_vtab *table;
   const char *name;
-  /* Only a claim has these bits, one for the column id and one for token. It gives back the rejected
-   * jobs if the statement reads one of them. */
+  /* Only a claim has these bits, one for the column id and one for token. It gives back the
+   * rejected jobs if the statement reads one of them. */
   uint64_t key_columns;
 } msg_receiver;
 
