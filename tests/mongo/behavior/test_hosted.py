@@ -144,14 +144,17 @@ class Denials(Case):
                 self.assertFails(f"msg: {kind}:", db.enqueue, "mail")
                 refusal.end()
 
-    def test_a_user_without_the_records_sends_and_claims(self):
+    def test_a_user_without_the_records_sends_but_cannot_claim(self):
         denial = {"code": 8000, "errmsg": "user is not allowed to do action [find] on [app.sq.records.msg]"}
-        self.link().refuse(lambda command: (command.collection or "").startswith("sq."), denial)
+        denied = ["sq.records.msg", "sq.runs.msg", "sq.steps.msg"]
+        self.link().refuse(lambda command: command.collection in denied, denial)
         db = self.db()
         db.send("news")
         db.enqueue("mail", 1)
-        self.assertEqual(ack_all(db, "mail"), [1])
+        self.assertFails("AUTH: claim: the policies' limits", ack_all, db, "mail")
         self.assertFails("AUTH", db.rows, "SELECT * FROM msg_policies")
+        denied.remove("sq.records.msg")
+        self.assertEqual(ack_all(db, "mail"), [1])
 
 
 if __name__ == "__main__":
