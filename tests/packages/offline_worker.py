@@ -76,8 +76,7 @@ async def handle_async(_: msg.Message) -> None:
 
 logging.basicConfig()
 with closing(connect()) as db:
-    options = {"batch": 10 if way == "batch" else 1, **spec["options"]}
     if way.startswith("async"):
-        TaskWorker(tasks, db, concurrency=2, **options).run()
+        TaskWorker(tasks, db, concurrency=2, **spec["options"]).run()
     else:
-        msg.Worker(db, topic, handle, **options).run()
+        msg.Worker(db, topic, handle, **spec["options"]).run()

@@ -25,7 +25,6 @@ WAYS = (
     "complete first",
     "complete last",
     "step",
-    "batch",
     "follow-up",
     "complete with a follow-up",
     "step with a follow-up",
@@ -75,14 +74,17 @@ class Worker:
 
 
 class Queue:
-    """A file and a topic, whose jobs are written in one way."""
+    """A file and a topic with one job, which is written in one way.
+
+    With more jobs, the second worker could claim a later one before its sweep has returned the lost one.
+    """
 
     def __init__(self, case: "Python", way: str) -> None:
         self.case, self.way, self.topic = case, way, f"t{uuid.uuid4().hex}"
-        self.path, self.values = case.folder / f"{self.topic}.db", [1, 2] if way == "batch" else [1]
+        self.path = case.folder / f"{self.topic}.db"
         with closing(self.connect()) as db:
             db.executescript("PRAGMA journal_mode = wal; CREATE TABLE done(value)")
-            msg.enqueue_many(db, self.topic, self.values)
+            msg.enqueue(db, self.topic, 1)
             case.assertEqual(column(db, "SELECT msg_flush()"), [0])
 
     def connect(self) -> sqlite3.Connection:
@@ -104,7 +106,7 @@ class Queue:
             jobs = "SELECT value FROM msg_jobs WHERE topic = ? ORDER BY value"
             rows = column(db, "SELECT value FROM done ORDER BY value")
             found = rows, column(db, jobs, f"{self.topic}.next"), column(db, jobs, self.topic)
-        expected = [] if "follow-up" in self.way else self.values, self.values, []
+        expected = [] if "follow-up" in self.way else [1], [1], []
         self.case.assertEqual(found, expected, "".join(worker.log() for worker in workers))
 
 
@@ -208,7 +210,7 @@ class Commands(Case):
 @needs("node")
 class Node(Python):
     ways = (*WAYS, "callback")
-    locked_ways = "transaction", "batch", "follow-up"
+    locked_ways = "transaction", "follow-up"
 
     def setUp(self) -> None:
         super().setUp()
