@@ -847,6 +847,19 @@ class Locks(WithEngine):
                 self.assertRegex(warning, f"{job.id} has left .* was rolled back")
         self.assertDone(self.run_task(commits))
 
+    def test_a_task_that_returns_without_committing_its_session_fails(self):
+        def task(job):
+            scoped.add(Row(value=5))
+            scoped.flush()
+            return 1
+
+        async def async_task(job):
+            return task(job)
+
+        scoped = scoped_session(sessionmaker(self.engine))
+        for function, options in (task, {}), (task, {"threads": 2}), (async_task, {}):
+            self.assertFailed(self.run_task(function, **options), "without committing")
+
     def test_a_plain_worker_names_a_handler_that_keeps_the_lock(self):
         def handler(job):
             self.db.execute("INSERT INTO done VALUES (1)")

@@ -283,7 +283,7 @@ class OpenTransaction(Threaded):
 
 
 class UnclosedConnection(Threaded):
-    def test_its_transaction_is_rolled_back_when_the_task_ends(self):
+    def test_its_transaction_is_rolled_back_and_the_job_fails(self):
         def forget(fails):
             db = self.tasks.connect()
             db.execute("INSERT INTO done VALUES (1)")
@@ -300,6 +300,8 @@ class UnclosedConnection(Threaded):
             with self.assertLogs("sqlite_msg", "WARNING") as logs:
                 self.drain()
             self.assertIn(f"{job.id} has left a write transaction open, which was rolled back", logs.output[0])
+            self.assertEqual(self.summary([job]), [("delayed", 1)])
+            self.assertIn("ValueError" if fails else "without committing", job.status()["error"])
             with self.db:
                 self.db.execute("INSERT INTO done VALUES (2)")
         self.assertEqual(self.done(), [2, 2])

@@ -173,6 +173,11 @@ def serial_of(db: sqlite3.Connection | None) -> int:
     return opened.connection_serial if opened else 0
 
 
+def open_serials() -> set[int]:
+    """Return the serial numbers of the connections that load() has seen and that are still open."""
+    return {opened.connection_serial for reference in _opened.valuerefs() if (opened := reference())}
+
+
 def wake_connection(db: sqlite3.Connection | None) -> None:
     """End the connection's running wait, or else its next one, as if it had timed out. Any thread may call this."""
     if serial := serial_of(db):

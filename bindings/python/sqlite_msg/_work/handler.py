@@ -13,7 +13,7 @@ from .loops import watched
 from .reasons import timeout_error
 from .state import RunState
 from .transaction import stepwise
-from .write_locks import end_open_transactions, end_unclosed_connections
+from .write_locks import end_open_transactions
 
 _log = logging.getLogger("sqlite_msg")
 
@@ -43,9 +43,7 @@ def _close(state: RunState, attempt: Attempt, error: BaseException | None) -> No
             attempt.completion.close(error)
     finally:
         if (checkouts or attempt.loaded) and state.is_original_process():
-            name = state.worker._name_of(attempt.job)
-            end_open_transactions(attempt, name, rolls_back=error is not None or attempt.completion is not None)
-            end_unclosed_connections(attempt, name, error)
+            end_open_transactions(attempt, state.worker._name_of(attempt.job), error)
 
 
 def _warn_of_discarded_writes(state: RunState, attempt: Attempt, decision: BaseException) -> None:

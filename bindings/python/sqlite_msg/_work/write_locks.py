@@ -15,7 +15,7 @@ from contextlib import suppress
 from typing import Any
 from weakref import WeakSet
 
-from .._client.connection import ask_engine, query, serial_of
+from .._client.connection import ask_engine, open_serials, query, serial_of
 from .._client.hosts import roll_back
 from .attempt import Attempt
 from .checkouts import Checkout, checkouts, follow_sqlalchemy
@@ -48,35 +48,46 @@ def _write_transactions(attempt: Attempt, with_scope: bool = True) -> dict[objec
     return found | {serial: ask_engine("SELECT msg_write_transaction(?)", serial) for serial in serials if serial}
 
 
-def end_open_transactions(attempt: Attempt, name: str, rolls_back: bool) -> None:
-    """Name a job whose handler has left a write transaction of SQLAlchemy open, and perhaps undo it.
+def end_open_transactions(attempt: Attempt, name: str, error: BaseException | None) -> None:
+    """Roll back the write transactions that a handler has left open when it returned or raised `error`.
 
-    Such a transaction keeps the lock, which the job's own settlement may need.
+    They keep the lock, which the job's own settlement may need. This raises if the job would be done without its rows.
     """
-    own = attempt.scope.opened
+    is_lost = _end_sessions(attempt, name)
+    is_lost |= _end_unclosed_connections(attempt, name, error)
+    if is_lost and error is None and not attempt.completion:
+        raise RuntimeError("The handler has returned without committing its writes. Commit them before it returns.")
+
+
+def _end_sessions(attempt: Attempt, name: str) -> bool:
+    """Return whether the job has such a transaction in SQLAlchemy. Only the thread that began it can end it."""
+    own, is_found = attempt.scope.opened, False
     for checkout in _checkouts_of(attempt):
         if not checkout.transaction or checkout.db is own or serial_of(checkout.db) == (serial_of(own) or None):
             continue
-        user = checkout.user and checkout.user()
-        if is_undone := bool(rolls_back and user and checkout.thread == threading.get_ident()):
+        is_found, user = True, checkout.user and checkout.user()
+        if is_undone := bool(user and checkout.thread == threading.get_ident()):
             roll_back(user)
         _warn_of_open_transaction(attempt, name, is_undone, "Open each session in a `with` block.")
+    return is_found
 
 
-def end_unclosed_connections(attempt: Attempt, name: str, error: BaseException | None) -> None:
-    """Do the same for a connection that the handler has opened, and that only the garbage collector can close."""
+def _end_unclosed_connections(attempt: Attempt, name: str, error: BaseException | None) -> bool:
+    """Return whether the garbage collector has ended such a transaction, on a connection that the job has opened.
 
-    def has_write_lock() -> bool:
-        return any(ask_engine("SELECT msg_write_transaction(?)", serial) for serial in serials)
-
+    A connection that the application has kept may be shared, so its transaction can be that of another job.
+    """
     pooled = (serial_of(checkout.db) for checkout in checkouts.copy().values())
     serials = set(attempt.loaded) - {0, serial_of(attempt.scope.opened), *pooled}
-    if not has_write_lock():
-        return
+    writers = {serial for serial in serials if ask_engine("SELECT msg_write_transaction(?)", serial)}
+    if not writers:
+        return False
     if error:
         traceback.clear_frames(error.__traceback__)  # The handler's variables would keep the connection.
     gc.collect()
-    _warn_of_open_transaction(attempt, name, not has_write_lock(), "Write in a `with db:` block.")
+    is_undone = not writers <= open_serials()
+    _warn_of_open_transaction(attempt, name, is_undone, "Write in a `with db:` block.")
+    return is_undone
 
 
 def _warn_of_open_transaction(attempt: Attempt, name: str, is_undone: bool, remedy: str) -> None:
