@@ -22,6 +22,7 @@ from unittest import mock
 
 import sqlite_msg as msg
 from installed import LEASE_MS, MONGODB, PATIENCE_S, Case, clock, column, needs, next_renewal
+from sqlite_msg._client.connection import query_messages
 from sqlite_msg._tasks.worker import TaskWorker
 from sqlite_msg._work.claimer import Claimer
 
@@ -45,17 +46,17 @@ def add_damaged_table(db, path):
     subprocess.run([sys.executable, "-c", program, path], check=True)
 
 
-def claim_whole_batches(case: Case) -> None:
+def claim_whole_batches(case: Case, slots: int | None = None) -> None:
     """Lets each claim take `batch` jobs for each free slot, however slow the machine is.
 
-    The engine takes them all for jobs that start at once, so it gives none of them back.
+    Without `slots`, the engine neither sizes a claim nor gives back the jobs that start late. But only with them
+    does it single out lost jobs and last attempts.
     """
 
-    def claim(claimer, db, room, *arguments, **options):
-        return original(claimer, db, room * claimer.worker.batch, *arguments, **options)
+    def claim(db, sql, pattern, most, lease_ms, wait_ms, _slots, *rest):
+        return query_messages(db, sql, pattern, most, lease_ms, wait_ms, slots, *rest)
 
-    original = Claimer.claim
-    case.enterContext(mock.patch.object(Claimer, "claim", claim))
+    case.enterContext(mock.patch("sqlite_msg._work.claimer.query_messages", claim))
 
 
 class Queue(Case):

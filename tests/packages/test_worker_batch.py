@@ -113,7 +113,7 @@ class OnBothStores:
             unfinished[job.value] = [value for (value,) in self.left("value")]
 
         unfinished = {}
-        self.share()
+        claim_whole_batches(self, slots=5)
         self.enqueue(0, 1)
         for claim in self.other.execute("SELECT id, token FROM msg_claim(?, 2, '1h')", [self.topic]).fetchall():
             column(self.other, "SELECT msg_extend(?, 1, ?)", *claim)

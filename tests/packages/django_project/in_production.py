@@ -31,7 +31,7 @@ from django.tasks.exceptions import InvalidTask, TaskResultDoesNotExist  # noqa:
 from django.tasks.signals import task_enqueued, task_finished, task_started  # noqa: E402
 from django.test import override_settings  # noqa: E402
 from django.utils import timezone  # noqa: E402
-from sqlite_msg._work.claimer import Claimer  # noqa: E402
+from sqlite_msg._client.connection import query_messages  # noqa: E402
 from sqlite_msg.django import drain, task  # noqa: E402
 from sqlite_msg.django._worker import TaskWorker  # noqa: E402
 
@@ -450,11 +450,15 @@ class Command(Case):
 class Batches(Case):
     def count_statements(self):
         """Runs ten tasks in one claim, however slow the machine is. Counts acknowledgements and reads of a status."""
-        results, statements, claim = [tasks.echo.enqueue(n) for n in range(10)], [], Claimer.claim
+
+        def claim_without_slots(db, sql, pattern, most, lease_ms, wait_ms, _slots, *rest):
+            return query_messages(db, sql, pattern, most, lease_ms, wait_ms, None, *rest)
+
+        results, statements = [tasks.echo.enqueue(n) for n in range(10)], []
         worker = TaskWorker(backend, [], idle_ms=0, handle_signals=False)
         worker.db.set_trace_callback(statements.append)
         self.addCleanup(worker.db.set_trace_callback, None)
-        with patch.object(Claimer, "claim", lambda self, db, _, *rest: claim(self, db, 10, *rest)):
+        with patch("sqlite_msg._work.claimer.query_messages", claim_without_slots):
             self.assertEqual(worker.run(), 10)
         reads = sum(sql.startswith("SELECT msg_status(") for sql in statements)
         self.assertEqual([summary(result) for result in results], [["SUCCESSFUL", 1]] * 10)
