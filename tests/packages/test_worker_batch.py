@@ -11,7 +11,7 @@ from contextlib import closing, contextmanager
 from unittest import mock
 
 import sqlite_msg as msg
-from installed import LEASE_MS, MONGODB, PATIENCE_S, column, needs, until
+from installed import LEASE_MS, MONGODB, PATIENCE_S, clock, column, needs, until
 from sqlite_msg._client.connection import query_messages
 from sqlite_msg._work import claimer as _claimer
 from sqlite_msg._work import run as _run
@@ -438,12 +438,14 @@ class Tasks(Threaded):
             are_answered = threading.Event()
             self.assertEqual(asyncio.run(call_all(mode)), list(range(6)))
 
+    @needs("clock")
     def test_batch_is_an_upper_bound(self):
         task = self.task(lambda _: tokens.update([self.tasks.current_job.token]))
         for batch in (1, 5):
             tokens = Counter()
             self.backlog([task], range(60))
-            self.assertEqual((self.drain(batch=batch), max(tokens.values())), (60, batch))
+            with clock.paused():  # All jobs count as quick.
+                self.assertEqual((self.drain(batch=batch), max(tokens.values())), (60, batch))
 
     def test_slow_jobs_are_claimed_singly(self):
         tokens = set()
