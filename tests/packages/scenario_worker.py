@@ -295,7 +295,8 @@ def handle(job):
 async def handle_async(job):
     steps, result = steps_of(job), None
     for step in steps:
-        await asyncio.sleep(0)
+        if "linger" not in steps:  # The worker could cancel the task of a released job before it lingers.
+            await asyncio.sleep(0)
         while step == "await_signal" and not job.cancelled:
             await asyncio.sleep(0.01)
         result = None if is_for_the_commit(step, steps) else take_step(step, job, db)
