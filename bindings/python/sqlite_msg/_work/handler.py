@@ -8,7 +8,7 @@ import time
 from .._client.hooks import run_hooks
 from .attempt import Attempt, JobScope, refuse_awaitable
 from .checkouts import checkouts
-from .endings import DONE, decision_in
+from .endings import DONE, Reject, decision_in
 from .loops import watched
 from .reasons import timeout_error
 from .state import RunState
@@ -80,7 +80,9 @@ async def _call(state: RunState, attempt: Attempt, may_await: bool) -> None:
                 raise
             attempt.finish(result)
     except (Exception, asyncio.CancelledError) as error:
-        if not attempt.timed_out():
+        # A handler that was told to stop, as an async one always is, may reject its job only because of that.
+        is_rejected = isinstance(decision_in(error), Reject) and not (attempt.told or may_await)
+        if is_rejected or not attempt.timed_out():
             raise
         cause = error
     finally:
