@@ -1,7 +1,8 @@
 """A call finds what was due when it began, even while another sweep is moving that message."""
 import threading
 
-from harness import Background, OwnServer, clock, date, main, now_ms, oid, until
+from between import AWAY, Command, is_sweep
+from harness import HOUR_MS, Background, OwnServer, clock, date, main, now_ms, oid, support, until
 from intercept import intercepted
 
 ROUNDS = 40
@@ -28,6 +29,25 @@ class Sweeps(OwnServer):
         node, sender = self.db("n", {"use_change_stream": False}), self.db("sender")
         self.assertIsNone(node.wait("news"))
         self.poll_for_delayed_messages("news", sender.send, node.wait)
+
+    def test_a_claim_prefers_an_urgent_job_that_the_background_sweep_has_yet_to_move(self) -> None:
+        first, has_begun, may_go_on = threading.Lock(), threading.Event(), threading.Event()
+
+        def hold_first_sweep(command: Command) -> bool:
+            if is_sweep(command) and clock.shared.shift_ms and first.acquire(blocking=False):
+                has_begun.set()
+                may_go_on.wait()
+            return False
+
+        self.link().refuse(hold_first_sweep, AWAY)
+        node = self.db("n")
+        self.addCleanup(may_go_on.set)
+        node.enqueue("work", "urgent", priority=1, delay_ms=HOUR_MS)
+        node.enqueue("work", "ordinary")
+        self.assertIsNone(node.claim("other"))
+        clock.advance(HOUR_MS)
+        self.assertTrue(has_begun.wait(support.PATIENCE_S))
+        self.assertEqual(node.claim("work")["value"], "urgent")
 
     def test_a_claim_finds_the_follower_of_a_head_that_expired_while_it_was_claimed(self):
         node = self.db("n")

@@ -244,10 +244,10 @@ static bool is_time(const msg_mongo_turn *turn, int64_t now_ms) {
 }
 
 /* Is it time? Then it is this caller's turn. */
-static bool is_turn(msg_mongo_session *s, msg_mongo_turn *turn, int64_t pause_ms, bool force) {
+static bool is_turn(msg_mongo_session *s, msg_mongo_turn *turn, int64_t pause_ms) {
   int64_t now_ms = msg_clock_now_ms();
   msg_mutex_lock(s->store->mtx);
-  bool is = force || is_time(turn, now_ms);
+  bool is = is_time(turn, now_ms);
   if (is)
     *turn = (msg_mongo_turn){now_ms, pause_ms, msg_clock_mono_ms()};
   msg_mutex_unlock(s->store->mtx);
@@ -271,11 +271,11 @@ static int tend_groups(msg_mongo_session *s, msg_mongo_use *u, int *moved, msg_e
   *moved = 0;
   if (!p)
     return msg_err_nomem(err);
-  if (is_turn(s, &p->passed, PASS_MS, false)) {
+  if (is_turn(s, &p->passed, PASS_MS)) {
     rc = msg_mongo_groups_drop_refusal(s, u, msg_mongo_groups_pass(s, u, moved, err), err);
     end_turn(s, &p->passed, LONGEST_MS);
   }
-  if (rc == MSG_OK && is_turn(s, &p->repaired, REPAIR_MS, false)) {
+  if (rc == MSG_OK && is_turn(s, &p->repaired, REPAIR_MS)) {
     rc = msg_mongo_groups_drop_refusal(s, u, msg_mongo_groups_repair(s, u, err), err);
     end_turn(s, &p->repaired, LONGEST_MS);
   }
@@ -389,8 +389,13 @@ int msg_mongo_sweep(msg_mongo_session *s, msg_mongo_use *u, int *moved, msg_err 
   sweep_timers *timers = timers_of(s);
   if (!timers)
     return msg_err_nomem(err);
-  (void)is_turn(s, &timers->swept, PAUSE_MS, true);
-  return sweep(s, u, timers, moved, err);
+  const msg_mongo_turn turn = {msg_clock_now_ms(), PAUSE_MS, msg_clock_mono_ms()};
+  const int rc = sweep(s, u, timers, moved, err);
+  /* A claim that skipped its own sweep before this point would pass over the due jobs. */
+  msg_mutex_lock(s->store->mtx);
+  timers->swept = turn;
+  msg_mutex_unlock(s->store->mtx);
+  return rc;
 }
 
 int msg_mongo_sweep_throttled(msg_mongo_session *s, msg_mongo_use *u, size_t sharers, bool *swept,
@@ -398,7 +403,7 @@ int msg_mongo_sweep_throttled(msg_mongo_session *s, msg_mongo_use *u, size_t sha
   sweep_timers *timers = timers_of(s);
   if (!timers)
     return msg_err_nomem(err);
-  *swept = is_turn(s, &timers->swept, PAUSE_MS * (int64_t)sharers, false);
+  *swept = is_turn(s, &timers->swept, PAUSE_MS * (int64_t)sharers);
   if (!*swept)
     return MSG_OK;
   int moved = 0, rc = sweep(s, u, timers, &moved, err);
