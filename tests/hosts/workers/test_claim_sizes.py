@@ -44,6 +44,11 @@ class Case(support.Case):
     def work(self, sql=None, topic="t", function="msg_work", **options):
         return self.me.one(f"SELECT {function}(?, ?, ?)", topic, sql, json.dumps({"idle_ms": 0, **options}))
 
+    def work_quickly(self, *arguments: str | None, **options: object) -> int:
+        """No time passes in the handlers, so a busy machine cannot make the claims smaller."""
+        with clock.paused():
+            return self.work(*arguments, **options)
+
     def states(self):
         return self.app.rows("SELECT state, count(*), sum(attempts) FROM msg_jobs GROUP BY 1 ORDER BY 1")
 
@@ -59,7 +64,7 @@ class Workers(Case):
             with self.subTest(sql):
                 self.handled, self.claims = [], Counter()
                 self.fill()
-                self.assertEqual(self.work(sql, **options), JOBS)
+                self.assertEqual(self.work_quickly(sql, **options), JOBS)
                 self.assertEqual((self.handled, self.states()), (list(range(JOBS)), []))
                 self.assertEqual(next(iter(self.claims.values())), 1)
                 self.assertLess(len(self.claims), JOBS / 5)
@@ -69,7 +74,7 @@ class Workers(Case):
         self.fill()
         for batch in 1, 3:
             self.claims.clear()
-            self.assertEqual(self.work(HANDLE, batch=batch, max=50), 50)
+            self.assertEqual(self.work_quickly(HANDLE, batch=batch, max=50), 50)
             self.assertEqual(max(self.claims.values()), batch)
         self.assertEqual(self.states(), [("ready", JOBS - 100, 0)])
 
@@ -110,8 +115,7 @@ class Workers(Case):
             self.app.rows(f"""CREATE TRIGGER refuse_{value} BEFORE INSERT ON done WHEN new.value = {value}
                 BEGIN SELECT RAISE({how}, 'no'); END""")
         self.fill()
-        with clock.paused():
-            self.assertEqual(self.work(f"{RECORD}; {HANDLE}"), JOBS - 2)
+        self.assertEqual(self.work_quickly(f"{RECORD}; {HANDLE}"), JOBS - 2)
         self.assertEqual(self.app.column("SELECT value FROM done"), [n for n in range(JOBS) if n not in (30, 40)])
         self.assertEqual((self.states(), len(self.claims)), ([("delayed", 2, 2)], 8))
 
@@ -153,8 +157,7 @@ class Workers(Case):
 
         self.me.con.create_function("interrupt", 1, interrupt)
         self.fill(85)
-        with clock.paused():
-            self.assertFails("interrupted", lambda: self.work(run="SELECT interrupt(:value)"))
+        self.assertFails("interrupted", lambda: self.work_quickly(run="SELECT interrupt(:value)"))
         self.assertLess(self.me.one(calls) - before[0], 10)
         self.assertEqual(before[1], 21)
         self.assertIn(len(self.runs()), (80, 81))
@@ -177,7 +180,8 @@ class Workers(Case):
         topics = {}
         self.me.con.create_function("note", 2, lambda token, topic: topics.setdefault(token, []).append(topic))
         self.fill(30, "t.few"), self.fill(10, "t.rate"), self.fill(JOBS, "t.free")
-        self.assertEqual(self.work("SELECT note(:token, :topic)", "t.*", max=JOBS + 40, idle_ms=HOUR_MS), JOBS + 40)
+        done = self.work_quickly("SELECT note(:token, :topic)", "t.*", max=JOBS + 40, idle_ms=HOUR_MS)
+        self.assertEqual(done, JOBS + 40)
         self.assertEqual([claim for claim in topics.values() if "t.rate" in claim], [["t.rate"]] * 10)
         self.assertEqual(max(claim.count("t.few") for claim in topics.values()), 3)
         self.assertGreater(max(map(len, topics.values())), 10)
@@ -185,7 +189,7 @@ class Workers(Case):
     def test_groups_keep_their_order(self):
         sql = """INSERT INTO msg_jobs(topic, value, "group") SELECT 't', value, value % 20 FROM json_each(?)"""
         self.app.rows(sql, json.dumps(list(range(200))))
-        self.assertEqual(self.work(f"{RECORD}; {HANDLE}", max=200, idle_ms=HOUR_MS), 200)
+        self.assertEqual(self.work_quickly(f"{RECORD}; {HANDLE}", max=200, idle_ms=HOUR_MS), 200)
         for group in range(20):
             self.assertEqual([n for n in self.handled if n % 20 == group], list(range(group, 200, 20)))
         self.assertLess(len(self.claims), 100)
@@ -194,7 +198,7 @@ class Workers(Case):
         self.app.rows("BEGIN")
         ids = [self.app.enqueue("t", n, call_timeout_ms=HOUR_MS) for n in range(100)]
         self.app.rows("COMMIT")
-        self.assertEqual(self.work(HANDLE, function="msg_serve"), 100)
+        self.assertEqual(self.work_quickly(HANDLE, function="msg_serve"), 100)
         self.assertEqual([self.app.one("SELECT value FROM msg_answers(?, '20s')", id) for id in ids], list(range(100)))
         self.assertLess(len(self.claims), 25)
 
