@@ -217,7 +217,9 @@ class Protocol(Case):
         self.me.rows(end)
 
     def grow(self, slots=1):
-        """Work until a claim has at least four jobs more than slots, and return those."""
+        """Work until a claim has at least four jobs more than slots, and return those.
+
+        Call this with a paused clock. Otherwise the jobs go back about 100 ms later."""
         while len(jobs := self.me.dicts(CLAIM, slots)) < slots + 4:
             self.assertTrue(jobs)
             self.acknowledge([job for job in jobs if self.start(job) and self.finish(job)])
@@ -229,8 +231,9 @@ class Protocol(Case):
 
     def test_the_extension_settles_for_a_late_worker(self):
         self.fill()
-        finished, waiting, ahead, *_ = self.grow(slots=2)
-        self.assertEqual((self.start(finished), self.finish(finished)), (1, 1))
+        with clock.paused():
+            finished, waiting, ahead, *_ = self.grow(slots=2)
+            self.assertEqual((self.start(finished), self.finish(finished)), (1, 1))
         left = [("claimed", 1, 1), ("ready", JOBS - ahead["value"], 0)]
         until(lambda: self.states() == left)
         self.assertEqual((self.start(waiting), self.start(ahead), self.finish(ahead)), (1, 0, 0))
@@ -272,7 +275,8 @@ class Protocol(Case):
         self.fill()
         self.app.rows("UPDATE msg_jobs SET priority = 1 WHERE value IN (300, 301, 302)")
         lost = self.app.claims("t", 3, HOUR_MS)
-        self.acknowledge(self.grow(slots=2))
+        with clock.paused():
+            self.acknowledge(self.grow(slots=2))
         clock.advance(HOUR_MS + 1000)
         sweep = "SELECT id FROM msg_claim('t') WHERE value = 'none'"
         until(lambda: not self.app.rows(sweep) and self.app.state(lost[0]["id"]) == "ready")
