@@ -276,8 +276,9 @@ class Renewal(Case):
     @support.local_only("The messages are in memory.")
     def test_without_a_second_connection_the_workers_calls_renew(self):
         db = self.db(path=":memory:")
-        job = self.claim(150, db=db)
-        time.sleep(0.3)
+        job = self.claim(db=db)
+        clock.skip(2 * HOUR_MS)
+        clock.advance(2 * HOUR_MS)
         self.assertEqual(db.rows("SELECT id FROM msg_claim('t') WHERE renew = 1"), [])
         db.rows("SELECT msg_cancel(?)", job["id"])
         until(lambda: self.state(job, db) != "held")
