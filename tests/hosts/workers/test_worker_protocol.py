@@ -241,8 +241,9 @@ class Renewal(Case):
                 self.settle(self.claim(renew=renew))
             return self.stat("store_calls") - before
 
-        calls(0)
-        self.assertEqual(calls(1), calls(0))
+        with clock.paused():  # A job that lasts for a second is read, to notice a cancellation.
+            calls(0)
+            self.assertEqual(calls(1), calls(0))
 
     def test_every_job_of_a_large_claim_is_renewed(self):
         self.me.rows("INSERT INTO msg_jobs(topic) SELECT 't' FROM json_each(?)", str([0] * 600))
