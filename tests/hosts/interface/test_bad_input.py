@@ -176,11 +176,13 @@ class BadInput(support.Case):
 
     @support.local_only("the file is the store")
     def test_query_only(self):
-        self.fixture("query only")
+        with support.clock.paused():  # If a transaction reads the policies again, its error names another operation.
+            self.fixture("query only")
 
     @support.local_only("the file is the store")
     def test_read_only(self):
-        self.fixture("read only")
+        with support.clock.paused():
+            self.fixture("read only")
 
     @support.local_only("the file is the store")
     def test_read_only_without_messages(self):
