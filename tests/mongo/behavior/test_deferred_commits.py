@@ -71,10 +71,12 @@ class Committing(GateCase):
         self.assertEqual([job["value"] for job in db.claims("t")], list(range(50)))
 
     def test_a_commit_sends_no_command(self):
+        self.enterContext(clock.paused())  # The cursor thread then looks for sets in msg_keys only once.
         db = self.node()
         self.gate.close()
         commit(db, ROW, SEND)
         self.assertTrue(self.gate.is_reached.wait(support.PATIENCE_S))
+        until(lambda: any(c.collection == "msg_keys" and b"sets\0" in c.body for c in self.gate.commands))
         self.gate.commands.clear()
         commit(db, ROW, SEND)
         self.assertEqual([c for c in self.gate.commands if c.collection == "msg_keys"], [])
