@@ -4,7 +4,7 @@ import json
 import struct
 
 from endings import RUNS, ack, check_endings, keep_history, runs
-from harness import HOUR_MS, Case, clock, home, java_message, main, oid, support
+from harness import HOUR_MS, Case, clock, home, java_message, main, oid, support, until
 
 ACK_TAGS = [1, 2, 3, 22, 31, 32, 38]  # These are the tags that commit e213b4c writes.
 
@@ -151,8 +151,10 @@ class Cost(Case):
     def check_cycle(self, one_ack, many_acks):
         """Sends, claims and acknowledges one job and then twenty, while background work is stopped."""
         with clock.paused():
-            db = self.db(None, {"layout": "standard", "use_change_stream": False})
-            db.enqueue("t")
+            with self.profiling():
+                db = self.db(None, {"layout": "standard", "use_change_stream": False})
+                db.enqueue("t")
+                until(lambda: self.profile({"command.hint": "sq_head"}))  # This ends the cursor thread's first round.
             ack(db, db.claim("t"))
             for count, acks in (1, one_ack), (20, many_acks):
                 send = "INSERT INTO msg_jobs(topic) SELECT 't' FROM json_each(?)"
