@@ -74,10 +74,7 @@ class Worker:
 
 
 class Queue:
-    """A file and a topic with one job, which is written in one way.
-
-    With more jobs, the second worker could claim a later one before its sweep has returned the lost one.
-    """
+    """A file and a topic with one job, which is written in one way."""
 
     def __init__(self, case: "Python", way: str) -> None:
         self.case, self.way, self.topic = case, way, f"t{uuid.uuid4().hex}"
