@@ -1,14 +1,16 @@
 #!/usr/bin/env bash
 # sid.sh build, then sid.sh test:
-# The tests in a Debian sid chroot: the newest SQLite, libmongoc (2.x), gcc, CMake and cmocka. Root
+# The tests in a Debian sid chroot: the newest SQLite, libmongoc (2.x), gcc and cmocka. Root
 # only. The chroot is kept in $MSG_CACHE, upgraded before each use and made anew when that fails. No
 # -Werror: a new compiler's new warnings are not ours to fix on its day.
 set -euo pipefail
 here=$(cd "$(dirname "$0")" && pwd)
 source=$(cd "$here/../.." && pwd)
-. "$here/debian.sh"
+cd "$source"
+# shellcheck source=tests/ci/conda.sh
+. tests/ci/conda.sh
 root=$MSG_CACHE/sid
-packages=(gcc libc6-dev make cmake ninja-build pkgconf libsqlite3-dev sqlite3 libcmocka-dev python3 iso-codes
+packages=(gcc libc6-dev make ninja-build pkgconf libsqlite3-dev sqlite3 libcmocka-dev python3 iso-codes
   tzdata ccache libpcre2-dev
   libmongoc-dev openssl) # for MongoDB, and its tests
 
@@ -33,12 +35,16 @@ upgrade() {
 }
 
 # inside SCRIPT: in the chroot's /src, with the newest mongod. The mounts die with the namespace.
+# CMake comes from conda-forge, because that of sid can be older than the build requires.
 inside() {
-  local mongod
+  local mongod cmake
+  cmake=$(cached "$MSG_CACHE/cmake-4.4" conda "$MSG_CACHE/cmake-4.4" cmake=4.4)
   mongod=$(MSG_TEST_MONGODB_VERSION=8.3 python3 "$source/tests/support/mongod.py" fetch)
   unshare --mount --pid --fork bash -euc '
     root=$1
     mount --bind "${2%/bin/mongod}" "$root/opt/mongodb"
+    mount --bind "$4" "$root/opt/cmake"
+    ln -sf /opt/cmake/bin/{cmake,ctest} "$root/usr/local/bin"
     mount -t proc proc "$root/proc"
     mount --rbind /dev "$root/dev"
     mount --rbind /sys "$root/sys"
@@ -46,7 +52,7 @@ inside() {
     exec chroot "$root" env -i -C /src PATH=/opt/mongodb/bin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin \
       HOME=/root LANG=C.UTF-8 CMAKE_C_COMPILER_LAUNCHER=ccache MSG_REQUIRE_MONGODB="${MSG_REQUIRE_MONGODB:-}" \
       bash -euc "$3"
-  ' bash "$root" "$mongod" "$1"
+  ' bash "$root" "$mongod" "$1" "$cmake"
 }
 
 case ${1:-} in
@@ -56,7 +62,7 @@ build)
     upgrade || { tail -20 "$MSG_CACHE/sid-upgrade.log" && exit 1; }
   fi
   rm -rf --one-file-system "$root/src"
-  mkdir -p "$root/src" "$root/opt/mongodb"
+  mkdir -p "$root/src" "$root"/opt/{mongodb,cmake}
   find "$source" -mindepth 1 -maxdepth 1 ! -name .git ! -name 'build*' -exec cp -Rt "$root/src" {} +
   echo "$source" >"$root/src/.checkout"
   inside 'gcc --version | head -1; cmake --version | head -1
