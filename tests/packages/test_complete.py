@@ -2,10 +2,12 @@
 
 import asyncio
 import contextvars
+import gc
 import logging
 import sqlite3
 import threading
 import time
+import warnings
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing, suppress
 from decimal import Decimal
@@ -859,6 +861,38 @@ class Locks(WithEngine):
         scoped = scoped_session(sessionmaker(self.engine))
         for function, options in (task, {}), (task, {"threads": 2}), (async_task, {}):
             self.assertFailed(self.run_task(function, **options), "without committing")
+
+    def test_an_async_session_that_is_left_open_frees_the_lock(self):
+        async def task(job):
+            session = AsyncSession(self.async_engine)
+            session.add(Row(value=5))
+            await session.flush()
+
+        self.enterContext(warnings.catch_warnings(action="ignore"))
+        gc.disable()
+        self.addCleanup(gc.enable)
+        for options in {}, {"concurrency": 2}:
+            with self.assertLogs("sqlalchemy.pool", "ERROR"):
+                self.assertFailed(self.run_task(task, **options), "without committing")
+            self.assertIn("was rolled back", self.messages(logging.WARNING)[0])
+
+    def test_a_session_that_has_committed_through_its_driver_may_stay_open(self):
+        def task(job):
+            session.add(Row(value=1))
+            session.flush()
+            session.connection().connection.commit()
+            return 1
+
+        session = self.enterContext(Session(self.engine))
+        self.assertDone(self.run_task(task))
+
+    def test_an_async_task_that_has_blocked_past_its_timeout_can_reject_its_job(self):
+        async def task(job):
+            time.sleep(0.2)
+            raise msg.Reject("declined")
+
+        for options in {}, {"concurrency": 2}:
+            self.assertFailed(self.run_task(task, timeout_ms=100, **options), "declined", state="dead")
 
     def test_a_plain_worker_names_a_handler_that_keeps_the_lock(self):
         def handler(job):

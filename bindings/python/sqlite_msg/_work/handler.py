@@ -80,8 +80,8 @@ async def _call(state: RunState, attempt: Attempt, may_await: bool) -> None:
                 raise
             attempt.finish(result)
     except (Exception, asyncio.CancelledError) as error:
-        # A handler that was told to stop, as an async one always is, may reject its job only because of that.
-        is_rejected = isinstance(decision_in(error), Reject) and not (attempt.told or may_await)
+        # A handler that was told to stop may reject its job only because of that.
+        is_rejected = isinstance(decision_in(error), Reject) and not attempt.told
         if is_rejected or not attempt.timed_out():
             raise
         cause = error

@@ -53,46 +53,40 @@ def end_open_transactions(attempt: Attempt, name: str, error: BaseException | No
 
     They keep the lock, which the job's own settlement may need. This raises if the job would be done without its rows.
     """
-    is_lost = _end_sessions(attempt, name)
-    is_lost |= _end_unclosed_connections(attempt, name, error)
-    if is_lost and error is None and not attempt.completion:
+    pooled, loaded = _writing_checkouts(attempt), _writing_connections(attempt)
+    if not (pooled or loaded):
+        return
+    for checkout in pooled:
+        if checkout.thread == threading.get_ident() and (user := checkout.user and checkout.user()):
+            roll_back(user)
+    if error:
+        traceback.clear_frames(error.__traceback__)  # The handler's variables would keep its connections.
+    gc.collect()  # Only this closes an async session or a connection that nobody uses any more.
+    closed = loaded - open_serials()
+    is_kept = _writing_checkouts(attempt) or loaded - closed
+    effect = "keeps the write lock until it ends" if is_kept else "was rolled back"
+    line = "The job %s %s has left a write transaction open, which %s. Commit in a `with` block."
+    _log.warning(line, name, attempt.job.id, effect)
+    # A connection that the application has kept may be shared, so its transaction can be that of another job.
+    if (pooled or closed) and error is None and not attempt.completion:
         raise RuntimeError("The handler has returned without committing its writes. Commit them before it returns.")
 
 
-def _end_sessions(attempt: Attempt, name: str) -> bool:
-    """Return whether the job has such a transaction in SQLAlchemy. Only the thread that began it can end it."""
-    own, is_found = attempt.scope.opened, False
-    for checkout in _checkouts_of(attempt):
-        if not checkout.transaction or checkout.db is own or serial_of(checkout.db) == (serial_of(own) or None):
-            continue
-        is_found, user = True, checkout.user and checkout.user()
-        if is_undone := bool(user and checkout.thread == threading.get_ident()):
-            roll_back(user)
-        _warn_of_open_transaction(attempt, name, is_undone, "Open each session in a `with` block.")
-    return is_found
+def _writing_checkouts(attempt: Attempt) -> list[Checkout]:
+    own = attempt.scope.opened
+    return [
+        each
+        for each in _checkouts_of(attempt)
+        if each.transaction and each.db is not own and serial_of(each.db) != (serial_of(own) or None)
+        if each.thread != threading.get_ident() or each.db.in_transaction  # SQLAlchemy misses the driver's commit.
+    ]
 
 
-def _end_unclosed_connections(attempt: Attempt, name: str, error: BaseException | None) -> bool:
-    """Return whether the garbage collector has ended such a transaction, on a connection that the job has opened.
-
-    A connection that the application has kept may be shared, so its transaction can be that of another job.
-    """
+def _writing_connections(attempt: Attempt) -> set[int]:
+    """Return the serial numbers of those with the write lock, among the connections that the job has opened itself."""
     pooled = (serial_of(checkout.db) for checkout in checkouts.copy().values())
     serials = set(attempt.loaded) - {0, serial_of(attempt.scope.opened), *pooled}
-    writers = {serial for serial in serials if ask_engine("SELECT msg_write_transaction(?)", serial)}
-    if not writers:
-        return False
-    if error:
-        traceback.clear_frames(error.__traceback__)  # The handler's variables would keep the connection.
-    gc.collect()
-    is_undone = not writers <= open_serials()
-    _warn_of_open_transaction(attempt, name, is_undone, "Write in a `with db:` block.")
-    return is_undone
-
-
-def _warn_of_open_transaction(attempt: Attempt, name: str, is_undone: bool, remedy: str) -> None:
-    effect = "was rolled back" if is_undone else "keeps the write lock until it ends"
-    _log.warning("The job %s %s has left a write transaction open, which %s. %s", name, attempt.job.id, effect, remedy)
+    return {serial for serial in serials if ask_engine("SELECT msg_write_transaction(?)", serial)}
 
 
 class LockWatcher:
