@@ -269,11 +269,14 @@ static int read_filter(cursor *c, unsigned plan, const char *words, int argc, sq
   filter->omits_detail = unused >> DETAIL & 1;
   c->outcomes = 1U << MSG_OUTCOME_NONE;
   int rc = copy_arguments(c, argc, argv, err), used = 0;
-  for (enum condition condition = BY_ID; rc == MSG_OK && condition < CONDITIONS; condition++)
-    if (plan & 1U << condition)
-      rc = condition == BY_OUTCOME
-               ? read_outcomes(argv[used++], plan & OUTCOME_LIST, &c->outcomes, err)
-               : narrow(filter, &c->id, condition, c->arguments[used++], err);
+  for (enum condition condition = BY_ID; rc == MSG_OK && condition < CONDITIONS; condition++) {
+    if (!(plan & 1U << condition))
+      continue;
+    /* In SQLite 3.53.4, sqlite3_value_numeric_type crashes on a copied text. */
+    sqlite3_value *arg = (condition == BY_TOPIC ? c->arguments : argv)[used++];
+    rc = condition == BY_OUTCOME ? read_outcomes(arg, plan & OUTCOME_LIST, &c->outcomes, err)
+                                 : narrow(filter, &c->id, condition, arg, err);
+  }
   for (const char *word = words; rc == MSG_OK && word && (word = strstr(word, MSG_SEARCH_WORD));
        word++)
     rc = msg_search_add(((msg_table *)c->base.pVtab)->c, &filter->search, word,
