@@ -297,6 +297,7 @@ class Advice(Queue):
             "BEGIN; CREATE TABLE app(x);"
             "INSERT INTO msg_jobs(topic, value, part_of) VALUES ('unrelated', 'refused', 's'); COMMIT"
         )
+        support.until(lambda: self.n.rows("SELECT 1 FROM msg_pending WHERE state = 'refused'"))
         sql, before, job = self.statement(doctor(item)), self.contents(), self.n.one("SELECT id FROM msg_pending")
         validate({})
         self.n.rows(sql)
