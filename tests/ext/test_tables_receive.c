@@ -223,9 +223,9 @@ static void limit_bounds_a_claim(void **state) {
   (void)state;
   enqueue(20);
   assert_int_equal(
-      host_int(db, "SELECT count(*) FROM (SELECT * FROM msg_claim('work', 10) LIMIT 3)"), 3);
+      host_int(db, "SELECT count(id) FROM (SELECT * FROM msg_claim('work', 10) LIMIT 3)"), 3);
   assert_int_equal(claimed(), 3);
-  assert_int_equal(host_int(db, "SELECT count(*) FROM (SELECT * FROM msg_claim('work') LIMIT 3)"),
+  assert_int_equal(host_int(db, "SELECT count(id) FROM (SELECT * FROM msg_claim('work') LIMIT 3)"),
                    1);
   assert_int_equal(claimed(), 4);
   host_run(db, "SELECT * FROM msg_claim('work', 10) LIMIT 0");
