@@ -385,6 +385,7 @@ static void close_connection(void *db) {
 
 static void deferred_commits_share_a_delivery_that_a_direct_send_follows(void **state) {
   (void)state;
+  not_on_windows("Every commit waits for its delivery there.");
   sqlite3 *db = open_node(0, PATIENT);
   hangs = true;
   send_with_row(db, 1);
@@ -403,6 +404,7 @@ static void deferred_commits_share_a_delivery_that_a_direct_send_follows(void **
 
 static void one_of_several_connections_that_close_at_once_waits(void **state) {
   (void)state;
+  not_on_windows("Every commit waits for its delivery there.");
   sqlite3 *dbs[THREADS];
   msg_thread *threads[THREADS], *timer;
   hangs = true;
@@ -446,6 +448,7 @@ static void a_thread_waits_for_the_relays_of_short_lived_connections(void **stat
 
 static void nobody_waits_for_a_deferred_commit_in_an_outage(void **state) {
   (void)state;
+  not_on_windows("Every commit waits for its delivery there.");
   sqlite3 *db = open_node(0, PATIENT);
   away = true;
   send_with_row(db, 1);
