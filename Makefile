@@ -1,5 +1,5 @@
 # The front door: a few lines over CMake.
-# May be given: BUILD, SQLITE3, FILE, PREFIX, DESTDIR, JOBS, CMAKE_FLAGS, CLANG_FORMAT, MSG_BENCH, PORT, TESTS, NODE_CASE.
+# May be given: BUILD, SQLITE3, FILE, PREFIX, DESTDIR, JOBS, CMAKE_FLAGS, CLANG_FORMAT, MSG_BENCH, PORT, FEATURE, TESTS, NODE_CASE.
 BUILD ?= build
 SQLITE3 ?= sqlite3
 FILE ?= msg.db
@@ -16,7 +16,7 @@ KEEP_TESTS = -DMSG_TESTS=$(if $(wildcard $(BUILD)/CTestTestfile.cmake),ON,OFF)
 # These two show one line of progress, and their whole output only after a failure.
 COMPILE = tests/ci/quietly.sh Compiling cmake --build "$(BUILD)"
 COMPILE_EXTENSION = $(CONFIGURE) $(KEEP_TESTS) && $(COMPILE) --target msg
-C_FILES = find src ext packaging tests examples -name '*.[ch]' -print0 | xargs -0r $(CLANG_FORMAT)
+C_FILES = find src ext packaging tests examples -name '*.[ch]' -print0 | xargs -0r -n 100 -P "$$(getconf _NPROCESSORS_ONLN)" $(CLANG_FORMAT)
 
 .PHONY: build windows macos run run-mongodb mongodb demo test check test-all test-packages lint shell bench dist install uninstall man format format-check clean help deps-run deps-demo deps-test deps-bench deps-test-all deps-lint deps-windows deps-macos
 
@@ -50,9 +50,9 @@ demo: deps-demo # the dashboard on PORT over a small live workload, until Ctrl-C
 	@packaging/venv.sh "$(BUILD)" 'Flask~=3.1' 'waitress~=3.1'
 	@exec "$(BUILD)/venv/bin/python" examples/python/dashboard_demo.py --port "$(PORT)"
 
-test: # the quick set: each feature and the basics of both packages, on both stores
-check: # also the other tests of the extension, and those of the packages on the local store
-test-all: # also the slow tests, and all package tests on MongoDB
+test: # the quick set: each feature and the basics of both packages, on both stores; or all tests of one FEATURE
+check: # also the other tests of the extension and of both packages
+test-all: # also the slow tests, all repetitions, and each case on both stores
 test: SETS = quick
 check: SETS = quick rest
 test-all: SETS = all
@@ -60,7 +60,7 @@ test-all: deps-test-all
 test check test-all: deps-test
 	@$(CONFIGURE) -DMSG_TESTS=ON
 	@$(COMPILE)
-	@tests/ci/make-test.sh "$(BUILD)" $(SETS)
+	@FEATURE="$(FEATURE)" tests/ci/make-test.sh "$(BUILD)" $(SETS)
 
 test-packages: deps-test # the Python and Node.js tests on the local store; TESTS chooses files or cases
 	@grep -qs '^MSG_TESTS:BOOL=ON' "$(BUILD)/CMakeCache.txt" || $(CONFIGURE) -DMSG_TESTS=ON

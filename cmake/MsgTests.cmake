@@ -28,7 +28,8 @@ function(msg_test_properties name)
   endif()
   # libmongoc's counters in /dev/shm outlive who is killed; who gets its process id prints a warning.
   set(environment MONGOC_DISABLE_SHM=1 MSG_SO=$<TARGET_FILE:${extension}> MSG_BUILD=${PROJECT_BINARY_DIR}
-    MSG_SOURCE=${PROJECT_SOURCE_DIR} SQLITE3=${MSG_SQLITE3} PYTHONDONTWRITEBYTECODE=1 PYTHONFAULTHANDLER=1
+    MSG_SOURCE=${PROJECT_SOURCE_DIR} SQLITE3=${MSG_SQLITE3} PYTHONFAULTHANDLER=1
+    PYTHONDONTWRITEBYTECODE= PYTHONPYCACHEPREFIX=${PROJECT_BINARY_DIR}/pycache
     PYTHONPATH=${PROJECT_SOURCE_DIR}/tests/mongo:${PROJECT_SOURCE_DIR}/tests/hosts)
   set_tests_properties(${name} PROPERTIES LABELS "${ARGN}" TIMEOUT 900 ENVIRONMENT "${environment}")
   if(sequential IN_LIST ARGN) # An exhaustive fault loop can take ten minutes under a sanitizer.
@@ -86,7 +87,12 @@ function(msg_add_host_reruns script)
     return()
   endif()
   list(TRANSFORM labels REPLACE slow-on-mongodb slow)
-  msg_add_rerun(hosts_${stem} standard ${script} LABELS ${labels})
+  # If no case is marked for MongoDB, the gate need not start the script there, except for the quick set.
+  file(STRINGS ${script} marks REGEX "stores_differ|mongodb_only" LIMIT_COUNT 1)
+  if(NOT marks)
+    list(APPEND labels repeat)
+  endif()
+  msg_add_rerun(hosts_${stem} standard ${script} LABELS ${labels} ENVIRONMENT MSG_TEST_RERUN=1)
   if(NOT one-layout IN_LIST labels)
     set(tier slow)
     if(stem MATCHES "_model$") # A model test takes minutes on each layout.
@@ -200,6 +206,15 @@ function(msg_add_test_build)
   endforeach()
 endfunction()
 
+# A test's own code is not worth optimizing, and the usual linker takes longer for a test than the compiler.
+function(msg_build_quickly target)
+  target_compile_options(${target} PRIVATE -O0)
+  find_program(MSG_MOLD ld.mold)
+  if(MSG_MOLD AND LINUX AND NOT CMAKE_CROSSCOMPILING)
+    set_target_properties(${target} PROPERTIES LINKER_TYPE MOLD)
+  endif()
+endfunction()
+
 # tests/support/*.c, linked to every C test.
 function(msg_add_support)
   file(GLOB sources CONFIGURE_DEPENDS support/*.c)
@@ -208,6 +223,7 @@ function(msg_add_support)
   target_include_directories(msg_test_support PRIVATE ${PROJECT_SOURCE_DIR}/tests)
   target_compile_definitions(msg_test_support PRIVATE MSG_SO_PATH="$<TARGET_FILE:msg>")
   target_link_libraries(msg_test_support PUBLIC msg_core PkgConfig::CMOCKA)
+  msg_build_quickly(msg_test_support)
   if(WIN32) # See support/windows_posix.h.
     set(headers ${CMAKE_CURRENT_BINARY_DIR}/include)
     foreach(header dlfcn.h regex.h sys/prctl.h sys/resource.h sys/syscall.h sys/wait.h)
@@ -233,6 +249,7 @@ function(msg_add_test label source)
     string(REPLACE . _ command test_${name})
     msg_add_program(${command} tests/${label} ${source})
     target_link_libraries(${command} PRIVATE msg_test_support)
+    msg_build_quickly(${command})
   elseif(source MATCHES "\\.py$")
     set(command ${MSG_PYTHON} ${source})
     list(APPEND labels script)
@@ -244,6 +261,8 @@ function(msg_add_test label source)
   msg_test_properties(${name} ${label} ${labels})
   if(needs_mongodb)
     msg_mongodb_properties(${name})
+  elseif(label STREQUAL hosts) # The gate skips a script whose cases are all costly.
+    set_tests_properties(${name} PROPERTIES SKIP_RETURN_CODE 77)
   endif()
 endfunction()
 

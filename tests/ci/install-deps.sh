@@ -161,6 +161,7 @@ check_ci() {
   need clang-22 compiles clang-22
   need libclang-rt-22-dev links clang-22 -fsanitize=address
   need clang-format-14 formats
+  need mold command -v ld.mold
   need llvm-22 command -v llvm-symbolizer-22 # The sanitizers' reports take their function names from it.
   check_windows
 }

@@ -12,7 +12,7 @@ tree_hash() (
     GIT_INDEX_FILE=$index git update-index -z --add --remove --info-only --stdin || exit
   {
     GIT_INDEX_FILE=$index git ls-files --stage
-    env | sed -nE '/^MSG_REPORTS=/d; /^(MSG_\w+|NODE_CASE|SQLITE3|BUILD|CC|CFLAGS|CMAKE_FLAGS)=/p' | sort
+    env | sed -nE '/^MSG_(REPORTS|DURATIONS)=/d; /^(MSG_\w+|FEATURE|NODE_CASE|SQLITE3|BUILD|CC|CFLAGS|CMAKE_FLAGS)=/p' | sort
   } | sha256sum | cut -c 1-16
 )
 
@@ -43,8 +43,10 @@ run_leg() {
 run_legs() {
   local resume=$1 leg start tree record result summary=() notes=() failed=0
   MSG_REPORTS=$(mktemp) # tests/ci/run-tests.sh collects the sanitizer reports of failed tests here.
-  export MSG_REPORTS
-  trap 'rm -f "$MSG_REPORTS"' EXIT
+  MSG_DURATIONS=$(mktemp) # The tests of the current leg append their times here.
+  durations=$(mktemp)
+  export MSG_REPORTS MSG_DURATIONS
+  trap 'rm -f "$MSG_REPORTS" "$MSG_DURATIONS" "$durations"' EXIT
   remove_old_records
   for leg in "${@:2}"; do
     start=$SECONDS record=
@@ -56,7 +58,9 @@ run_legs() {
       continue
     fi
     rm -f "$record"
+    : >"$MSG_DURATIONS"
     run_leg "$leg"
+    sed "s/\$/ in $leg/" "$MSG_DURATIONS" >>"$durations"
     summary+=("$(printf '%-15s%-14s%4d s' "$leg" "$result" $((SECONDS - start)))")
     echo "----- ${summary[-1]}"
     if [[ $result != ok ]]; then
@@ -71,5 +75,6 @@ run_legs() {
   done
   cat "$MSG_REPORTS"
   printf '%s\n' '' '===== summary =====' "${summary[@]}" "$(printf '%-29s%4d s' total "$SECONDS")" "${notes[@]}"
+  "$(dirname "${BASH_SOURCE[0]}")/slowest.sh" "$durations"
   exit "$failed"
 }

@@ -43,19 +43,23 @@ choose() {
   ((${#chosen[@]}))
 }
 
-# tidy RECORDS FILE FLAG...: run clang-tidy, unless the file has passed with the same flags, rules and headers.
+# tidy RECORDS FILE FLAG...: run clang-tidy, unless the file has passed and neither it nor a header has changed since.
 tidy() {
-  local sources record
-  sources=$(clang-22 -M -MT "" -w "${@:3}" "$2" | tr -d '\\:')
-  record=$1/$({
-    echo "${@:2}" && clang-tidy-22 --version && cat .clang-tidy tests/.clang-tidy && xargs cat <<<"$sources"
-  } | sha256sum | cut -c 1-32)
-  [[ -e $record ]] || clang-tidy-22 --quiet "$2" -- "${@:3}"
+  local record=$1/${2//\//-} sources
+  if ! sha256sum --check --status "$record" 2>/dev/null; then
+    touch "$work/${record##*/}.start"
+    clang-tidy-22 --quiet "$2" -- "${@:3}" "-Wp,-MD,$work/${record##*/}"
+    mapfile -t sources < <(sed '1s/^[^:]*://; s/\\$//' "$work/${record##*/}" | xargs realpath --relative-base=.)
+    [[ -n $(find "${sources[@]}" -newer "$work/${record##*/}.start") ]] || sha256sum "${sources[@]}" >"$record"
+  fi
   touch "$record"
 }
 
-failed=()
-if choose '\.[ch]$'; then
+# fail TOOL: notes that a tool has found something. The C files are checked in another process.
+fail() { echo "$1" >>"$work/failed"; }
+
+lint_c() {
+  local mongoc flags macro records
   # Explicit flags also cover headers and files that belong to no CMake target.
   mongoc=$(pkg-config --exists mongoc2 && echo mongoc2 || echo libmongoc-1.0)
   read -ra flags <<<"$(pkg-config --cflags sqlite3 libpcre2-8 cmocka "$mongoc" | sed -E 's/(^| )-I/ -isystem /g')"
@@ -63,14 +67,21 @@ if choose '\.[ch]$'; then
   for macro in MSG_VERSION MSG_SO_PATH BENCH_PYTHON BENCH_PEERS BENCH_NODE BENCH_MONGOD BENCH_BUILD; do
     flags+=("-D$macro=\"lint\"")
   done
-  mkdir -p "$cache/tidy"
+  records=$cache/tidy/$({ echo "${flags[@]}" && clang-tidy-22 --version && cat .clang-tidy tests/.clang-tidy; } |
+    sha256sum | cut -c 1-16)
+  mkdir -p "$records"
   find "$cache/tidy" -type f -mtime +29 -delete
-  export -f tidy
+  export work && export -f tidy
   printf '%s\n' "${chosen[@]}" |
-    xargs -P "$(nproc)" -I {} bash -o pipefail -euc 'tidy "$@"' bash "$cache/tidy" {} "${flags[@]}" || failed+=(clang-tidy)
-fi
+    xargs -P "$(nproc)" -I {} bash -o pipefail -euc 'tidy "$@"' bash "$records" {} "${flags[@]}" || fail clang-tidy
+}
+
+work=$(mktemp -d)
+trap 'wait; rm -rf "$work"' EXIT
+if choose '\.[ch]$'; then lint_c; fi & # The other tools use only one core.
+c_process=$!
 if choose '\.sh$'; then
-  shellcheck --external-sources --source-path=SCRIPTDIR "${chosen[@]}" || failed+=(shellcheck)
+  shellcheck --external-sources --source-path=SCRIPTDIR "${chosen[@]}" || fail shellcheck
 fi
 if choose "$workflows"; then
   MSG_CACHE=$cache
@@ -78,39 +89,40 @@ if choose "$workflows"; then
   . tests/ci/conda.sh
   actionlint=$cache/actionlint-$actionlint_version
   cached "$actionlint" conda "$actionlint" "actionlint==$actionlint_version" >/dev/null
-  "$actionlint/bin/actionlint" -oneline "${chosen[@]}" || failed+=(actionlint)
+  "$actionlint/bin/actionlint" -oneline "${chosen[@]}" || fail actionlint
 fi
 if choose '\.pyi?$'; then
   install_tools python
-  "$tools/python/bin/ruff" check --quiet --no-cache --output-format=concise "${chosen[@]}" || failed+=(ruff)
+  "$tools/python/bin/ruff" check --quiet --no-cache --output-format=concise "${chosen[@]}" || fail ruff
 fi
-if choose '\.pyi?$' '^tests/'; then
+if choose '\.pyi?$' '^(tests|bindings/python)/'; then
   # One run for each folder, because scripts in different folders may have the same module name.
   while read -r folder; do
     choose "^${folder#.}/?[^/]*\.pyi?$"
-    "$tools/python/bin/mypy" --no-error-summary --cache-dir="$tools/mypy" "${chosen[@]}" || failed+=(mypy)
+    "$tools/python/bin/mypy" --no-error-summary --cache-dir="$tools/mypy-linux" "${chosen[@]}" || fail mypy
   done < <(dirname "${chosen[@]}" | sort -u)
 fi
-if choose '^bindings/python/.*\.py$'; then
-  for platform in win32 darwin; do
+if choose '^bindings/python/.*\.pyi?$'; then
+  for platform in linux win32 darwin; do
     "$tools/python/bin/mypy" --no-error-summary --platform "$platform" --cache-dir="$tools/mypy-$platform" \
-      "${chosen[@]}" || failed+=("mypy-$platform")
+      "${chosen[@]}" || fail "mypy-$platform"
   done
   report=$(PYTHONPATH=bindings/python "$tools/python/bin/lint-imports" --no-cache) || {
     echo "$report"
-    failed+=(import-linter)
+    fail import-linter
   }
 fi
 if choose '\.[cm]?[jt]s$' '^tests/'; then
   install_tools node
   modules=$tools/node/node_modules
   while read -r project; do
-    "$modules/.bin/tsc" -p "$project" --skipLibCheck --typeRoots "$modules/@types" || failed+=(tsc)
+    "$modules/.bin/tsc" -p "$project" --skipLibCheck --typeRoots "$modules/@types" || fail tsc
   done < <(git ls-files --cached --others --exclude-standard '*tsconfig.json' ':!tests')
 fi
 
-if ((${#failed[@]})); then
-  echo "lint: findings from ${failed[*]}" >&2
+wait "$c_process"
+if [[ -e $work/failed ]]; then
+  echo "lint: findings from $(xargs <"$work/failed")" >&2
   exit 1
 fi
 echo "lint: no findings in $(grep -cE -e "$workflows" -e '\.([ch]|sh|pyi?|[cm]?[jt]s)$' <<<"$files") new files"

@@ -79,7 +79,7 @@ step_python() {
   site=$("$interpreter" -c 'import os, sysconfig; print(sysconfig.get_path("purelib").replace(os.sep, "/"), end="")')
   cp -R bindings/python/sqlite_msg "$site"
   cp -R "$build/$library" sql "$site/sqlite_msg"
-  "$interpreter" -m unittest discover -v -s tests/packages -p test_platforms.py
+  "$interpreter" -m unittest discover -v -s tests/packages/installation -p test_platforms.py
 }
 
 (($#)) || set -- deps build test python

@@ -19,6 +19,9 @@ from contextlib import suppress
 from pathlib import Path
 from tempfile import TemporaryFile
 
+sys.path.append(str(Path(__file__).resolve().parents[1] / "support"))
+from scale import for_gate, is_local, method_of, usual_among  # noqa: E402
+
 # A test declares these with `needs` from tests/packages/installed.py. Each text says why such a test was left out.
 NEEDS = {
     "dist": "They need the results of `make dist`. `.ci/run packages` runs them.",
@@ -28,6 +31,7 @@ NEEDS = {
     "node": "They need Node.js 26 or newer, and npm.",
     "clock": "They need the controllable clock, which an installed package lacks.",
 }
+FULL_RUN = "They are costly, or repeat a case on another store. With MSG_TEST_FULL=1 they run too."
 TIMEOUT_S = 900  # This only ends a class that hangs.
 
 
@@ -45,32 +49,32 @@ def cases_in(suite: unittest.TestSuite) -> Iterator[unittest.TestCase]:
 
 
 def needs_of(case: unittest.TestCase) -> set[str]:
-    method = getattr(case, case.id().rpartition(".")[2])
-    needs = {*getattr(case, "declared_needs", ()), *getattr(method, "declared_needs", ())}
+    needs = {*getattr(case, "declared_needs", ()), *getattr(method_of(case), "declared_needs", ())}
     if needs - NEEDS.keys():
         sys.exit(f"{case.id()} has an unknown need. Choose from: {', '.join(NEEDS)}.")
-    return needs if getattr(case, "target", "local") == "local" else needs | {"mongodb"}
+    return needs if is_local(case) else needs | {"mongodb"}
 
 
-def load(folder: Path, files: list[str]) -> dict[str, set[str]]:
-    """Returns the needs of each case in these files by its name."""
-    if str(folder) not in sys.path:
-        sys.path.insert(0, str(folder))
-    loader = unittest.TestLoader()
-    suite = loader.loadTestsFromNames(files)
-    if loader.errors:
-        sys.exit("\n".join(map(str, loader.errors)))
-    return {case.id(): needs_of(case) for case in cases_in(suite)}
+def files_in(suite: Path) -> dict[str, Path]:
+    """Returns the test files of all folders by their names, which are also the names of their modules."""
+    files = {}
+    for path in sorted(suite.rglob("test_*.py")):
+        if files.setdefault(path.stem, path) != path:
+            sys.exit(f"{path} and {files[path.stem]} have the same name. Rename one of them.")
+    return files
 
 
-def find(folder: Path, wanted: str) -> dict[str, set[str]]:
+def find(files: list[str], wanted: str) -> dict[str, unittest.TestCase]:
     """Returns the cases whose names contain `wanted`. If it begins with a file, only that file is imported."""
-    files = sorted(path.stem for path in folder.glob("test_*.py"))
     part = Path(wanted).name.removesuffix(".py")
     file = part.partition(".")[0]
-    found = {name: needs for name, needs in load(folder, [file] if file in files else files).items() if part in name}
+    loader = unittest.TestLoader()
+    suite = loader.loadTestsFromNames([file] if file in files else files)
+    if loader.errors:
+        sys.exit("\n".join(map(str, loader.errors)))
+    found = {case.id(): case for case in cases_in(suite) if part in case.id()}
     if not found:
-        sys.exit(f"No test in {folder} is named like '{wanted}'. Give FILE, FILE.CLASS.CASE or a part of a name.")
+        sys.exit(f"No test is named like '{wanted}'. Give FILE, FILE.CLASS.CASE or a part of a name.")
     return {part: found[part]} if part in found else found
 
 
@@ -93,22 +97,31 @@ def quick_cases(listing: Path, names: list[str]) -> set[str]:
     return quick
 
 
-def choose(options: argparse.Namespace) -> tuple[list[str], list[str]]:
+def choose(options: argparse.Namespace, files: list[str]) -> tuple[list[str], list[str]]:
     """Returns the names of the cases to run, and the lines that say what is left out."""
-    cases = {name: needs for wanted in options.names or [""] for name, needs in find(options.suite, wanted).items()}
-    if options.part and not options.names:
-        quick = quick_cases(options.suite.with_name("quick.txt"), list(cases))
-        cases = {name: needs for name, needs in cases.items() if (name in quick) == (options.part == "quick")}
+    listing, part = options.suite.with_name("quick.txt"), None if options.names else options.part
+    if part == "quick":  # The other files take seconds to import.
+        files = [file for file in files if file in quick_entries(listing)]
+    cases = {name: case for wanted in options.names or [""] for name, case in find(files, wanted).items()}
+    in_gate = cases
+    if part:
+        quick = quick_cases(listing, list(cases))
+        usual = usual_among(cases[name] for name in quick)
+        in_gate = {case.id() for case in for_gate(cases.values(), usual=usual)}
+        cases = {name: case for name, case in cases.items() if (name in quick) == (part == "quick")}
     chosen, lacking = [], Counter()
-    for name, needs in cases.items():
+    for name, case in cases.items():
+        needs = needs_of(case)
         if options.only and not needs.intersection(options.only):
             continue
         if need := next((need for need in NEEDS if need in needs and need in options.without), None):
             lacking[need] += 1
+        elif name not in in_gate:
+            lacking["full run"] += 1
         else:
             chosen.append(name)
     command = f"MSG_PACKAGE_TESTS='{' '.join(options.names)}' " * bool(options.names) + "tests/ci/packages.sh all"
-    reasons = {need: NEEDS[need].format(command=command) for need in lacking}
+    reasons = {need: text.format(command=command) for need, text in NEEDS.items()} | {"full run": FULL_RUN}
     return chosen, [f"LEFT OUT: {count} of the package tests. {reasons[need]}" for need, count in lacking.items()]
 
 
@@ -139,7 +152,7 @@ def run(names: list[str], environment: dict[str, str], times: dict[str, float]) 
         classes[name.rpartition(".")[0]].append(name)
     order = sorted(classes, key=lambda name: -times.get(name, TIMEOUT_S))
     passed_cases, failed, skipped = 0, [], Counter()
-    pool = ThreadPoolExecutor(int(os.environ.get("JOBS") or min(2 * os.cpu_count(), 12)))
+    pool = ThreadPoolExecutor(int(os.environ.get("JOBS") or min(3 * os.cpu_count(), 12)))
     try:
         runs = {pool.submit(run_class, classes[name], environment): name for name in order}
         for finished in as_completed(runs):
@@ -170,10 +183,13 @@ def main() -> None:
     options = parser.parse_intermixed_args()
     sys.stdout.reconfigure(line_buffering=True)
     reset_signals()
+    files = files_in(options.suite)
+    folders = sorted({str(options.suite), *(str(path.parent) for path in files.values())})
+    sys.path[:0] = folders
     # This copy is made first, because importing the tests changes the environment.
-    path = os.pathsep.join(filter(None, [str(options.suite), os.environ.get("PYTHONPATH")]))
+    path = os.pathsep.join(filter(None, [*folders, os.environ.get("PYTHONPATH")]))
     environment = {**os.environ, "PYTHONPATH": path}
-    names, left_out = choose(options)
+    names, left_out = choose(options, list(files))
     times = {}
     with suppress(OSError, ValueError):
         times = json.loads(options.times.read_text())
@@ -181,6 +197,10 @@ def main() -> None:
     passed, failed = run(names, environment, times)
     if not options.names:
         options.times.write_text(json.dumps(times))
+    if durations := os.environ.get("MSG_DURATIONS"):
+        with open(durations, "a") as file:
+            for name in {name.rpartition(".")[0] for name in names}:
+                print(f"{times[name]:.1f} packages.{name}", file=file)
     if options.summary:
         kind = {"quick": "quick cases", "rest": "other cases", None: "cases"}[options.part]
         lines = [f"PASSED: {passed} {kind} of the packages, in {time.monotonic() - start:.0f} s.", *left_out]

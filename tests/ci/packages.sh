@@ -52,8 +52,7 @@ install_frameworks() (
   wanted="$(python3 --version) ${frameworks[*]}"
   [[ $(cat "$cache/venv/installed" 2>/dev/null) != "$wanted" ]] || exit 0
   echo "Installing the Python frameworks for the tests into $cache/venv."
-  # pip compiles the modules, which each test would otherwise do again if PYTHONDONTWRITEBYTECODE is set.
-  python3 -m venv --clear "$cache/venv" && "$cache/venv/bin/pip" install --quiet "${frameworks[@]}" &&
+  python3 -m venv --clear "$cache/venv" && "$cache/venv/bin/pip" install --quiet --no-compile "${frameworks[@]}" &&
     echo "$wanted" >"$cache/venv/installed"
 )
 
@@ -155,11 +154,14 @@ step_prepare() {
 }
 
 # run_tests FLAG...: runs the chosen tests of $suite on the packages in $work. The flags are those of package_tests.py.
-run_tests() {
+run_tests() (
+  # The tests start thousands of processes. Each module is compiled once, and only the frameworks' bytecode is kept.
+  export PYTHONDONTWRITEBYTECODE='' PYTHONPYCACHEPREFIX=$MSG_CACHE/packages/pycache
+  trap 'rm -rf "$PYTHONPYCACHEPREFIX$work"' EXIT
   MSG_PACKAGES=$work MSG_BUILD=$build MONGOC_DISABLE_SHM=1 "${server[@]}" "$work/built/venv/bin/python" \
     tests/ci/package_tests.py --suite="$suite" --times="$MSG_CACHE/packages/times-$step.json" \
     ${MSG_SUMMARY:+"--summary=$MSG_SUMMARY"} "$@" "${chosen[@]}"
-}
+)
 
 step_test() {
   local mongoc
@@ -191,7 +193,6 @@ copy_packages() {
   cp -R "$library" sql "$site/sqlite_msg"
   copy_node_package
   link_frameworks "$work/built"
-  python3 -m compileall -q "$site/sqlite_msg" # pip does this too.
 }
 
 # go_without WHAT: reports what the tests cannot use here. In CI that is an error.
@@ -221,14 +222,14 @@ step_local() {
   test_checkout --without=mongodb "$@"
 }
 
-# The next four steps divide the tests of the step `all` among them.
+# The next three steps divide the tests of the step `all` among them.
 step_quick() { step_all --part=quick --without=slow; }
 
-step_rest() { step_local --part=rest; }
-
-step_mongodb() { test_checkout --part=rest --only=mongodb --without=slow; }
+step_rest() { step_all --part=rest --without=slow; }
 
 step_slow() { test_checkout --only=slow; }
+
+step_usual() { step_all --without=slow; }
 
 step_all() {
   if [[ ! -x $build/tests/bin/host_admin ]] || ! python3 tests/support/mongod.py fetch >/dev/null; then
@@ -265,7 +266,7 @@ step_drivers() {
   # Prisma's command would otherwise download its schema engine and look for updates.
   export PRISMA_SCHEMA_ENGINE_BINARY=/bin/false CHECKPOINT_DISABLE=1
   suite=tests/drivers
-  PYTHONPATH=$PWD/tests/packages run_tests
+  PYTHONPATH=$(printf '%s:' "$PWD"/tests/packages/{node,workers})$PWD/tests/packages run_tests
 }
 
 # Builds and runs the programs in C, Go and Rust.
@@ -302,8 +303,8 @@ step_browser() {
   rm -rf "$work"
   copy_node_package
   ln -s "$cache/node/node_modules/better-sqlite3" "$work/built/node_modules/"
-  MSG_PACKAGES=$work MSG_BUILD=$build MONGOC_DISABLE_SHM=1 "${server[@]}" \
-    "$build/venv/bin/python" -m unittest discover -v -s tests/packages -p 'browser*.py' "${chosen[@]/#/-k}"
+  MSG_PACKAGES=$work MSG_BUILD=$build MONGOC_DISABLE_SHM=1 PYTHONPATH=$PWD/tests/packages "${server[@]}" \
+    "$build/venv/bin/python" -m unittest discover -v -s tests/packages/dashboard -p 'browser*.py' "${chosen[@]/#/-k}"
 }
 
 run() {

@@ -10,6 +10,8 @@ import tempfile
 import unittest
 from pathlib import Path
 
+import features
+
 CI = Path(__file__).resolve().parent
 
 
@@ -27,6 +29,12 @@ class Case(unittest.TestCase):
 
     def shell(self, script):
         self.output("sh", "-ec", script)
+
+    def tests_of_the_build(self, *flags):
+        # In the build's own folder, ctest would overwrite the log of the current run.
+        (self.folder / "CTestTestfile.cmake").write_text(f'subdirs("{os.environ["MSG_BUILD"]}")\n')
+        listed = json.loads(self.output("ctest", "--show-only=json-v1", *flags))["tests"]
+        return {test["name"]: {each["name"]: each["value"] for each in test["properties"]} for test in listed}
 
 
 class Quietly(Case):
@@ -100,6 +108,10 @@ class Resume(Case):
         self.check("")
         self.assertFalse((self.folder.parent / "passed/old").exists())
 
+    def test_the_summary_names_the_five_slowest_tests(self):
+        output = self.check("ab", IN_B='for n in 3 10 1 5 2 4; do echo "$n.2 t$n"; done >>"$MSG_DURATIONS"')
+        self.assertIn("SLOWEST: t10 in b (10 s), t5 in b (5 s), t4 in b (4 s), t3 in b (3 s), t2 in b (2 s).", output)
+
     def test_nothing_is_skipped_without_git(self):
         shutil.rmtree(self.folder / ".git")
         self.check("ab")
@@ -116,6 +128,14 @@ class Sets(Case):
                 print(type(self).__name__, file=open("ran", "a"))
         class Rare(Usual):
             pass
+        class Multi(Usual):
+            layout = "multi"
+        @support.stores_differ
+        class Differs(Multi):
+            pass
+        @support.costly
+        class Costly(Usual):
+            pass
         support.main()"""
 
     def setUp(self):
@@ -123,14 +143,15 @@ class Sets(Case):
         super().setUp()
         self.shell("mkdir -p tests/ci; cd tests/ci; echo '[ ! -e packages.fails ]' >packages.sh; chmod +x *")
         shutil.copy(CI / "run-tests.sh", self.folder / "tests/ci")
-        tests = {name: f'sh -c "echo {name} >>ran; [ ! -e {name}.fails ]"' for name in ("quick", "other", "slow")}
+        labels = "quick", "other", "slow", "repeat"
+        tests = {name: f'sh -c "echo {name} >>ran; [ ! -e {name}.fails ]"' for name in labels}
         tests["partly-quick"] = f'"{sys.executable}" -Bc [[{self.SCRIPT}]]'
         template = "add_test(t.{0} {1})\nset_tests_properties(t.{0} PROPERTIES LABELS {0})\n"
         (self.folder / "CTestTestfile.cmake").write_text("".join(template.format(*test) for test in tests.items()))
 
-    def check(self, sets, expected, classes="Usual", status=0):
+    def check(self, sets, expected, classes="Usual", status=0, **variables):
         (self.folder / "ran").write_text("")
-        variables = {"PYTHONPATH": CI.parent / "hosts", "MSG_QUICK_CLASSES": classes}
+        variables |= {"PYTHONPATH": CI.parent / "hosts", "MSG_QUICK_CLASSES": classes}
         output = self.output(CI / "make-test.sh", ".", *sets.split(), status=status, **variables)
         self.assertCountEqual((self.folder / "ran").read_text().split(), expected.split())
         summary = output.partition("===== summary")[2]
@@ -139,12 +160,31 @@ class Sets(Case):
 
     def test_each_test_runs_once(self):
         self.assertRegex(self.check("quick", "quick Usual"), "(?s)PASSED: 2 .*`make check`")
-        self.check("quick rest", "quick Usual other Rare")
-        self.check("all", "quick Usual other Rare slow")
+        self.check("quick rest", "quick Usual other Rare Differs")
+        self.check("quick rest", "quick Usual other Rare Differs Multi Costly repeat", MSG_TEST_FULL="1")
+        self.check("all", "quick Usual other Rare Differs Multi Costly repeat slow")
+
+    def test_the_gate_repeats_on_mongodb_only_the_cases_in_which_the_stores_differ(self):
+        self.check("rest", "other Differs", MSG_TEST_RERUN="1")
+        self.check("rest", "other Rare Differs Multi Costly repeat", MSG_TEST_RERUN="1", MSG_TEST_FULL="1")
+
+    def test_the_summary_names_the_slowest_tests(self):
+        self.assertRegex(self.check("quick", "quick Usual"), r"SLOWEST: t\.\S+ \(\d+ s\), t\.\S+ \(\d+ s\)\.\n")
+
+    def test_a_feature_runs_its_own_tests_and_only_test_all_its_slow_ones(self):
+        self.shell("echo 'echo $1 $MSG_PACKAGE_TESTS >>ran' >tests/ci/packages.sh")
+        with open(self.folder / "CTestTestfile.cmake", "a") as file:
+            for name in "hosts.replace", "mongo.hosts_replace", "mongo.dual_replace", "hosts.claim":
+                print(f'add_test({name} sh -c "echo {name} >>ran")', file=file)
+            print("set_tests_properties(mongo.dual_replace PROPERTIES LABELS slow)", file=file)
+        usual = "hosts.replace mongo.hosts_replace test_exit test_failed_commit test_intake"
+        self.check("quick", f"{usual} usual", FEATURE="sending")
+        self.check("all", f"{usual} mongo.dual_replace all", FEATURE="sending")
+        self.assertIn("claims", self.output(CI / "make-test.sh", ".", "quick", status=1, FEATURE="clams"))
 
     def test_the_summary_names_a_failure_and_later_tests_still_run(self):
         self.shell("touch quick.fails")
-        summary = self.check("quick rest", "quick Usual other Rare", status=1)
+        summary = self.check("quick rest", "quick Usual other Rare Differs", status=1)
         self.assertRegex(summary, r"PASSED: 1 .*\nFAILED: .*: t\.quick\nPASSED: 2 ")
         self.shell("mv quick.fails packages.fails")
         self.assertRegex(self.check("quick", "quick Usual", status=1), "FAILED: .*packages")
@@ -154,16 +194,35 @@ class Sets(Case):
             self.assertIn("t.partly-quick", self.check("quick", "quick", classes, status=1))
 
     def test_the_build_has_the_quick_classes_on_both_stores(self):
-        # In the build's own folder, ctest would overwrite the log of the current run.
-        (self.folder / "CTestTestfile.cmake").write_text(f'subdirs("{os.environ["MSG_BUILD"]}")\n')
-        listed = json.loads(self.output("ctest", "--show-only=json-v1"))["tests"]
-        tests = {test["name"]: {each["name"]: each["value"] for each in test["properties"]} for test in listed}
+        tests = self.tests_of_the_build()
         for name in {"hosts.call"} | ({"mongo.hosts_call"} & tests.keys()):
             self.assertIn("partly-quick", tests[name]["LABELS"])
             self.assertIn("MSG_QUICK_CLASSES=Calling", tests[name]["ENVIRONMENT"])
         for name, properties in tests.items():
             if name.startswith(("unit.", "contract.")):
                 self.assertEqual(len({"quick", "slow"}.intersection(properties["LABELS"])), 1, name)
+
+
+class Features(Case):
+    def test_every_test_has_a_feature(self):
+        found = {"mongo.start", "mongo.stop", "mongo.available"}
+        for feature in features.features():
+            if pattern := self.output(sys.executable, CI / "features.py", feature, "extension").strip():
+                found |= self.tests_of_the_build("-R", pattern).keys()
+        self.assertEqual(self.tests_of_the_build().keys() - found, set(), "Enter these in tests/features.txt.")
+        self.assertEqual(list(CI.parent.glob("packages/test_*")), [], "Move these into the folder of a feature.")
+
+    def test_every_entry_names_a_test(self):
+        tests = self.tests_of_the_build()
+        for name in {name for names in features.features().values() for name in names}:
+            with self.subTest(name):
+                if name.startswith("packages."):
+                    file, *case = name.split(".")[1:]
+                    [path] = CI.parent.glob(f"packages/*/{file}.py")
+                    for part in case:
+                        self.assertRegex(path.read_text(), rf"(class|def) {part}\(")
+                elif "mongo.start" in tests or "mongo" not in name:
+                    self.assertTrue(any(re.search(features.ctest_pattern([name]), test) for test in tests))
 
 
 class QuickList(Case):

@@ -51,6 +51,7 @@ inside() {
     mount -t tmpfs tmpfs "$root/tmp"
     exec chroot "$root" env -i -C /src PATH=/opt/mongodb/bin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin \
       HOME=/root LANG=C.UTF-8 CMAKE_C_COMPILER_LAUNCHER=ccache MSG_REQUIRE_MONGODB="${MSG_REQUIRE_MONGODB:-}" \
+      MSG_TEST_FULL="${MSG_TEST_FULL:-}" \
       bash -euc "$3"
   ' bash "$root" "$mongod" "$1" "$cmake"
 }

@@ -30,7 +30,7 @@ install -D "$tools/conda/Lib/venv/scripts/nt/venvlauncher.exe" "$app/venv/Script
 echo "home = Z:${tools//\//\\}\\conda" >"$app/venv/pyvenv.cfg"
 cp -R bindings/python/sqlite_msg "$tools/site-packages/tzdata" "$app/venv/Lib/site-packages"
 cp "$dll" "$app/venv/Lib/site-packages/sqlite_msg"
-cp tests/packages/test_platforms.py "$app"
+cp tests/packages/installation/test_platforms.py "$app"
 # shellcheck disable=SC2016 # The backquotes are Markdown.
 awk '/^```$/ && inside { exit } inside; /^```python$/ { inside = 1 }' README.md >"$app/readme.py"
 cd "$app"

@@ -6,6 +6,9 @@ Run as a program, this file is the worker: one JSON request a line, one JSON ans
 With MSG_TEST_STORE=mongodb the messages are in MongoDB, in an empty database, laid out as MSG_TEST_LAYOUT says, and the
 file is the host's alone.
 """
+# The tests start many workers, which would spend most of their time importing these.
+if __name__ == "__main__":
+    __lazy_modules__ = ["clock", "databases", "mongod", "shutil", "subprocess", "tempfile", "unittest"]
 import json
 import os
 import re
@@ -31,6 +34,7 @@ sys.path.insert(1, os.path.join(SOURCE, "tests", "support"))
 import clock  # noqa: E402
 import databases  # noqa: E402
 import mongod  # noqa: E402
+from scale import costly, for_gate, sampled, scaled, stores_differ, usual_among  # noqa: E402, F401
 PATIENCE_S = 20  # only for what must happen: a test that passes never waits so long
 # The timeout for a wait that an event must end. It is shorter than what would end the wait without
 # the event: the 15 s that the tests pass to it, and MongoDB's fallback poll every 10 s.
@@ -73,6 +77,10 @@ def read_views(db):
 
 def local_only(why):
     return unittest.skipIf(MONGODB, why)
+
+
+def mongodb_only(why):
+    return lambda test: stores_differ(unittest.skipUnless(MONGODB, why)(test))
 
 
 def fresh_database(test):
@@ -297,6 +305,28 @@ def woken(fn, *args):
     return Background(fn, *args).result(WAKE_S)
 
 
+def serve():
+    db = None
+    for line in sys.stdin:
+        request = json.loads(line)
+        try:
+            if "open" in request:
+                db = Db(request["open"], request["node"], request["options"], **request["how"])
+                answer = {"rows": []}
+            elif "default_signal" in request:
+                signal.signal(request["default_signal"], signal.SIG_DFL)
+                answer = {"rows": []}
+            else:
+                answer = {"rows": db.rows(request["sql"], *request["args"])}
+        except Exception as error:
+            answer = {"error": str(error), "class": type(error).__name__}
+        print(json.dumps(answer), flush=True)
+
+
+if __name__ == "__main__":  # The worker ends here, because it does not need the classes below.
+    sys.exit(serve())
+
+
 class Case(unittest.TestCase):
     """A temp directory a test; what is opened through it is closed at the end."""
 
@@ -402,35 +432,23 @@ class WalCase(Case):
         return db
 
 
-def serve():
-    db = None
-    for line in sys.stdin:
-        request = json.loads(line)
-        try:
-            if "open" in request:
-                db = Db(request["open"], request["node"], request["options"], **request["how"])
-                answer = {"rows": []}
-            elif "default_signal" in request:
-                signal.signal(request["default_signal"], signal.SIG_DFL)
-                answer = {"rows": []}
-            else:
-                answer = {"rows": db.rows(request["sql"], *request["args"])}
-        except Exception as error:
-            answer = {"error": str(error), "class": type(error).__name__}
-        print(json.dumps(answer), flush=True)
-
-
-def chosen_classes():
-    """Returns the script's classes for $MSG_TEST_PART, which is `quick` or `rest`, or None to run all."""
-    part, quick = os.environ.pop("MSG_TEST_PART", None), os.environ.pop("MSG_QUICK_CLASSES", "").split()
-    if not part or not quick:
+def chosen_cases():
+    """Returns the names of the script's cases for $MSG_TEST_PART, which is `quick` or `rest`, or None to run all."""
+    part, quick = os.environ.pop("MSG_TEST_PART", None), set(os.environ.pop("MSG_QUICK_CLASSES", "").split())
+    have_run_locally = os.environ.pop("MSG_TEST_RERUN", None)
+    if not part:
         return None
-    classes = {name for name, value in vars(sys.modules["__main__"]).items() if isinstance(value, type)
-               and issubclass(value, unittest.TestCase) and unittest.defaultTestLoader.getTestCaseNames(value)}
-    if not set(quick) < classes:
+    classes = {name: list(unittest.defaultTestLoader.loadTestsFromTestCase(value))
+               for name, value in sorted(vars(sys.modules["__main__"]).items())
+               if isinstance(value, type) and issubclass(value, unittest.TestCase)}
+    names = {name for name, cases in classes.items() if cases}
+    if quick and not quick < names:
         sys.exit("tests/quick.txt lists %s for this file. List some of its classes, or none to run them all: %s"
-                 % (" ".join(quick), " ".join(sorted(classes))))
-    return quick if part == "quick" else sorted(classes - set(quick))
+                 % (" ".join(sorted(quick)), " ".join(sorted(names))))
+    chosen = sorted((quick or names) if part == "quick" else names - quick)
+    cases = [case for each in classes.values() for case in each]
+    in_gate = set(for_gate(cases, have_run_locally, usual_among(cases) if part == "quick" else ()))
+    return ["%s.%s" % (name, case._testMethodName) for name in chosen for case in classes[name] if case in in_gate]
 
 
 def main():
@@ -439,8 +457,8 @@ def main():
         sys.exit(SKIPPED)
     if MONGODB:
         databases.drop_last_at_exit(mongod.shared_uri())
-    unittest.main(verbosity=1, defaultTest=chosen_classes())
-
-
-if __name__ == "__main__":
-    serve()
+    cases = chosen_cases()
+    if cases == []:
+        print("SKIPPED: this part of the gate has no case of this file")
+        sys.exit(SKIPPED)
+    unittest.main(verbosity=1, defaultTest=cases)

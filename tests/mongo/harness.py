@@ -17,7 +17,7 @@ HERE = os.path.dirname(os.path.abspath(__file__))
 sys.path.insert(1, os.path.join(os.path.dirname(HERE), "hosts"))
 import support  # noqa: E402
 from between import Between  # noqa: E402
-from support import HOUR_MS, clock, mongod, until, main, Background  # noqa: E402,F401
+from support import HOUR_MS, clock, costly, mongod, scaled, until, main, Background  # noqa: E402,F401
 
 LAYOUT = support.LAYOUT or "standard"
 CLASS = "de.caluga.morphium.messaging.Msg"

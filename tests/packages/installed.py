@@ -26,6 +26,7 @@ MOST_OF_A_LEASE_MS = 360_000
 sys.path.append(str(SOURCE / "tests/support"))
 os.environ.pop("MSG_TEST_CLOCK", None)  # Classes that run side by side must not share an inherited clock.
 import clock  # noqa: E402
+from scale import costly, sampled, scaled, stores_differ  # noqa: E402, F401
 
 
 def needs(*what):

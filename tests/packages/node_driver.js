@@ -138,6 +138,12 @@ function randomFrom(seed) {
   return () => (seed = (Math.imul(seed, 1664525) + 1013904223) >>> 0) / 2 ** 32;
 }
 
+// Returns the functions that declare a case. With $MSG_STORES_DIFFER, only those of `storeTest` run: their
+// outcome depends on the store, or they need a server. The others would only repeat a run on the local store.
+function declarers(test) {
+  return { test: process.env.MSG_STORES_DIFFER ? test.skip : test, storeTest: test };
+}
+
 module.exports = {
   ...driver,
   LEASE_MS,
@@ -146,6 +152,7 @@ module.exports = {
   block,
   blockUntil,
   columnOf,
+  declarers,
   openPair,
   pauseClock,
   randomFrom,

@@ -10,6 +10,8 @@
 
 #include <cmocka.h>
 
+#include "support/scale.h"
+
 #ifdef assert_int_in_range /* 2.0 deprecates the old name */
 #undef assert_in_range
 #define assert_in_range assert_int_in_range
@@ -25,13 +27,5 @@
 #else
 #define not_on_windows(reason) (void)0
 #endif
-
-/* Begins a case that repeats a call for many faults or inputs, which takes about a minute with
- * ThreadSanitizer. The leg `tsan` skips such cases, and the leg `tsan_all` runs them. */
-#define slow_with_tsan()                                                                           \
-  do {                                                                                             \
-    if (getenv("MSG_TEST_SHORT_TSAN"))                                                             \
-      skip();                                                                                      \
-  } while (0)
 
 #endif

@@ -13,6 +13,8 @@ CLUSTER: --nodes N (1), --data FOLDER (else in memory, where there is room)
 The server is that of $MSG_TEST_MONGODB_URI, else a new one of the mongod that mongod_fetch finds.
 Clusters need the build's host_admin (MSG_BUILD). As module: Cluster, Admin and what tests need.
 """
+# A worker process needs only the server's address from this module.
+__lazy_modules__ = ["argparse", "ctypes", "mongod_cluster", "mongod_fetch", "mongos", "shutil", "subprocess"]
 import argparse
 import contextlib
 import ctypes

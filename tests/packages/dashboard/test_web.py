@@ -12,7 +12,7 @@ from contextlib import closing
 from unittest.mock import patch
 
 import sqlite_msg
-from installed import MONGODB, PATIENCE_S, SOURCE, column, until
+from installed import MONGODB, PATIENCE_S, SOURCE, column, costly, until
 from sqlite_msg import _admin as admin
 from sqlite_msg.web import create_app
 from web_support import PAGES, WebCase, markup, printed_address, sign_in
@@ -414,10 +414,11 @@ class Mounted(Dashboard):
         self.press(self.get(link(self.get("/queue/"), "Jobs")), "Retry")
         self.assertEqual(self.state(id), "ready")
 
+    @costly
     def test_the_recipe_for_django(self):
         id = self.dead_letter("t", "boom")
         (self.folder / "urls.py").write_text(RECIPES[0])
-        self.run_program(sys.executable, SOURCE / "tests/packages/web_in_django.py")
+        self.run_program(sys.executable, SOURCE / "tests/packages/dashboard/web_in_django.py")
         self.assertEqual(self.state(id), "ready")
 
 
@@ -433,6 +434,7 @@ class Command(WebCase):
         process.send_signal(signal.SIGINT)
         self.assertEqual(process.wait(PATIENCE_S), 0)
 
+    @costly
     def test_mistakes_are_one_line(self):
         with socket.create_server(("127.0.0.1", 0)) as taken:
             for arguments, environment, expected in (

@@ -6,7 +6,7 @@ const { randomUUID } = require("node:crypto");
 const { once } = require("node:events");
 const fs = require("node:fs");
 const path = require("node:path");
-const { afterEach, beforeEach, test } = require("node:test");
+const { afterEach, beforeEach, test: anyTest } = require("node:test");
 const { setTimeout: sleep } = require("node:timers/promises");
 const { format } = require("node:util");
 const vm = require("node:vm");
@@ -14,6 +14,7 @@ const msg = require("sqlite-msg");
 const driver = require("./node_driver.js");
 
 const { LEASE_MS, PATIENCE_MS, block, blockUntil, codeOf, columnOf, open, skip, until } = driver;
+const { test, storeTest } = driver.declarers(anyTest);
 const target = process.env.MSG_TEST_TARGET;
 let db, topic, errors;
 
@@ -123,7 +124,7 @@ test("an object that is no connection is refused, and so is one in place of a na
   assert.throws(() => msg.enqueue(db, {}, topic), TypeError);
 });
 
-test("a job has its message's map", async () => {
+storeTest("a job has its message's map", async () => {
   const maps = ['{"traceParent":"00-ü","n":[1,null]}', '{"__proto__":{"polluted":1},"then":1,"toJSON":1}', "{}"];
   for (const map of maps) msg.enqueue(db, topic, 1, { map: JSON.parse(map) });
   msg.enqueue(db, topic, 1);
@@ -204,7 +205,7 @@ test("the lease is renewed while the event loop is blocked", async () => {
   assert.equal(await worker(handler, { leaseMs: LEASE_MS }).run(), 1, errors[0]);
 });
 
-test("a handler may hold the write lock beyond the lease", async (t) => {
+storeTest("a handler may hold the write lock beyond the lease", async (t) => {
   msg.enqueue(db, topic, 1);
   const handler = (job) => {
     record(job);
@@ -354,7 +355,7 @@ function openUri(name, parameters) {
   msg.load(db, target);
 }
 
-test("a file without shared locks gets no second connection", async () => {
+storeTest("a file without shared locks gets no second connection", async () => {
   for (const [reason, parameters, mode] of [["nolock", "nolock=1", "normal"], ["exclusive", "", "exclusive"]]) {
     openUri(topic + reason, parameters);
     db.exec(`PRAGMA locking_mode = ${mode}`);
@@ -390,7 +391,7 @@ test("misuse is refused before a claim", async () => {
 });
 
 if (target !== "local") {
-  test("a thread finds a local store that msg_open has opened, and refuses a server before a claim", async (t) => {
+  storeTest("a thread finds a local store that msg_open has opened, and refuses a server before a claim", async (t) => {
     const run = (loaded, opened) => {
       const changed = open(`${randomUUID()}.db`);
       t.after(() => changed.close());

@@ -5,13 +5,14 @@ const { execFile } = require("node:child_process");
 const { randomUUID } = require("node:crypto");
 const { once } = require("node:events");
 const fs = require("node:fs");
-const { afterEach, beforeEach, test } = require("node:test");
+const { afterEach, beforeEach, test: anyTest } = require("node:test");
 const { setImmediate: nextTurn, setTimeout: sleep } = require("node:timers/promises");
 const { promisify } = require("node:util");
 const threads = require("node:worker_threads");
 const msg = require("sqlite-msg");
-const { PATIENCE_MS, block, columnOf, open, until } = require("./node_driver.js");
+const { PATIENCE_MS, block, columnOf, declarers, open, until } = require("./node_driver.js");
 
+const { test, storeTest } = declarers(anyTest);
 const target = process.env.MSG_TEST_TARGET;
 const isLocal = target === "local";
 const TIMEOUT = { name: "TimeoutError", code: "MSG_TIMEOUT" };
@@ -47,7 +48,7 @@ const jobs = (what = "value") => column(`SELECT ${what} FROM msg_jobs WHERE topi
 const range = (length) => [...Array(length).keys()];
 const call = (value, options) => msg.call(db, topic, value, PATIENCE_MS, options);
 const onError = (error) => errors.push(error);
-const testIf = (condition) => (condition ? test : test.skip);
+const testIf = (condition) => (condition ? storeTest : anyTest.skip);
 const schemaOf = (validate) => ({ "~standard": { version: 1, vendor: "test", validate } });
 const double = (data) => (data?.n ? { value: 2 * data.n } : { issues: [{ message: "Required", path: ["n"] }] });
 
@@ -225,7 +226,7 @@ testIf(isLocal)("a final error of the connection ends the reads of all listeners
   await Promise.all(failures);
 });
 
-test("a database in memory is refused if it holds the queue", async () => {
+storeTest("a database in memory is refused if it holds the queue", async () => {
   const memory = connect({}, { file: ":memory:" });
   if (!isLocal) return void (await listen(topic, {}, memory));
   await assert.rejects(listen(topic, {}, memory), /needs a second connection/);
@@ -567,7 +568,7 @@ testIf(isLocal)("a worker declares its subscription once the file is free", asyn
 
 // --- The content of a message ---
 
-test("messages and jobs have msg, map, additional, extra and timestamp", async () => {
+storeTest("messages and jobs have msg, map, additional, extra and timestamp", async () => {
   const listener = await listen(topic);
   const received = [];
   const extra = isLocal ? {} : { class_name: "com.example.Order", order_no: "A-7" };

@@ -6,13 +6,14 @@ const { spawn } = require("node:child_process");
 const { randomUUID } = require("node:crypto");
 const { once } = require("node:events");
 const fs = require("node:fs");
-const { afterEach, beforeEach, test } = require("node:test");
+const { afterEach, beforeEach, test: anyTest } = require("node:test");
 const { setTimeout: sleep } = require("node:timers/promises");
 const threads = require("node:worker_threads");
 const msg = require("sqlite-msg");
-const { LEASE_MS, PATIENCE_MS, columnOf, inTransaction, open, openPair, skip, skipOwnClock, until } =
+const { LEASE_MS, PATIENCE_MS, columnOf, declarers, inTransaction, open, openPair, skip, skipOwnClock, until } =
   require("./node_driver.js");
 
+const { test, storeTest } = declarers(anyTest);
 const target = process.env.MSG_TEST_TARGET;
 const isLocal = target === "local";
 // `other` is a second connection, which sees only what is committed.
@@ -159,7 +160,7 @@ async function useProxy(onAsk = () => {}) {
 }
 
 if (!isLocal) {
-  test("neither the worker nor result() waits for the server on the event loop", async () => {
+  storeTest("neither the worker nor result() waits for the server on the event loop", async () => {
     const setMode = await useProxy();
     const task = msg.defineTask(topic, { timeoutMs: "1h" }, async (data, job) => {
       job.progress(job.signal.aborted);
@@ -175,7 +176,7 @@ if (!isLocal) {
     setMode("pass");
   });
 
-  test("during an outage no callback or step begins, and no job loses an attempt or times out", async () => {
+  storeTest("during an outage no callback or step begins, and no job loses an attempt or times out", async () => {
     const [setMode, calls] = [await useProxy(), []];
     const ids = ENDINGS.map((value) => msg.enqueue(other, topic, value));
     const handler = endingHandler(barrier(4, () => setMode("drop")), calls);
@@ -189,7 +190,7 @@ if (!isLocal) {
     assert.deepEqual(ids.map((id) => msg.status(other, id).attempts), [1, 1, 1, 1]);
   });
 
-  test("a job whose step waits for the server keeps its claim while another job hangs", async () => {
+  storeTest("a job whose step waits for the server keeps its claim while another job hangs", async () => {
     const [setMode, started] = [await useProxy(), []];
     let mayEnd = false;
     const hung = msg.defineTask(`${topic}.hung`, { timeoutMs: LEASE_MS / 10 }, async () => until(() => mayEnd));
@@ -211,7 +212,7 @@ if (!isLocal) {
     assert.deepEqual([state, started.length, msg.status(other, started[0].id).state], ["held", 1, "done"]);
   });
 
-  test("waits for results share their calls to the server", async () => {
+  storeTest("waits for results share their calls to the server", async () => {
     let packets = 0;
     const setMode = await useProxy(() => packets++);
     msg.enqueueMany(other, topic, Array(500).keys());
@@ -223,7 +224,7 @@ if (!isLocal) {
     assert.ok(packets < ids.length, `${packets} packets`);
   });
 
-  test("result() works for a store that msg_open has opened", async (t) => {
+  storeTest("result() works for a store that msg_open has opened", async (t) => {
     const opened = open(":memory:");
     t.after(() => opened.close());
     msg.load(opened);

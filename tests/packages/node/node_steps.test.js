@@ -5,18 +5,19 @@ const assert = require("node:assert/strict");
 const { spawn } = require("node:child_process");
 const { randomUUID } = require("node:crypto");
 const { once } = require("node:events");
-const { afterEach, beforeEach, test } = require("node:test");
+const { afterEach, beforeEach, test: anyTest } = require("node:test");
 const { setTimeout: sleep } = require("node:timers/promises");
 const msg = require("sqlite-msg");
 const driver = require("./node_driver.js");
 
 const { LEASE_MS, PATIENCE_MS, block, codeOf, columnOf, inTransaction, open, openPair } = driver;
 const { randomFrom, recordLate, skip, skipOwnClock } = driver;
+const { test, storeTest } = driver.declarers(anyTest);
 const target = process.env.MSG_TEST_TARGET;
 const isLocal = target === "local";
 const runsAll = Boolean(process.env.MSG_SLOW_TESTS);
-const slowTest = runsAll ? test : test.skip;
-const serverTest = isLocal ? test.skip : test;
+const slowTest = runsAll ? test : anyTest.skip;
+const serverTest = isLocal ? anyTest.skip : storeTest;
 // `other` is a second connection, which sees only what is committed.
 let db, other, topic, errors;
 
@@ -710,7 +711,7 @@ function reportUntilSeen(job, report) {
   return progressOf(job);
 }
 
-test("progress shows while a handler waits, and while it never yields", async () => {
+storeTest("progress shows while a handler waits, and while it never yields", async () => {
   const seen = [];
   const end = (value) => seen.push(value) && fail("ends");
   const handlers = [

@@ -38,7 +38,7 @@ class Local(Case):
 
     def check(self, name, **environment):
         shutil.copy(SOURCE / "tests/packages/node_driver.js", self.folder)
-        tests = shutil.copy(SOURCE / "tests/packages" / name, self.folder)
+        tests = shutil.copy(SOURCE / "tests/packages/node" / name, self.folder)
         # Only load() gets the target, so a connection that forgets it opens the wrong store.
         environment.update(SQLITE_USE_URI="1", MSG_DRIVER=self.driver, MSG_TEST_TARGET=self.target, MSG_TARGET="local")
         flags = [f"--test-name-pattern={pattern}"] if (pattern := os.environ.get("NODE_CASE")) else []
@@ -48,3 +48,8 @@ class Local(Case):
 
 class MongoDB(Local):
     target = MONGODB
+
+    def test_the_cases_in_which_the_stores_differ(self):
+        for name in "node.test.js", "node_steps.test.js", "node_bus.test.js", "node_loop.test.js":
+            with self.subTest(name):
+                self.check(name, MSG_STORES_DIFFER="1")

@@ -19,7 +19,7 @@ import sqlite_msg as msg
 from installed import LEASE_MS, MONGODB, PATIENCE_S, SOURCE, Case, clock, column, needs, until
 from proxy import Proxy
 
-HERE = SOURCE / "tests/packages"
+HERE = SOURCE / "tests/packages/workers"
 WAYS = (
     "transaction",
     "complete first",
@@ -199,7 +199,7 @@ class Commands(Case):
         self.check(["-c", enqueue], ["-m", "sqlite_msg", "worker", "shop:tasks"])
 
     def test_django(self) -> None:
-        project = {"PYTHONPATH": str(HERE / "django_project"), "DJANGO_SETTINGS_MODULE": "settings"}
+        project = {"PYTHONPATH": str(HERE.parent / "django_project"), "DJANGO_SETTINGS_MODULE": "settings"}
         enqueue = ["-m", "django", "shell", "-c", "import app.tasks; app.tasks.echo.enqueue(7)"]
         self.check(enqueue, ["-m", "django", "msg_worker"], MSG_OPTIONS='{"offline": true}', **project)
 

@@ -48,15 +48,18 @@ from installed import (
     has_clock,
     needs,
     outlast_lease,
+    sampled,
+    stores_differ,
     until,
 )
 from proxy import Proxy
 
-HERE = SOURCE / "tests/packages"
+HERE = SOURCE / "tests/packages/workers"
 SCENARIOS = json.loads((HERE / "worker_scenarios.json").read_text())
 NOTHING = {"exit": 0, "count": 0, "written": [], "sent": [], "effects": [], "left": {}, "runs": {}, "results": {}}
 OUTAGE_S = 1.5
 WITH_BATCH = ("c", "python", "asyncio", "django", "node")
+LIKE_PYTHON = ("asyncio", "django", "celery")  # The gate gives these only a sample of what "python" runs too.
 BACKLOG = [f"quick{n}" for n in range(6)]  # The claims take 1 and 4 of these, and then the last with all other jobs.
 # A framework wraps a job's value in a message of its own, and its worker program sends the jobs.
 WRAPPED = {"django": "value ->> '$.args[0]'", "celery": "value ->> '$.headers.id'"}
@@ -85,8 +88,22 @@ def behind_backlog(scenario: dict) -> dict:
 
 class Scenarios(Case):
     def check_javascript(self, *runtime):
-        shutil.copy(HERE / "node_driver.js", self.folder)
+        shutil.copy(HERE.parent / "node_driver.js", self.folder)
         self.check_table("node", *runtime, shutil.copy(HERE / "scenario_worker.js", self.folder))
+
+    def left_to_full_run(self, kind, chosen):
+        """Returns all but a sample of the scenarios that repeat a rule of another store or another kind of worker."""
+
+        def repeats(name, scenario):
+            if name not in SCENARIOS and kind != "python":  # The engine shares the claims behind a backlog.
+                return True
+            if self.target != "local":
+                return not (outages_of(scenario) or "late" in scenario or "outlasts_lease" in scenario)
+            runs_in_python = "python" in scenario.get("only", ["python"]) and "python" not in scenario.get("except", {})
+            return kind in LIKE_PYTHON and runs_in_python and kind not in scenario.get("expect_of", {})
+
+        names = [name for name, scenario in chosen.items() if repeats(name, scenario)]
+        return set(names) - set(sampled(names))
 
     def check_table(self, kind, *command):
         chosen = {name: each for name, each in SCENARIOS.items() if kind not in each.get("except", {})}
@@ -101,6 +118,8 @@ class Scenarios(Case):
                 chosen[name] = behind_backlog(scenario)
             elif "outlasts_lease" not in scenario and "exit" not in scenario["expect"]:
                 chosen[f"{name}, behind a backlog"] = behind_backlog(scenario)
+        for name in self.left_to_full_run(kind, chosen):
+            del chosen[name]
         alone = {name: chosen.pop(name) for name in list(chosen) if chosen[name].get("outlasts_lease")}
         with ThreadPoolExecutor(6) as pool:  # Most of a scenario's time is spent waiting.
             checks = {name: pool.submit(self.check, kind, scenario, command) for name, scenario in chosen.items()}
@@ -244,6 +263,7 @@ class Local(Scenarios):
         self.check_javascript("node")
 
 
+@stores_differ
 class MongoDB(Local):
     target = MONGODB
 
