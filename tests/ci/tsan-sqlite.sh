@@ -13,7 +13,7 @@ build() {
   install_sqlite_headers "$sqlite"
   mapfile -t options < <(debian_sqlite_flags)
   options+=(-DHAVE_USLEEP) # Without it, every wait of a busy handler lasts a whole second.
-  "$cc" -g -O1 -fno-omit-frame-pointer -fsanitize=thread -fPIC -shared "${options[@]}" -Wl,-soname,libsqlite3.so.0 \
+  "$cc" -g1 -Og -fno-omit-frame-pointer -fsanitize=thread -fPIC -shared "${options[@]}" -Wl,-soname,libsqlite3.so.0 \
     "$sqlite/sqlite3.c" -o lib/libsqlite3.so.0 -lm -lpthread -ldl
   ln -s libsqlite3.so.0 lib/libsqlite3.so
 }

@@ -67,8 +67,13 @@ int contract_run(const contract_adapter *adapter) {
       &contract_steps,     &contract_subscriptions, &contract_expiry,  &contract_feeds};
   int failed = 0;
   current = adapter;
-  for (size_t i = 0; i < sizeof groups / sizeof *groups; i++)
-    failed += run_group(groups[i]);
+  /* Only MongoDB has a layout. In the other groups, a local store works on the test's thread. */
+  bool only_threads = is_gate_with(thread_sanitizer) && !adapter->layout;
+  for (size_t i = 0; i < sizeof groups / sizeof *groups; i++) {
+    const contract_group *g = groups[i];
+    if (!only_threads || g == &contract_threads || g == &contract_watches || g == &contract_feeds)
+      failed += run_group(g);
+  }
   return failed;
 }
 
@@ -89,7 +94,7 @@ msg_session *contract_session(contract *k, const char *queue) {
 }
 
 int contract_scaled(int n) {
-  return current->sharded ? n / 10 : n;
+  return current->sharded ? n / 10 : scaled(n);
 }
 
 void contract_needs(contract *k, unsigned caps) {

@@ -108,5 +108,7 @@ int main(void) {
                                        .session_end = session_end,
                                        .teardown = teardown};
   msg_pattern_set_glob(sqlite3_strglob);
+  if (is_gate_with(address_sanitizer)) /* The other builds also run the second variant. */
+    return contract_run(&lent);
   return contract_run(&lent) + contract_run(&own);
 }

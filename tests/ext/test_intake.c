@@ -143,7 +143,7 @@ static const char *const CALLS[] = {CLAIM, "BEGIN IMMEDIATE; SELECT msg_claim('n
 static void an_interrupt_after_any_statement(void **state) {
   slow_with_tsan();
   (void)state;
-  for (long nth = 1, left = 0; left <= 0; nth += 3) {
+  for (long nth = 1, left = 0; left <= 0; nth += scaled_step(3)) {
     seen.host = start_with_rows();
     seen.statements_until_interrupt = nth;
     int rc = sqlite3_exec(seen.host, CLAIM, NULL, NULL, NULL);
@@ -173,7 +173,7 @@ static void a_failed_allocation(void **state) {
   (void)state;
   finish(start_with_rows()); /* Some memory is allocated once for the process. */
   for (size_t i = 0; i < sizeof CALLS / sizeof CALLS[0]; i++)
-    for (long nth = 1; fail_allocation(CALLS[i], nth, nth % 2); nth += 61)
+    for (long nth = 1; fail_allocation(CALLS[i], nth, nth % 2); nth += scaled_step(61))
       ;
 }
 

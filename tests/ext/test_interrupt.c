@@ -131,7 +131,7 @@ static void every_step(void **state) {
   (void)state;
   for (size_t i = 0; i < sizeof SQL / sizeof SQL[0]; i++) {
     bool more = true;
-    for (int n = 1; more; n += 1 + n / 20) {
+    for (int n = 1; more; n += scaled_step(1 + n / 20)) {
       sqlite3 *db = host_open(":memory:");
       host_run(db, "CREATE TEMP TABLE mine(x)");
       if (n % 2)
@@ -161,7 +161,7 @@ static int count_check(void *arg, int action, const char *a, const char *b, cons
 static void every_compilation(void **state) {
   (void)state;
   bool more = true;
-  for (int n = 1; more; n += 1 + n / 10) {
+  for (int n = 1; more; n += scaled_step(1 + n / 10)) {
     sqlite3 *db = host_open(":memory:");
     sqlite3_set_authorizer(db, count_check, NULL);
     more = interrupt_at(db, n, "SELECT msg_await('news', 0)");

@@ -152,7 +152,7 @@ static void a_failed_allocation_loses_no_job(void **state) {
   slow_with_tsan();
   (void)state;
   bool fired = true;
-  for (long nth = 1; fired; nth += 3) {
+  for (long nth = 1; fired; nth += scaled_step(3)) {
     long before = fail_alloc_live();
     sqlite3 *db = host_open_static(":memory:");
     host_run(db, "CREATE TABLE done(id); INSERT INTO msg_jobs(topic) VALUES ('t'), ('t')");
@@ -178,7 +178,7 @@ static void a_failed_allocation_never_misreports_a_completion(void **state) {
   slow_with_tsan();
   (void)state;
   bool fired = true;
-  for (long nth = 1; fired; nth += 2) {
+  for (long nth = 1; fired; nth += scaled_step(2)) {
     long before = fail_alloc_live();
     sqlite3 *db = host_open_static(":memory:");
     host_run(db, "INSERT INTO msg_jobs(topic) VALUES ('t');"

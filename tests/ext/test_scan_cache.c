@@ -129,7 +129,7 @@ static void an_error_or_an_interrupt_drops_the_rows(void **state) {
 static void without_memory_the_result_is_right_or_an_error(void **state) {
   (void)state;
   bool has_failed = true;
-  for (long nth = 1; has_failed; nth++) {
+  for (long nth = 1; has_failed; nth += scaled_step(1)) {
     fail_alloc_arm(nth, false);
     const char *result = host_text(db, MISSING);
     has_failed = fail_alloc_disarm();

@@ -37,7 +37,7 @@ static int interrupt_at_zero(unsigned event, void *countdown, void *stmt, void *
 
 static void an_interrupt_after_any_statement(void **state) {
   slow_with_tsan();
-  for (int nth = 1, countdown = 0; countdown <= 0; nth++) {
+  for (int nth = 1, countdown = 0; countdown <= 0; nth += scaled_step(1)) {
     sqlite3 *db = host_open_static(nth % 5 ? ":memory:" : host_path());
     host_run(db, SETUP);
     countdown = nth;
@@ -54,7 +54,7 @@ static void an_interrupt_after_any_statement(void **state) {
 static void a_failed_allocation(void **state) {
   slow_with_tsan();
   bool fired = true;
-  for (long nth = 1; fired; nth += 23) {
+  for (long nth = 1; fired; nth += scaled_step(23)) {
     long before = fail_alloc_live();
     sqlite3 *db = host_open_static(":memory:");
     host_run(db, SETUP);

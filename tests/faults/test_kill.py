@@ -18,7 +18,10 @@ import time
 import unittest
 from collections import defaultdict
 
-SECONDS = float(os.environ.get("MSG_KILL_SECONDS", "8"))
+sys.path.append(os.path.join(os.path.dirname(__file__), "..", "support"))
+from scale import scaled  # noqa: E402
+
+SECONDS = float(os.environ.get("MSG_KILL_SECONDS") or scaled(8))
 LEASE_MS = 60000  # longer than the run: only the death of an owner may free a claim
 BUSY_S = 120  # SQLite's lock is not fair, so rivals can keep a process from the file for the whole run.
 os.environ["MSG_OPTIONS"] = json.dumps({"busy_timeout_ms": 1000 * BUSY_S})

@@ -100,6 +100,7 @@ class Ownership(support.Case):
 
 
 class Leases(support.Case):
+    @support.stores_differ
     def test_a_lease_that_ends_returns_the_message(self):
         a, b = self.db("a"), self.db("b")
         id = a.enqueue("work", 1)
@@ -110,6 +111,7 @@ class Leases(support.Case):
         again = b.claim("work")
         self.assertEqual((again["id"], again["attempts"]), (id, 2))
 
+    @support.stores_differ
     def test_a_late_ack_gives_0_and_changes_nothing(self):
         no_heartbeat = {"registry_update_interval_s": 3600}  # A heartbeat would change the dump.
         a, b = self.db("a", no_heartbeat), self.db("b", no_heartbeat)
@@ -135,6 +137,7 @@ class Leases(support.Case):
         self.assertEqual(a.one("SELECT msg_ack(?)", id), 0)
         self.assertIsNone(a.claim("work"))
 
+    @support.stores_differ
     def test_the_token_of_an_earlier_claim_of_the_same_node_does_not_settle(self):
         a = self.db("a")
         id = a.enqueue("work", 1)
@@ -257,6 +260,7 @@ class Settling(support.Case):
                                   json_object('id', id, 'token', token)) FROM batch))"""), 5)
         self.assertEqual(a.one("SELECT count(*) FROM msg_messages"), 0)
 
+    @support.stores_differ
     def test_a_batch_leaves_what_another_has_in_between(self):
         a, b = self.db("a"), self.db("b")
         ids = [a.enqueue("work", i, priority=p) for i, p in enumerate([1, 2, 1, 1])]
@@ -267,6 +271,7 @@ class Settling(support.Case):
         self.assertEqual(a.one("SELECT msg_ack(?)", json.dumps(ids)), 0)
         self.assertEqual(b.one("SELECT msg_ack(?)", json.dumps(ids)), 1)
 
+    @support.stores_differ
     def test_the_columns_of_a_claim_are_those_of_the_message(self):
         a = self.db("a")
         columns = ("id, topic, value, msg, map, additional, sender, sender_host, in_answer_to, priority,"
@@ -316,6 +321,7 @@ class DeadLetters(support.Case):
         self.assertEqual(a.rows("SELECT state, reason, attempts FROM msg_messages"),
                          [("dead", "max_attempts", 20)])
 
+    @support.stores_differ
     def test_max_attempts_by_leases_that_end(self):
         a = self.db("a", {"max_attempts": 2})
         a.enqueue("work", "poison")
@@ -419,6 +425,7 @@ class Administration(support.Case):
 
 
 class Stuck(support.Case):
+    @support.stores_differ
     def test_who_claims_all_there_is_and_hangs_stops_nobody_else(self):
         stuck, w = self.worker("stuck"), self.db("w")
         for i in range(10):

@@ -30,6 +30,7 @@ class ClaimLimits(support.Case):
         db.rows("DELETE FROM msg_policies")
         self.assertEqual(worker.result(support.WAKE_S), [[held]])
 
+    @support.stores_differ
     def test_max_claimed_holds_across_processes_and_kills(self):
         db = self.db("a")
         limit(db, "t", max_claimed=3)

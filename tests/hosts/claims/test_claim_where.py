@@ -1,6 +1,6 @@
 """A WHERE clause on msg_claim selects the messages before they are leased."""
 
-from support import Background, Case, clock, main, until
+from support import Background, Case, clock, main, stores_differ, until
 
 CLAIM = "msg_claim('t', 100, 600000)"
 CONDITIONS = """
@@ -23,6 +23,7 @@ class ClaimWhere(Case):
             kind = ({}, {"ttl_ms": 600000}, {"recipient": "me"})[i % 3]
             db.enqueue("t", value, priority=i, key=str(i), **kind)
 
+    @stores_differ
     def test_exactly_the_matching_rows_are_leased(self):
         db = self.db("me", {"max_attempts": 1000})
         db.con.create_function("regexp", 2, lambda pattern, value: pattern == value)
@@ -35,6 +36,7 @@ class ClaimWhere(Case):
                 self.assertEqual(db.column(f"SELECT value FROM {CLAIM} WHERE {condition}"), wanted)
                 self.assertEqual(self.leased(db), wanted)
 
+    @stores_differ
     def test_count_and_limit_apply_to_the_matches(self):
         db = self.db("me")
         self.fill(db, *range(9))
@@ -44,6 +46,7 @@ class ClaimWhere(Case):
         db.rows("DELETE FROM msg_locks")
         self.assertEqual(db.column(f"SELECT value FROM {CLAIM} WHERE attempts = 2"), [5, 6, 7])
 
+    @stores_differ
     def test_a_join_shares_the_count_and_keeps_affinity(self):
         db = self.db("me")
         self.fill(db, "1", "2", "3", "4")
@@ -52,6 +55,7 @@ class ClaimWhere(Case):
         self.assertEqual(found, ["2", "3", "2", None])
         self.assertEqual(self.leased(db), ["2", "3"])
 
+    @stores_differ
     def test_a_wait_lasts_until_a_match_arrives(self):
         worker, db = self.db(), self.db()
         sql = "SELECT id FROM msg_claim('t', 1, 300000, 600000) WHERE value = 'mine'"

@@ -58,6 +58,7 @@ class Expiry(support.Case):
         self.sweep_until(job, "dead")
         self.assertEqual(self.status(job), ("dead", "expired: the lease ended"))
 
+    @support.stores_differ
     def test_a_late_failure_keeps_the_expiry_in_the_reason(self):
         self.me.rows("INSERT INTO msg_policies(topic, keep_ms) VALUES ('t', '7d')")
         job = self.started(lease_ms=60_000)
@@ -66,6 +67,7 @@ class Expiry(support.Case):
         self.assertEqual(self.me.one("SELECT msg_retry(?, 'boom')", job), 0)
         self.assertEqual(self.status(job), ("dead", "expired: the lease ended" if MONGODB else "expired: boom"))
 
+    @support.stores_differ
     def test_the_status_shows_the_death_before_the_sweep(self):
         job = self.started()
         self.me.rows(WAIT, job)
@@ -73,6 +75,7 @@ class Expiry(support.Case):
         clock.advance(TTL_MS + 1000)
         self.assertEqual(self.status(job), NO_SIGNAL)
 
+    @support.stores_differ
     def test_a_waiting_job_dies_at_a_changed_expiry(self):
         job = self.started(ttl_ms=24 * HOUR_MS)
         self.me.rows(WAIT, job)
@@ -81,6 +84,7 @@ class Expiry(support.Case):
         self.sweep_until(job, "dead")
         self.assertEqual(self.status(job), NO_SIGNAL)
 
+    @support.stores_differ
     def test_a_waiting_job_that_is_made_ready_keeps_its_lifetime(self):
         job = self.started()
         self.me.rows(WAIT, job)

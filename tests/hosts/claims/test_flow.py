@@ -67,6 +67,7 @@ class Watermarks(support.Case):
         drain(db, "t", 3)
         self.assertEqual((flow(db, "t", "is_full"), fill(db, "t")), (1, 0))
 
+    @support.stores_differ
     def test_a_deep_topic_at_its_limit_is_not_counted_for_every_send(self):
         db = self.db("a")
         db.rows(INSERT_MANY, 1000, "t")
@@ -87,6 +88,7 @@ class Watermarks(support.Case):
         db.con.executescript(f"BEGIN; SELECT msg_ack('{job['id']}'); SELECT msg_enqueue('x', 'next'); COMMIT")
         self.assertEqual(flow(db, "x", "depth"), 2)
 
+    @support.stores_differ
     def test_the_limit_holds_across_processes(self):
         db = self.db("a")
         senders = [self.worker(f"s{i}") for i in range(3)]
@@ -105,6 +107,7 @@ class Watermarks(support.Case):
         self.assertIn(flow(db, "capped", "depth") - 20, range(3 * 2 + 1) if support.MONGODB else [0])
         self.assertEqual(flow(db, "capped", "depth + dropped"), 60)
 
+    @support.stores_differ
     def test_a_sender_waits_only_where_it_blocks_nobody(self):
         a, b = self.db("a"), self.db("b")
         limit(a, "t", high_water=2, on_full="wait", wait_ms=30)
@@ -130,6 +133,7 @@ class Watermarks(support.Case):
         waiting.result()
         self.assertEqual(received, [0, 1, 2, 3, 4])
 
+    @support.stores_differ
     def test_an_insert_that_locks_no_file_waits(self):
         if not support.MONGODB:
             self.skipTest("A local INSERT always locks the file.")

@@ -138,6 +138,7 @@ class Lapsed(support.Case):
         self.ack(job)
         self.assertEqual(self.me.rows("SELECT id, state FROM msg_jobs"), [(follower, "ready")])
 
+    @support.stores_differ
     def test_the_lease_may_end_before_the_commit(self):
         self.me.rows("CREATE VIRTUAL TABLE temp.msg_acks USING msg_acks")  # Without a write, this skips the outbox.
         for write in ("SELECT 1", "INSERT INTO done VALUES (1)"):

@@ -55,6 +55,7 @@ class Leases(support.Case):
         support.clock.advance(HOUR_MS)
         self.assertEqual([job["attempts"] for job in self.db().claims("t")], [2])
 
+    @support.costly
     def test_an_orderly_end_keeps_the_lease(self):
         for program in (
             "a.close(); kill()",

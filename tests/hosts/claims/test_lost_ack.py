@@ -122,6 +122,7 @@ class LostAck(support.Case):
         self.me.rows("COMMIT")
         self.assertEqual(self.states(job), [None])
 
+    @support.stores_differ
     def test_a_lease_that_has_only_ended_is_not_lost(self) -> None:
         lost, first, second = self.lost(), self.held(), self.held()
         self.lapse(first)

@@ -207,6 +207,7 @@ class Groups(support.Case):
         self.assertEqual(a.claim("work")["value"], 0)
         self.assertIsNone(a.claim("work"))
 
+    @support.stores_differ
     def test_a_lease_that_ends_keeps_the_order(self):
         a = self.db("a")
         for i in range(2):
@@ -264,6 +265,7 @@ class Groups(support.Case):
         clock.advance(PERIOD_MS)
         self.assertEqual(a.claim("work")["value"], 1)
 
+    @support.stores_differ
     def test_a_claimed_head_outlasts_a_life_that_is_cut_short(self):
         a = self.db("a")
         for i in range(2):

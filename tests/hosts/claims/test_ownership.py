@@ -47,6 +47,7 @@ class SharedName(support.Case):
         self.twin_takes_over()
         self.assert_only_the_twin_settles()
 
+    @support.stores_differ
     def test_a_rollback_gives_back_only_its_own_claim(self):
         self.first.rows("BEGIN")
         self.first.claim("t")

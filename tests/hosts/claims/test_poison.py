@@ -79,6 +79,7 @@ class Poison(support.Case):
         self.assertIsNone(self.claim())
         self.assertEqual(self.state(), DEAD)
 
+    @support.stores_differ
     def test_redriven_it_starts_anew(self):
         for begin, end in ((None, None), ("BEGIN", "COMMIT")):
             self.bury()

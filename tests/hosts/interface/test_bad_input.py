@@ -155,6 +155,7 @@ class BadInput(support.Case):
         self.assertTrue(cases, "no cases")
         return self.check(name, cases)
 
+    @support.stores_differ
     def test_a_refused_connection_string_shows_no_password(self):
         """With MongoDB and without it."""
         db = self.db("a")

@@ -190,7 +190,7 @@ class Refusals(Mending):
         self.me.rows("UPDATE msg_jobs SET value = 1, map = map")
         self.assertEqual(self.me.rows("SELECT value, call_timeout_ms > 0 FROM msg_claim('t')"), [(1, 1)])
 
-    @unittest.skipUnless(MONGODB, "These are limits of MongoDB.")
+    @support.mongodb_only("These are limits of MongoDB.")
     def test_what_mongodb_cannot_store_is_refused(self):
         self.enqueue(1, msg="m" * (8 << 20))
         self.refused("TOOBIG", "value = ?", "v" * (8 << 20))

@@ -11,7 +11,7 @@ from decimal import Decimal
 import support
 from support import HOUR_MS, clock
 
-SEED, QUERIES = map(int, os.environ.get("MSG_PUSHDOWN", "1 300").split())
+SEED, QUERIES = map(int, os.environ.get("MSG_PUSHDOWN", f"1 {support.scaled(300)}").split())
 TEXTS = ["id", "topic", "state", "sender", "owner", "key", '"group"', "reason", "part_of", "wait_for"]
 TIMES = ["timestamp", "deliver_at", "delete_at", "since", "until"]
 NUMBERS = ["seq", "exclusive", "priority", "attempts", *TIMES]
@@ -48,6 +48,7 @@ def reference_contains(value, part):
         return False
 
 
+@support.stores_differ
 class Pushdown(support.Case):
     def setUp(self):
         super().setUp()
@@ -180,6 +181,7 @@ class Pushdown(support.Case):
         for operator in "=", "<":
             self.assertEqual(db.column(f"SELECT key FROM orders CROSS JOIN msg_jobs ON key {operator} n"), ["7", "07"])
 
+    @support.stores_differ
     def test_steps_of_several_jobs(self):
         db = self.db()
         a, b, _ = (db.enqueue("t") for _ in range(3))
@@ -270,6 +272,7 @@ class Pushdown(support.Case):
             self.assertLess(steps(query), before[query] + 500, query)
 
 
+@support.stores_differ
 class Search(support.Case):
     """The terms on `value` find hostile values, of which each has many spellings."""
 

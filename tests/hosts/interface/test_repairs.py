@@ -75,6 +75,7 @@ class SafeUpdates(Repairs):
                 self.me.rows(f"DELETE FROM {sql}")
                 self.assertEqual(self.values(), [])
 
+    @support.stores_differ
     def test_an_edit_inside_a_transaction_is_refused_unless_a_rollback_undoes_it(self):
         self.enqueue(2)
         self.me.rows("SELECT msg_reject(id, 'bad', token) FROM msg_claim('t')")
@@ -135,6 +136,7 @@ class Seconds(Repairs):
         self.assertEqual(self.values(), [])
 
 
+@support.stores_differ
 class Expiry(Repairs):
     def postpone(self, id, ms, also=""):
         self.me.rows(f"UPDATE msg_jobs SET deliver_at = deliver_at + ? {also} WHERE id = ?", ms, id)
@@ -217,6 +219,7 @@ class Copies(Repairs):
         self.assertEqual(rows, [("dead", "bad")] + [("ready", None)] * 3)
 
 
+@support.stores_differ
 class Transactions(Repairs):
     def test_a_job_can_be_cancelled_after_its_release(self):
         self.me.rows("CREATE TABLE mine(id)")
@@ -245,6 +248,7 @@ class Transactions(Repairs):
         self.assertEqual(self.me.column("SELECT jobs FROM counts"), [7, 2])
 
 
+@support.stores_differ
 class EveryState(Repairs):
     def fill(self, count):
         for i in range(count):
@@ -295,6 +299,7 @@ class EveryState(Repairs):
 
 
 class Rowids(Repairs):
+    @support.stores_differ
     def test_a_rowid_of_an_earlier_statement_finds_its_job(self):
         ids = [self.me.enqueue("t", 0, id=f"{1:024x}"), self.me.enqueue("t", 1, part_of="s")]
         ids += [self.me.enqueue("t", 2, wait_for="s"), self.me.enqueue("t", 3)]

@@ -3,7 +3,6 @@
 
 import contextlib
 import json
-import unittest
 from collections.abc import Iterator
 
 import support
@@ -145,7 +144,7 @@ class RepeatedScans(support.Case):
         self.db("you").enqueue("bill", '{"order": 315}')
         self.assertEqual(self.node.column(MISSING), ORDERS[21:])
 
-    @unittest.skipUnless(support.MONGODB, "A local statement shares the snapshot of one that is open.")
+    @support.mongodb_only("A local statement shares the snapshot of one that is open.")
     def test_a_second_statement_reads_for_itself(self) -> None:
         first = self.node.con.execute(MISSING)
         self.assertEqual(first.fetchone(), (315,))
@@ -153,7 +152,7 @@ class RepeatedScans(support.Case):
         self.assertEqual(self.node.column(MISSING), ORDERS[20:23])
         self.assertEqual(first.fetchall(), [(330,), (345,), (360,)])
 
-    @unittest.skipUnless(support.MONGODB, "Only a server ends idle cursors.")
+    @support.mongodb_only("Only a server ends idle cursors.")
     def test_a_slow_reader_outlives_the_cursor_on_the_server(self) -> None:
         rows = self.node.con.execute(f"SELECT EXISTS ({HAS_JOB}) FROM orders o")
         self.assertEqual(rows.fetchmany(3), [(1,)] * 3)

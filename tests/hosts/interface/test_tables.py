@@ -172,7 +172,7 @@ class Differential(support.Case):
 
     def test_random_conjunctions(self):
         rng = random.Random(11)
-        for _ in range(400):
+        for _ in range(support.scaled(400)):
             terms, args = [], []
             for column in rng.sample(self.COLUMNS, rng.randint(1, 3)):
                 if rng.random() < 0.25:
@@ -225,6 +225,7 @@ class Writes(support.Case):
                          sender, state FROM msg_messages""")
         self.assertEqual(rows[0], rows[1])
 
+    @support.stores_differ
     def test_insert_of_a_read_only_column_is_an_error(self):
         a = self.db("a")
         for column in ("sender", "sender_host", "processed_by", "state", "attempts", "reason", "owner", "token", "since",
@@ -242,6 +243,7 @@ class Writes(support.Case):
                 self.assertFails(column, a.rows, 'UPDATE msg_messages SET "%s" = \'other\'' % column)
         self.assertEqual(a.dump(), before)
 
+    @support.stores_differ
     def test_who_is_marked_before_it_comes_has_seen_it(self):
         a = self.db("a")
         ids = [a.send("news", i, ttl_ms=600000) for i in range(40)]
@@ -377,6 +379,7 @@ class Strange(support.Case):
             watchdog.cancel()
             db.close()
 
+    @support.costly
     def test_every_column_with_values_that_it_never_has(self):
         db = support.Db(self.path, "me")
         db.rows("PRAGMA synchronous = OFF")

@@ -45,6 +45,7 @@ class Types(support.Case):
         self.assertEqual(b.one("SELECT length(CAST(value AS BLOB)) FROM msg_messages WHERE topic = 'work'"), 3)
         self.assertEqual(a.one("SELECT msg_ack(?)", "[%s]" % got), 1)
 
+    @support.stores_differ
     def test_escaped_backslashes_and_deeper_nuls_are_no_nul(self):
         a = self.db("a")
         shapes = [r'{"key":"x\\u0000"}', r'{"map":{"k":"\u0000"},"key":"\\"}', r'{"additional":["\\",{"k":"\u0000"}]}']
@@ -195,6 +196,7 @@ class Configuration(support.Case):
         a.one("SELECT msg_config('lease_ms', 4321)")
         self.assertEqual(a.one("SELECT value FROM msg_settings WHERE name = 'lease_ms'"), 4321)
 
+    @support.stores_differ
     def test_version_and_doctor(self):
         a = self.db("a")
         self.assertRegex(a.one("SELECT msg_version()"), r"\d+\.\d+\.\d+")

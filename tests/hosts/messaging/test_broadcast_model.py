@@ -159,7 +159,7 @@ class Broadcasts(support.Case):
             del self.model.messages[id]
 
     def test_each_once_and_in_order(self):
-        for seed in range(1, 9):
+        for seed in range(1, 1 + support.scaled(8)):
             self.run_seed(seed, 300)
 
     def test_and_by_small_windows(self):

@@ -135,6 +135,7 @@ class Calling(CallCase):
         )
         self.assertEqual(self.caller.rows("SELECT ttl_ms, map FROM msg_jobs"), [(HOUR_MS, '{"_call":true,"a":1}')])
 
+    @support.stores_differ
     def test_contradicting_options_are_refused(self):
         for name, value in {
             "exclusive": False,

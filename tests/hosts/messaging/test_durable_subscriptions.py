@@ -83,6 +83,7 @@ class Table(SubscriptionCase):
             BEGIN; SELECT msg_send('order.placed', 4); ROLLBACK;""")
         self.assertEqual(self.jobs(), [("audit", 3), ("billing", 3)])
 
+    @support.stores_differ
     def test_a_running_publisher_learns_of_changes(self):
         publisher = self.worker()
 

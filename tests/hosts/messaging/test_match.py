@@ -5,7 +5,7 @@ import random
 import re
 import subprocess
 
-from support import LAYOUT, MSG_SO, SQLITE3, Case, local_only, main, target_of, until
+from support import LAYOUT, MSG_SO, SQLITE3, Case, local_only, main, stores_differ, target_of, until
 
 # No search can decide this pattern on this topic within the match limit.
 EXTREME_PATTERN, LONG_TOPIC = "/((a?){30}){30}[bc]/", "a" * 100
@@ -98,6 +98,7 @@ class Match(Case):
             sender.one("SELECT msg_send('t', CAST(? AS TEXT))", value)
         self.assertEqual(db.column("SELECT CAST(value AS BLOB) FROM msg_await('t', 0, 5)"), [b"\xffa-b\xc3"])
 
+    @stores_differ
     def test_a_value_over_the_match_limit_is_delivered_and_counted(self):
         sender, db, costly = self.db(), self.db("reader"), "a" * 60
         listen(db, "t", "^(a+)+[bc]")
@@ -106,6 +107,7 @@ class Match(Case):
         self.assertEqual(db.one("SELECT sum(value) FROM msg_stats WHERE name = 'match_limit_exceeded'"), 1)
         self.assertEqual(db.one("SELECT value FROM msg_doctor WHERE item = 'match limit exceeded'"), "1")
 
+    @stores_differ
     def test_the_log_names_what_exceeds_the_match_limit(self):
         sender, db = self.db(), self.db("reader")
         listen(db, "t", "^(a+)+[bc]")
@@ -121,6 +123,7 @@ class Match(Case):
         self.assertIn(f"message {message} exceeds the match limit", log.stderr)
         self.assertIn(f"simplify pattern '{EXTREME_PATTERN}'", log.stderr)
 
+    @stores_differ
     def test_a_topic_over_the_match_limit_is_not_claimed_and_stays_paused(self):
         db = self.db()
         db.enqueue(LONG_TOPIC, 1)
@@ -163,6 +166,7 @@ class Match(Case):
         self.assertEqual(waiting.result(), [("yes",)])
         db.rows("COMMIT")
 
+    @stores_differ
     def test_only_matching_broadcasts_count_as_backlog_or_missed(self):
         sender, db, plain = self.db(), self.db("a"), self.db("b")
         listen(db, "t*", "7")

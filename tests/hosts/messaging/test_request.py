@@ -40,6 +40,7 @@ class Request(support.Case):
         self.assertEqual(self.a.one("SELECT msg_request('ask', 'what?', 15000)"), "forty-two")
         self.assertRegex(b.result()[0], "^[0-9a-f]{24}$")
 
+    @support.stores_differ
     def test_an_answer_that_names_no_recipient_comes_at_once_and_once(self):
         def run():
             id = self.b.wait("ask", 15000)["id"]

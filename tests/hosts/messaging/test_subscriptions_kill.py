@@ -15,7 +15,7 @@ import time
 import support
 from support import HOUR_MS, MONGODB, Background, until
 
-SERVICES, TOPIC, KILLS = ("billing", "shipping"), "order.placed", 8
+SERVICES, TOPIC, KILLS = ("billing", "shipping"), "order.placed", 2 + support.scaled(6)
 HANDLER = "INSERT INTO handled VALUES (:topic, :event_id, :id)"
 
 

@@ -18,7 +18,7 @@ LITERAL = r"'(?:[^']|'')*'"
 START = re.compile(r"\b(?:SELECT|UPDATE|DELETE|INSERT (?:INTO|OR)|PRAGMA|CREATE|DROP|ALTER|VACUUM)\b|\bmsg_\w+\(")
 STATEMENT = re.compile(rf"PRAGMA \w+ = \w+|(?:SELECT )?msg_\w+\((?:{LITERAL}|[^')])*\)|(?:{LITERAL}|[^';])+")
 FOLLOWED: list[str] = []
-mongodb_only = unittest.skipUnless(support.MONGODB, "Only a node on MongoDB has an outbox.")
+mongodb_only = support.mongodb_only("Only a node on MongoDB has an outbox.")
 local_only = support.local_only("Only the local store gives this advice.")
 
 
@@ -128,6 +128,7 @@ class Advice(Queue):
             self.settle(topic, action, 3)
         self.assertEqual(self.follow(backlog("failing"), ends=False), [("broken", 3)])
 
+    @support.stores_differ
     @follows("run SELECT DISTINCT reason")
     def test_an_unknown_task(self) -> None:
         for topic, text in (TOPIC, "one"), (TOPIC, "one"), ("unrelated", "other"):
@@ -334,6 +335,7 @@ def advice_in_the_source() -> str:
 
 
 class Completeness(unittest.TestCase):
+    @support.stores_differ
     def test_every_advised_statement_has_a_case(self) -> None:
         text = advice_in_the_source().replace("waits in SELECT * FROM msg_await(", "")  # This describes the trouble.
         text = re.sub("keep a copy, run this as one line: .*", "", text, count=1)  # test_stray_jobs.py runs this.

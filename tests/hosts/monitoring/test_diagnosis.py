@@ -174,6 +174,7 @@ class Causes(Queue):
         self.settle("b", "reject", 2)
         self.check("b", "failing", "2 of 3")
 
+    @support.stores_differ
     def test_an_unknown_task_is_a_warning_after_a_minute(self) -> None:
         id = self.n.enqueue("a", max_attempts=1)
         self.postpone("a")
@@ -187,6 +188,7 @@ class Causes(Queue):
         clock.advance(2 * HOUR_MS)
         self.assertEqual(self.n.column("SELECT cause FROM msg_backlogs WHERE explanation LIKE '%its task%'"), [])
 
+    @support.stores_differ
     def test_the_next_claim_removes_the_reason_of_an_unknown_task(self) -> None:
         self.policy("a", keep_ms="1d", backoff_ms=0)
         id = self.n.enqueue("a")
@@ -203,6 +205,7 @@ class Causes(Queue):
         self.assertEqual(self.n.rows("SELECT * FROM msg_backlogs"), [])
         self.assertEqual(self.n.column("SELECT error FROM msg_runs"), ["broken"])
 
+    @support.stores_differ
     def test_a_late_postponement_leaves_the_lost_run_alone(self) -> None:
         self.policy("a", keep_ms="1d")
         self.n.enqueue("a")
@@ -212,6 +215,7 @@ class Causes(Queue):
         self.assertEqual(self.n.one("SELECT msg_snooze(?, 1, ?, 'invoice')", job["id"], job["token"]), 0)
         self.assertEqual(self.n.column("SELECT error FROM msg_runs"), ["the lease ended"])
 
+    @support.stores_differ
     def test_an_unknown_task_is_found_among_scheduled_jobs(self) -> None:
         sql = "INSERT INTO msg_jobs(topic, deliver_at) SELECT 'a', ? FROM json_each(?)"
         self.n.rows(sql, clock.now_ms() + HOUR_MS // 2, str([0] * 250))
@@ -219,6 +223,7 @@ class Causes(Queue):
         self.postpone("a")
         self.check("a", "unknown_task", "1 job waits")
 
+    @support.stores_differ
     def test_unknown_tasks_do_not_hide_a_larger_backlog(self) -> None:
         self.add("a", 5)
         self.postpone("a", count=2)

@@ -98,6 +98,7 @@ class Monitoring(support.Case):
         self.assert_totals(db, "a", (50, 40, 1, 2, 0))
         self.assert_totals(db, "earlier", (0, 0, 0, 0, 0))
 
+    @support.stores_differ
     def test_a_retried_job_counts_as_one_dead_letter(self):
         db = self.db()
         db.one("SELECT msg_sample()")
@@ -250,6 +251,7 @@ class Monitoring(support.Case):
 
 @support.local_only("these do not depend on the store")
 class Limits(support.Case):
+    @support.costly
     def test_topics_and_rows_are_bounded(self):
         db = self.db(path=":memory:")
         self.assertFails("UNSUPPORTED", db.one, "SELECT msg_monitor(1000)")

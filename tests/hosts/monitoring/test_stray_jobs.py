@@ -4,7 +4,7 @@ import json
 import os
 import subprocess
 
-from support import LAYOUT, MSG_SO, PATIENCE_S, SQLITE3, Case, main
+from support import LAYOUT, MSG_SO, PATIENCE_S, SQLITE3, Case, main, stores_differ
 
 FINDING = "SELECT value, advice FROM msg_doctor WHERE item = 'jobs outside the queue'"
 
@@ -54,6 +54,7 @@ class StrayJobs(Case):
         self.assertEqual(self.follow_advice(1), "")
         self.assertEqual(self.db().claim("t")["value"], 1)
 
+    @stores_differ
     def test_a_refused_row_or_an_earlier_copy_loses_nothing(self) -> None:
         self.plain().executescript("CREATE TABLE msg_jobs(topic, value); INSERT INTO msg_jobs VALUES ('t', 1), ('', 2)")
         self.assertIn("msg: INVALID", self.follow_advice(2))

@@ -2,6 +2,7 @@
 
 import json
 from contextlib import closing
+from itertools import groupby
 from pathlib import Path
 from urllib.parse import urlsplit
 
@@ -53,9 +54,12 @@ def restore(case, release):
         case.plain().executescript(read(release, DUMP))
         return
     with support.mongod.Admin(support.mongod.shared_uri()) as admin:
-        for command in read_lines(release, DUMP):
-            reply = admin.run(support.database_of(case.path), command)
-            case.assertNotIn("writeErrors", reply)
+        for name, commands in groupby(read_lines(release, DUMP), lambda command: command.get("insert")):
+            if name:  # One command inserts all documents of a collection.
+                commands = [{"insert": name, "documents": [each for part in commands for each in part["documents"]]}]
+            for command in commands:
+                reply = admin.run(support.database_of(case.path), command)
+                case.assertNotIn("writeErrors", reply)
 
 
 def address(case):

@@ -1,5 +1,7 @@
 """Runs jobs with steps in a worker of the Python package, which defines how sleeps, waits and results are stored."""
 
+import atexit
+import functools
 import json
 import os
 import shutil
@@ -30,14 +32,22 @@ SIGNALS = {name: values for name, values in STEPS.items() if name != "null"}  # 
 WAITERS = {"approved": {"by": "Jürgen"}, "forgotten": None}
 
 
+@functools.cache
+def install(source, extension):
+    """Returns a temporary folder with the package of a source tree, which all its processes share with its bytecode."""
+    folder = tempfile.TemporaryDirectory()
+    atexit.register(folder.cleanup)
+    package = Path(folder.name, "sqlite_msg")
+    shutil.copytree(Path(source, PACKAGE), package, ignore=shutil.ignore_patterns("msg.so"))
+    (package / "msg.so").symlink_to(Path(extension).resolve())
+    return folder.name
+
+
 def python(arguments, source=support.SOURCE, extension=support.MSG_SO):
     """Runs Python with the package of a source tree, and returns its output."""
-    with tempfile.TemporaryDirectory() as folder:
-        package = Path(folder, "sqlite_msg")
-        shutil.copytree(Path(source, PACKAGE), package, ignore=shutil.ignore_patterns("msg.so"))
-        (package / "msg.so").symlink_to(Path(extension).resolve())
-        environment = os.environ | {"PYTHONPATH": os.pathsep.join([folder, str(Path(support.__file__).parent)])}
-        return subprocess.check_output([sys.executable, *arguments], env=environment, encoding="utf-8")
+    path = os.pathsep.join([install(source, extension), str(Path(support.__file__).parent)])
+    environment = os.environ | {"PYTHONPATH": path, "PYTHONPYCACHEPREFIX": ""}
+    return subprocess.check_output([sys.executable, *arguments], env=environment, encoding="utf-8")
 
 
 def run(path, topic, source=support.SOURCE, extension=support.MSG_SO):

@@ -33,6 +33,7 @@ def policy_as_read_today(recorded: dict[str, str]) -> dict[str, str]:
     return row
 
 
+@support.stores_differ
 @support.fresh_database
 class ReleasedData(support.Case):
     def work_off(self, db, topic, awaited=0):

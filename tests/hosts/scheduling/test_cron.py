@@ -36,7 +36,7 @@ class Cron(support.Case):
 
         rng = random.Random(21)
         schedules = ["@hourly", "@daily", "@weekly", "@monthly", "@yearly", "@annually", "@midnight"]
-        while len(schedules) < 500:
+        while len(schedules) < support.scaled(500):
             # Neither list can cover its whole field, which croniter would read as an asterisk.
             day, weekday = random_field(rng, 1, 28), random_field(rng, 0, 5, WEEKDAYS)
             month = random_field(rng, 1, 12, MONTHS)

@@ -102,7 +102,7 @@ class SystemZones(Case):
     def test_every_zone_agrees_with_zoneinfo(self):
         names = sorted(zoneinfo.available_timezones() - {"localtime"})
         self.assertGreater(len(names), 300)
-        for name in names:
+        for name in support.sampled(names):
             zone = zoneinfo.ZoneInfo(name)
             for year in (self.rng.randrange(1974, 2038), self.rng.randrange(2038, 9999)):
                 for at in changes(zone, year) or [seconds(f"{year}-06-01")]:

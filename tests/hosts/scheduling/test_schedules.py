@@ -2,7 +2,6 @@
 
 import random
 import time
-import unittest
 
 import support
 
@@ -131,7 +130,7 @@ class Schedules(support.Case):
         support.until(lambda: self.next_at() > hours_ago(0), 300)
         self.assertEqual(self.node.column(sent), list(range(count)))
 
-    @unittest.skipUnless(support.MONGODB, "the local store sends and advances in one transaction")
+    @support.mongodb_only("the local store sends and advances in one transaction")
     def test_a_tick_that_was_sent_but_not_advanced_is_not_sent_again(self):
         first = hours_ago(0.5)
         self.node.rows(ADD, "s", "@every 1h", "t", 1, None, first)
@@ -180,7 +179,7 @@ class Schedules(support.Case):
         self.node.rows("UPDATE msg_schedules SET paused = 0, next_at = ?", chosen)
         self.assertEqual(self.timing(), [(chosen, 0)])
 
-    @unittest.skipUnless(support.MONGODB, "the local store lets no tick pass an open transaction")
+    @support.mongodb_only("the local store lets no tick pass an open transaction")
     def test_a_tick_during_the_transaction_of_a_pause_does_not_undo_it(self):
         self.node.rows(ADD, "s", "@every 1h", "t", 1, None, hours_ago(0.5))
         self.node.rows("BEGIN")

@@ -1,6 +1,5 @@
 """on_duplicate: 'replace', and sending again after a DELETE."""
 
-import unittest
 
 import support
 
@@ -102,7 +101,7 @@ class Replace(support.Case):
             worker.kill()
             self.assertEqual(len(self.stored()), 1)
 
-    @unittest.skipUnless(support.MONGODB, "the local store has no outbox")
+    @support.mongodb_only("the local store has no outbox")
     def test_the_outbox_of_a_killed_offline_sender_keeps_the_order(self):
         self.node.enqueue("t", -1, key="k")
         sender = self.worker(options={"offline": True})

@@ -49,6 +49,7 @@ class Case(support.Case):
 
 
 class Restore(Case):
+    @support.stores_differ
     def test_a_restored_file(self):
         db = self.db("a")
         db.rows("PRAGMA journal_mode = wal")
@@ -144,6 +145,7 @@ class Removal(Case):
         self.assertEqual(db.one("SELECT msg_reject(?, 'broken')", job), 1)
         self.assert_refused("the file has jobs")
 
+    @support.stores_differ
     @support.fresh_database
     def test_a_waiting_outbox_stops_it_and_shows_in_the_alerts(self):
         if not MONGODB:

@@ -8,7 +8,7 @@ import shutil
 import sqlite3
 from pathlib import Path
 
-from support import MONGODB, MSG_SO, Case, Db, connect, local_only, main, until
+from support import MONGODB, MSG_SO, Case, Db, connect, local_only, main, stores_differ, until
 
 CHECK = "SELECT msg_check_locks()"
 ENQUEUE = "SELECT msg_enqueue('t', 1)"
@@ -140,6 +140,7 @@ class Writes(InWal):
         self.assertFails("second copy", self.order, db)
         close()
 
+    @stores_differ
     def test_an_attached_file_is_checked_when_it_is_written(self):
         path = self.path + "2"
         self.in_wal(path).close()

@@ -27,6 +27,7 @@ def tables(db):
 
 
 class Creating(support.Case):
+    @support.stores_differ
     def test_it_lists_what_it_creates_and_can_be_repeated(self):
         db = self.db("a")
         names = create(db)
@@ -38,6 +39,7 @@ class Creating(support.Case):
         self.assertEqual(schema(db), before)
         self.assertEqual(db.claim("work")["value"], 1)
 
+    @support.stores_differ
     def test_it_joins_the_transaction(self):
         db = self.db()
         db.rows("BEGIN")

@@ -71,6 +71,7 @@ class Cost(support.Case):
         support.clock.advance(100)
         return steps(db, sql)
 
+    @support.costly
     def test_no_backlog_makes_a_call_more_expensive(self):
         for name, backlog in BACKLOGS.items():
             few, many = self.costs(*backlog, FEW), self.costs(*backlog, MANY)

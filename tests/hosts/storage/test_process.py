@@ -10,6 +10,7 @@ from support import clock
 LEASE_MS = 3600000
 
 
+@support.stores_differ
 class Killed(support.Case):
     @support.local_only("on MongoDB they come back when their lease ends: mongo/test_differences.py")
     def test_claims_come_back_at_once_and_the_participant_is_not_alive(self):
@@ -23,6 +24,7 @@ class Killed(support.Case):
         got = support.until(lambda: a.claims("work"), support.WAKE_S)
         self.assertEqual([(m["id"], m["attempts"]) for m in got], [(id, 2) for id in ids])
 
+    @support.stores_differ
     def test_a_sleeping_claimer_wakes(self):
         a, w = self.db("a"), self.worker("w")
         a.enqueue("work", 1)
@@ -34,6 +36,7 @@ class Killed(support.Case):
         w.kill()
         self.assertEqual(waiting.result(support.WAKE_S)["attempts"], 2)
 
+    @support.stores_differ
     def test_a_worker_killed_in_a_transaction_leaves_nothing(self):
         a, w = self.db("a"), self.worker("w")
         a.enqueue("work", 1)
@@ -90,6 +93,7 @@ class Killed(support.Case):
         self.assertEqual(again.one("SELECT value FROM msg_await('news', 5000)"), 1)
 
 
+@support.stores_differ
 class Fork(support.Case):
     def test_the_child_gets_a_clear_error(self):
         a = self.db("a")

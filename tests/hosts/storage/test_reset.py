@@ -129,7 +129,7 @@ class EmptiedTables(support.Case):
             self.assertIn("listener", sender.column("SELECT node FROM msg_participants"))
 
 
-@support.unittest.skipUnless(support.MONGODB, "only MongoDB has an outbox")
+@support.mongodb_only("only MongoDB has an outbox")
 class EmptiedOutbox(support.Case):
     def test_rows_with_reused_numbers_are_delivered(self):
         db = self.db()
@@ -164,6 +164,7 @@ class ForkedMemory(support.Case):
             self.assertEqual(self.in_child(child), f"fine: {expected}", path)
             self.assertEqual([job["value"] for job in db.claims("work")], ["before"])
 
+    @support.stores_differ
     def test_the_child_may_open_a_node(self):
         db = self.db("parent", path=":memory:")
         topic = support.database_of(self.path)

@@ -82,6 +82,7 @@ class Case(support.Case):
 
 
 class Unshareable(Case):
+    @support.stores_differ
     def test_everything_works_without_a_second_connection(self):
         for db, reason in self.unshareable(CONCURRENT):
             db.one("SELECT count(*) FROM msg_pending")  # The relay learns of the locking mode.

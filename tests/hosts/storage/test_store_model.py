@@ -419,7 +419,7 @@ class Store(support.Case):
 
     @support.local_only("it reads the tables of the local store")
     def test_what_a_model_says(self):
-        for seed in range(1, 9):
+        for seed in range(1, 1 + support.scaled(8)):
             self.run_seed(seed, 250)
 
 

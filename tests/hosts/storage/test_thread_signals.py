@@ -18,6 +18,7 @@ def open_signals(thread):
 
 
 class Signals(support.Case):
+    @support.stores_differ
     def test_only_the_hosts_threads_receive_signals(self):
         before, own_mask = set(os.listdir("/proc/self/task")), open_signals(os.getpid())
         db = self.db("me")

@@ -146,6 +146,7 @@ class Commit(support.Case):
         self.assertEqual(self.a.one("SELECT last_insert_rowid()"), 77)
 
 
+@support.stores_differ
 class Triggers(support.Case):
     def setUp(self):
         super().setUp()
@@ -230,6 +231,7 @@ class Triggers(support.Case):
         self.assertIsNone(self.a.state(id))
 
 
+@support.stores_differ
 class HalfWay(support.Case):
     """Statements that fail half-way: what SQLite undoes, and what it keeps."""
 
@@ -327,6 +329,7 @@ class HalfWay(support.Case):
         self.assertEqual(len(self.waiting()), 4)
 
 
+@support.stores_differ
 @support.local_only("schemas hold messages in the local store alone")
 class Attached(support.Case):
     def setUp(self):
@@ -407,6 +410,7 @@ class Attached(support.Case):
         self.assertEqual(len(self.a.enqueue("work", 3)), 24)
 
 
+@support.stores_differ
 class HostSettings(support.Case):
     def test_callbacks_of_the_host_stay(self):
         a = self.db("a")
@@ -511,6 +515,7 @@ class HostSettings(support.Case):
         self.assertEqual(b.one("SELECT count(*) FROM msg_messages WHERE exclusive"), 0)
 
 
+@support.stores_differ
 @support.local_only("on MongoDB the host's lock is in nobody's way")
 class WaitingForAWriter(support.Case):
     """Inside BEGIN a verb that another writer holds up waits for it: it has read nothing that could grow stale."""
@@ -565,6 +570,7 @@ class WaitingForAWriter(support.Case):
                           b.one("SELECT msg_unlisten('n')"), a.one("SELECT msg_unlisten('n')")], [1, 0, 0, 1, 0])
 
 
+@support.stores_differ
 class InsideBegin(support.Case):
     """Waits and requests look at the state of the message schema."""
 
@@ -673,6 +679,7 @@ class InsideBegin(support.Case):
         self.assertIn("finish", text)
 
 
+@support.stores_differ
 class Regressions(support.WalCase):
     @support.local_only("the trigger is on the local store's table")
     def test_a_trigger_that_sends_in_a_circle_is_an_error(self):

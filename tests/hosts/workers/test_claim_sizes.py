@@ -84,6 +84,7 @@ class Workers(Case):
         self.assertEqual(self.work(f"SELECT pause(); {RECORD}; {HANDLE}"), 4)
         self.assertEqual(list(self.claims.values()), [1] * 4)
 
+    @support.stores_differ
     def test_a_slow_handler_holds_back_no_other_job(self):
         self.during = lambda value: until(lambda: self.states() == [("claimed", 1, 1), ("ready", JOBS - value - 1, 0)])
         ways = [(None, {"run": HANDLE}), (RECORD, {"run": HANDLE})] + [(HANDLE, {})] * bool(support.MONGODB)

@@ -25,6 +25,7 @@ class Serves(support.Case):
         self.n.rows("SELECT msg_work('b.*', 'SELECT 1', json_object('idle_ms', 0))")
         self.assertEqual(self.serves(), [r'/a\."/', "b.*"])
 
+    @support.stores_differ
     def test_a_new_process_does_not_inherit_the_patterns_of_its_name(self):
         for pattern in "old", "new":
             worker = self.worker("w")

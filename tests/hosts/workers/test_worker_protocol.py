@@ -510,6 +510,7 @@ class Hangs(Case):
 
 
 class Lost(Case):
+    @support.stores_differ
     def test_postponing_a_lost_job_is_free_and_keeps_it_lost(self):
         lost = self.claim(renew=0, max_attempts=2)
         clock.advance(HOUR_MS + 1000)

@@ -165,6 +165,7 @@ class Handlers(Case):
         self.assertFails("no message id", db.rows, "SELECT msg_answers('x')")
         self.assertEqual(jobs(db, "t"), [(1, "ready", 0, None)])
 
+    @support.stores_differ
     def test_a_statement_may_outlast_the_lease(self):
         observer, lease_ms = self.db(), 9000
         lease_end = "SELECT min(until) FROM msg_locks"
@@ -219,6 +220,7 @@ class Handlers(Case):
         self.assertFails("interrupted", running.result)
         self.assertEqual(self.take_done(), [1])
 
+    @support.stores_differ
     def test_a_locked_file_costs_no_attempt(self):
         path = f"{self.path}.rollback"
         db, locker = self.db(path=path, timeout=0), support.connect(path, load=False)
@@ -320,6 +322,7 @@ class Requests(Case):
         self.assertEqual(server.result(), [[7]])
         self.assertEqual(self.me.column(collect, unanswered, 10), [])
 
+    @support.stores_differ
     def test_answers_wait_for_a_later_process_and_come_once(self):
         count = 50 if support.MONGODB else 2000
         fill(self.me, "q", range(count))

@@ -737,6 +737,7 @@ class RandomGraphs(Sets):
             self.send(rng, model)
         self.q.rows("COMMIT")
 
+    @support.stores_differ
     def test_the_store_agrees_with_the_model(self):
         def states():
             return dict(self.q.rows("SELECT id, state FROM msg_jobs"))

@@ -159,6 +159,7 @@ class Endings(History):
         self.me.rows(late, job["id"], job["token"])
         self.assertEqual(self.runs(job["id"]), [(1, "done", None)])
 
+    @support.stores_differ
     def test_a_job_that_its_own_transaction_replaces_is_cancelled(self):
         cases = ({}, {"group": "g"}, {"delay_ms": HOUR_MS}, {"recipient": "me"})
         for topic, options in zip("abcd", cases):
@@ -380,6 +381,7 @@ class Status(History):
         self.me.interrupt()
         self.assertFails("interrupt", woken, waiting.result)
 
+    @support.stores_differ
     def test_a_wait_for_an_uncommitted_job_is_refused(self):
         self.me.rows("BEGIN")
         id = self.me.enqueue("t")

@@ -102,6 +102,7 @@ class Waking(Case):
         self.signal(id)
         self.assertEqual((self.claim()[0], self.signals(id)), (id, [("early", 1), ("go", 1)]))
 
+    @support.stores_differ
     def test_no_race_of_a_signal_and_a_snooze_loses_the_wake_up(self):
         chance = random.Random(1)
 
@@ -212,6 +213,7 @@ class Storing(Case):
             accepted = [value for value in values if self.other.one(f"SELECT msg_signal(?, ?, {value})", id, first)]
             self.assertEqual(accepted, [first])
 
+    @support.stores_differ
     def test_only_one_of_two_racing_values_is_accepted(self):
         id = self.me.enqueue("t")
         senders = [self.me, self.db(path=self.path + ".sender") if support.MONGODB else self.other]
@@ -311,6 +313,7 @@ class Deleting(Case):
         self.me.rows("DELETE FROM msg_steps WHERE name = 'a'")
         self.assertEqual(self.steps(id), self.STEPS[1:])
 
+    @support.stores_differ
     def test_a_transaction_can_undo_the_delete_or_else_refuses_it(self):
         id, _ = self.prepare(), self.prepare(dies=False)
         self.me.rows("BEGIN")

@@ -1,7 +1,6 @@
 """Named locks follow the transaction in which they are taken and freed."""
 
 # test-labels: one-layout
-import unittest
 
 import support
 
@@ -70,7 +69,7 @@ class Transactions(support.Case):
         self.a.close()
         self.assertIsNotNone(self.b.one(LOCK))
 
-    @unittest.skipUnless(support.MONGODB, "a local transaction keeps all others from locking")
+    @support.mongodb_only("a local transaction keeps all others from locking")
     def test_the_end_of_a_transaction_spares_the_next_holder(self):
         for ending in ("ROLLBACK", "COMMIT"):
             self.a.con.executescript(f"BEGIN; SELECT msg_lock('l', '1m'); {UNLOCK}")
@@ -80,7 +79,7 @@ class Transactions(support.Case):
             self.assertEqual(self.a.rows(HELD), [("b", fence)])
             self.b.one(UNLOCK)
 
-    @unittest.skipUnless(support.MONGODB, "a local unlock does not need its node at the commit")
+    @support.mongodb_only("a local unlock does not need its node at the commit")
     def test_a_node_stays_open_until_its_unlock_has_committed(self):
         self.a.con.executescript(f"{LOCK}; BEGIN; {UNLOCK}")
         self.assertFails("COMMIT or ROLLBACK first", self.a.one, "SELECT msg_close()")

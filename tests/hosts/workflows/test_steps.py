@@ -232,6 +232,7 @@ class Lifetime(Case):
             self.me.rows("INSERT INTO msg_acks(id, token) VALUES (?, ?)", *job)
             self.assertEqual(self.steps(job), [])
 
+    @support.stores_differ
     def test_steps_go_with_their_job_and_a_new_job_with_its_id_has_none(self):
         for i, removal in enumerate(
             [

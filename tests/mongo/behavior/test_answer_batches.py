@@ -6,7 +6,7 @@ import subprocess
 import sys
 import time
 
-from harness import Background, OwnServer, clock, java_message, main, support, until
+from harness import Background, OwnServer, clock, costly, java_message, main, support, until
 
 COUNT = 30
 ALL = list(range(COUNT))
@@ -166,6 +166,7 @@ class AnswerBatches(OwnServer):
             self.assertEqual(self.serve(), COUNT)
         self.assertEqual(self.answers(), ALL)
 
+    @costly
     def test_a_restarted_responder_answers_what_a_killed_one_had_not_stored(self):
         self.ask()
         doomed = self.worker("doomed")

@@ -2,7 +2,7 @@
 
 import collections
 
-from harness import HOUR_MS, Case, clock, date, java_message, main, now_ms, oid
+from harness import HOUR_MS, Case, clock, costly, date, java_message, main, now_ms, oid
 from monitoring.test_many_backlogs import SETTLE, add, add_every_kind
 
 BACKLOGS = "SELECT topic FROM msg_backlogs"
@@ -59,6 +59,7 @@ class Multi(Standard):
 
 
 class Work(Case):
+    @costly
     def test_the_server_reads_each_job_twice_and_sends_200_of_a_topic(self):
         db = self.db("worker")
         for i in range(20):
@@ -71,6 +72,7 @@ class Work(Case):
         self.assertLess(sum(row["docsExamined"] for row in reads), (passes + 0.1) * 20 * 250)
         self.assertEqual(max(row["nreturned"] for row in reads), 20 * 200)
 
+    @costly
     def test_the_server_reads_only_the_newest_runs_of_each_topic(self):
         db = self.db("worker")
         db.rows("INSERT INTO msg_policies(topic, keep_ms) VALUES ('*', '1d')")

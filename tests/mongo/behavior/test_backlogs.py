@@ -2,7 +2,7 @@
 
 import json
 
-from harness import HOUR_MS, Case, clock, date, java_message, main, now_ms, support
+from harness import HOUR_MS, Case, clock, costly, date, java_message, main, now_ms, support
 
 MANY = 1000
 PAGE = 100
@@ -26,6 +26,7 @@ class Backlogs(Case):
         rows = self.profile({"op": "query"})
         return result, rows
 
+    @costly
     def test_a_call_reads_about_one_page(self):
         node = self.db("me", {"use_change_stream": False})
         node.enqueue("other", 1)

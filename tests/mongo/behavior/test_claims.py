@@ -1,7 +1,7 @@
 """Claims of one process: they do not race for the same message. And of many at once."""
 import json
 
-from harness import Background, OwnServer, java_message, main, support, until
+from harness import Background, OwnServer, costly, java_message, main, support, until
 from intercept import intercepted
 
 CLAIMERS, HELD_MS = 12, 300
@@ -127,6 +127,7 @@ class Many(OwnServer):
         until(claim_all, 120)
         self.assertEqual((len(got), len(set(got))), (600, 600))
 
+    @costly
     def test_no_claim_is_empty_while_jobs_remain(self):
         """Slow marks make all eight go for the same jobs, and lose for most of their timeout."""
         self.fill(400)

@@ -48,6 +48,7 @@ class Combine(OwnServer):
         self.assertEqual(self.inserts() - before, 2)
         self.assertEqual(len(self.find({"topic": "news"})), SENDERS)
 
+    @support.costly
     def test_so_many_that_two_batches_are_under_way(self):
         """One gathers, and another may leave it nothing."""
         many, rounds = [self.db("many-%d" % i) for i in range(64)], 50

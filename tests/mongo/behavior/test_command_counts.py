@@ -5,7 +5,7 @@ import contextlib
 import functools
 import json
 
-from harness import HOUR_MS, Case, WithoutTransactions, clock, main, until
+from harness import HOUR_MS, Case, WithoutTransactions, clock, costly, main, until
 
 MOST = 30  # This covers a commit's check, its delivery, and the work on groups and sets that follows.
 # A write can start a sweep, whose commands the proxy also sees. Even so, a command for each of 100 items is too many.
@@ -183,6 +183,7 @@ class Settlements(Counting):
         hours = [(at - start_ms + HOUR_MS // 2) // HOUR_MS for at, in self.stored("deliver_at")[2::4]]
         self.assertEqual(hours, list(range(2, n, 5)))
 
+    @costly
     @for_10_and_100
     def test_late_acks_hold_and_late_rejections_are_skipped(self, n):
         jobs, late = self.claims(n), self.node(offline=True)  # Its COMMIT checks no lease.
@@ -196,6 +197,7 @@ class Settlements(Counting):
         runs = [("done", 1, i) if i % 2 else ("dead" if i < 4 else "lost", 1, None) for i in range(n)]
         self.assertEqual(self.stored("outcome, attempt, result", "msg_runs"), runs)
 
+    @costly
     def test_1000_late_acks(self):
         self.enqueue(1000)
         jobs = [job for _ in range(250) for job in self.other.claims(self.topic, 4, HOUR_MS)]
@@ -307,6 +309,7 @@ class OtherWrites(Counting):
         self.assertEqual([state == "ready" for state, in self.stored("state")], [False] + [True] * (n - 1))
         self.assertEqual(self.signals(id for id, _ in jobs), list(range(n)))
 
+    @costly
     @for_10_and_100
     def test_the_signals_of_duplicates(self, n):
         with self.delivered():
@@ -336,6 +339,7 @@ class OtherWrites(Counting):
             self.me.rows(insert, f"{self.topic}.1", 2)
         self.assertEqual(self.me.rows("SELECT topic, max_attempts FROM msg_policies"), [(f"{self.topic}.1", 2)])
 
+    @costly
     @for_10_and_100
     def test_kept_keys(self, n):
         self.enqueue(n, key="k{}")
@@ -390,6 +394,7 @@ class Multi(Counting):
     test_verbs = Settlements.test_different_verbs_delays_and_reasons
     test_signals = OtherWrites.test_waits_and_their_signals
 
+    @costly
     def test_a_transaction_settles_at_most_100_topics(self):
         self.fresh_database = True
         jobs = [self.me.enqueue(f"t{i}") and self.other.claim(f"t{i}", HOUR_MS) for i in range(101)]
@@ -400,6 +405,7 @@ class Multi(Counting):
         self.assertEqual(self.me.one("SELECT sum(result) FROM msg_runs"), 101)
 
 
+@costly
 class PoppyDb(Counting, WithoutTransactions):
     test_verbs = Settlements.test_different_verbs_delays_and_reasons
     test_late_acks = Settlements.test_late_acks_hold_and_late_rejections_are_skipped

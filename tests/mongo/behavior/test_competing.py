@@ -2,7 +2,7 @@
 
 import json
 
-from harness import Background, OwnServer, clock, java_message, main, now_ms, oid, until
+from harness import Background, OwnServer, clock, costly, java_message, main, now_ms, oid, until
 from intercept import intercepted
 
 WINDOW, FIRST_EVERY, FORGET_MS = 64, 8, 3000
@@ -76,12 +76,14 @@ class Window(OwnServer):
         for start in range(2 * FIRST_EVERY):
             self.assertIn(0, places[start : start + FIRST_EVERY])
 
+    @costly
     def test_the_order_is_exact_again_soon_after_the_rivals_have_left(self):
         self.fill(800)
         self.lose(8)
         clock.shared.elapse(FORGET_MS)
         self.assertEqual(self.places_of_claims(10), [0] * 10)
 
+    @costly
     def test_the_window_stays_open_while_rivals_take_the_first_jobs(self):
         self.fill(1500)
         self.lose(8)

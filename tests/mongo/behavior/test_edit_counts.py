@@ -2,7 +2,7 @@
 
 import contextlib
 
-from harness import HOUR_MS, Case, clock, main
+from harness import HOUR_MS, Case, clock, costly, main
 
 ROWS = 100
 NUMBERS = f"WITH n(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n WHERE i < {ROWS})"
@@ -103,6 +103,7 @@ class Jobs(Counting):
         self.edit("UPDATE msg_jobs SET state = 'ready' WHERE state = 'dead'")
         self.assertEqual(self.other.rows(states), [("ready", 1)] * ROWS)
 
+    @costly
     def test_large_jobs_are_deleted_in_smaller_batches(self):
         self.me.rows("INSERT INTO msg_policies(topic, keep_ms) VALUES ('*', '1d')")
         for _ in range(12):

@@ -8,7 +8,7 @@ import unittest
 
 from between import is_sweep
 from edits import EditCase, ProxyCase, add_jobs, begin, commit, reject_all
-from harness import HOUR_MS, LAYOUT, WithoutTransactions, clock, main, until
+from harness import HOUR_MS, LAYOUT, WithoutTransactions, clock, costly, main, until
 
 JOBS = """SELECT topic, value, map, state, priority, attempts, ttl, deliver_at > timestamp + 1800000 FROM msg_jobs
     ORDER BY id"""
@@ -511,6 +511,7 @@ class Chains(EditCase):
                 conditions = [("blocked" if n else "ready", f"value = {n}") for n in order]
                 self.check_removal(self.chain(order[::-1]), conditions)
 
+    @costly
     def test_a_chain_whose_jobs_fall_into_different_batches_is_revived_and_removed(self):
         topic = self.chain([2, 0, 3, 1], filler=350)
         self.check_revival(topic, 4, ["state = 'dead'"])

@@ -2,7 +2,7 @@
 
 import threading
 
-from harness import HOUR_MS, Case, clock, java_message, lane, long, main, now_ms, support, until
+from harness import HOUR_MS, Case, clock, costly, java_message, lane, long, main, now_ms, support, until
 from intercept import intercepted
 
 
@@ -54,6 +54,7 @@ class Dual(Case):
         until(lambda: not any(map(self.collections, owners)))
         self.assertEqual(self.finding(n), [])
 
+    @costly
     def test_other_lanes_stay_and_the_doctor_reports_them(self):
         live, named, remote, java = self.owner(), self.killed("named-1-12345678901"), self.killed(), self.killed("java")
         for owner, change in (remote, {"$set": {"sq.process": "other:machine:1:1"}}), (java, {"$unset": {"sq": 1}}):
@@ -81,6 +82,7 @@ class Dual(Case):
         self.await_sweep()
         self.assertEqual(self.collections(owner), [owner.lane])
 
+    @costly
     def test_messages_that_outlast_the_participant(self):
         owner = self.killed()
         message = self.put(owner)

@@ -5,7 +5,7 @@ import json
 
 import wire
 from atlas import Atlas
-from harness import HOUR_MS, Case, clock, main, until
+from harness import HOUR_MS, Case, clock, costly, main, until
 
 SHED = {"code": 463, "errmsg": "too many operations", "errorLabels": ["SystemOverloadedError", "RetryableError"]}
 ENDED = {"code": 9999, "errmsg": "interrupted", "errorLabels": ["SystemOverloadedError"]}
@@ -30,6 +30,7 @@ def ack_all(db, topic):
 
 
 class Stages(Case):
+    @costly
     def test_many_groups_go_on_after_one_acknowledgement(self):
         link, db = self.link(Atlas), self.db()
         for count in 29, 30, 31, 60, 101, 250:
@@ -38,6 +39,7 @@ class Stages(Case):
             self.assertEqual(ack_all(db, "orders"), ["second"] * count)
         self.assertNotIn("stages", dict(link.refused))
 
+    @costly
     def test_many_collections_are_read_together(self):
         link, db = self.link(Atlas), self.db(None, {"layout": "multi", "indexes": "lean"})
         for i in range(61):
@@ -47,6 +49,7 @@ class Stages(Case):
         self.assertEqual(len(db.claims("*")), 61)
         self.assertNotIn("stages", dict(link.refused))
 
+    @costly
     def test_a_failed_repair_is_reported_and_fails_no_claim(self):
         link, db = self.link(), self.db()
         fill_groups(db, 2)

@@ -3,7 +3,7 @@
 # test-labels: one-layout
 import json
 
-from harness import IMPLEMENTATIONS, Case, clock, long, main, now_ms, support, until
+from harness import IMPLEMENTATIONS, Case, clock, costly, long, main, now_ms, support, until
 
 
 @support.fresh_database
@@ -33,6 +33,7 @@ class Layouts(Case):
         self.assertEqual((self.layout(read_only=True), self.admin.collections(self.database)), ("standard", []))
         self.assertEqual((self.layout(), self.stored()), ("standard", ["standard"]))
 
+    @costly
     def test_a_node_takes_the_stored_layout(self):
         for layout in "multi", "dual", "standard":
             with self.subTest(layout):

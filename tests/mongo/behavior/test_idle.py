@@ -5,7 +5,7 @@ import os
 import time
 from unittest import mock
 
-from harness import HOUR_MS, Background, Case, clock, date, java_message, main, until
+from harness import HOUR_MS, Background, Case, clock, costly, date, java_message, main, until
 from idle import idle_rates
 
 WORKER_WAIT_MS = 500  # The workers of the packages claim anew after this time.
@@ -56,6 +56,7 @@ class Counts(Idle):
         self.assertLessEqual(commands, 5, summary)
         self.assertLessEqual(moved_bytes * 30 * 86400, 10e9, summary)
 
+    @costly
     def test_empty_collections_of_other_topics_cost_no_commands(self):
         for i in range(5):
             self.admin.run(self.database, {"create": f"msg_other{i}"})
@@ -83,6 +84,7 @@ class Continuing(Idle):
     def enqueue(self, value, topic="mail"):
         return self.other.one("SELECT msg_enqueue(?, ?)", topic, value)
 
+    @costly
     def test_a_job_from_between_two_waits_is_found(self):
         db = self.settled()
         for i in range(3):
@@ -104,6 +106,7 @@ class Continuing(Idle):
         self.enqueue(1)
         self.assertEqual(waiting.result()["value"], 1)
 
+    @costly
     def test_other_claims_ask_the_server(self):
         for sql in (
             "SELECT id FROM msg_claim('mail')",
@@ -116,6 +119,7 @@ class Continuing(Idle):
                 self.assertEqual(db.rows(sql), [])
                 self.assertTrue(any(map(is_candidate_query, self.commands())))
 
+    @costly
     def test_a_claim_with_a_condition_says_nothing_about_other_jobs(self):
         db = self.settled()
         self.enqueue(1)

@@ -2,7 +2,7 @@
 import json
 import time
 
-from harness import HOUR_MS, OwnServer, main, support, until
+from harness import HOUR_MS, OwnServer, costly, main, support, until
 from intercept import intercepted
 
 N = 40
@@ -45,6 +45,7 @@ class LargeClaims(OwnServer):
         until(lambda: self.n.rows("SELECT ready FROM msg_topics") == [(N,)])
         self.claim()
 
+    @costly
     def test_a_commit_of_unknown_end_is_taken_back(self):
         """And nothing of it is done once another has them."""
         rows, other = self.claim(lease_ms=HOUR_MS), self.db("other")

@@ -4,8 +4,22 @@ import sqlite3
 import threading
 import time
 
-from harness import (HOUR_MS, Background, Case, OwnServer, clock, date, java_message, long, main, now_ms, oid,
-                     support, until)
+from harness import (
+    HOUR_MS,
+    Background,
+    Case,
+    OwnServer,
+    clock,
+    costly,
+    date,
+    java_message,
+    long,
+    main,
+    now_ms,
+    oid,
+    support,
+    until,
+)
 from intercept import intercepted
 
 KEEPER = oid("0" * 24)
@@ -160,6 +174,7 @@ class Lanes(Layout):
         self.assertNotIn("msg_dm_gone", self.collections())
         self.assertEqual(self.find({"_id": "gone"}, "msg_participants"), [])
 
+    @costly
     def test_a_drop_races_with_senders_and_nothing_is_lost(self):
         """What is sent while its lane is dropped is in the new one: no id is missing."""
         n, stop = self.node("dual", "n"), threading.Event()
@@ -209,6 +224,7 @@ class Lanes(Layout):
             got += [support.woken(a.wait, None, 20000)["id"] for _ in "12"]
             self.assertEqual(got, ids)
 
+    @costly
     def test_lanes_come_and_go_under_looks(self):
         n, end, looks = self.node("dual", "n"), threading.Event(), 0
 
@@ -338,6 +354,7 @@ class LaneStream(OwnServer, Layout):
 
 
 class Refused(OwnServer, Layout):
+    @costly
     def test_a_lane_is_made_anew_when_the_server_refuses_at_first(self):
         n = self.node("dual", "n")
         self.assertIsNone(n.one("SELECT msg_await('t', 300)"))

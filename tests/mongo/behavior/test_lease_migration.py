@@ -4,7 +4,7 @@ import json
 
 from batch_leases import write_lease
 from between import AWAY
-from harness import HOUR_MS, Case, OwnServer, clock, date, main, now_ms, support, until
+from harness import HOUR_MS, Case, OwnServer, clock, costly, date, main, now_ms, support, until
 
 STEPS = ("find", "msg_leases"), ("delete", "msg"), ("update", "msg"), ("delete", "msg_leases")
 
@@ -149,6 +149,7 @@ class Interruptions(Migrating, OwnServer):
             self.admin.delete(self.database, collection, {})
         self.write_both()
 
+    @costly
     def test_a_call_fails_during_an_outage_and_the_next_one_migrates(self):
         proxy = self.link()
         for step in STEPS:

@@ -138,7 +138,7 @@ class LikeLocal(Case):
             self.messages, *_ = [self.both(table) for table in TABLES]
 
 
-for number in range(int(os.environ.get("MSG_SEEDS") or 2)):
+for number in range(int(os.environ.get("MSG_SEEDS") or support.scaled(2))):
     setattr(LikeLocal, "test_seed_%d" % number, lambda self, seed=number: self.run_seed(seed))
 
 if __name__ == "__main__":

@@ -1,6 +1,6 @@
 """What the dashboard's lists cost behind each kind of backlog, in keys and documents that the server examined."""
 
-from harness import HOUR_MS, Background, Case, clock, date, java_message, main, now_ms, support
+from harness import HOUR_MS, Background, Case, clock, costly, date, java_message, main, now_ms, support
 
 MANY = 600
 STATES = ("ready", "delayed", "claimed", "blocked", "dead")
@@ -49,6 +49,7 @@ class Listings(Case):
             self.assertEqual(len(self.reader.rows(JOBS, backlog)), self.node.one(f"SELECT {backlog} FROM msg_queues"))
             self.node.one("SELECT msg_purge('t')")
 
+    @costly
     def test_a_due_job_is_listed_while_a_sweep_moves_it(self):
         count = "SELECT count(*) FROM msg_jobs WHERE state = 'ready'"
 

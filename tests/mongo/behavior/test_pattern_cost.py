@@ -2,7 +2,7 @@
 
 import json
 
-from harness import HOUR_MS, Case, clock, home, java_message, main, support, until
+from harness import HOUR_MS, Case, clock, costly, home, java_message, main, support, until
 
 MANY = 600
 PATTERNS = "task.*", r"/^task\./", r"/^(task\.(.*)|call|room)$/"
@@ -79,6 +79,7 @@ class Unrelated(Case):
 class Idle(Case):
     layout = "standard"
 
+    @costly
     def test_short_waits_do_not_query_again_and_again(self):
         me, waits = self.db("me", {"layout": self.layout}), 20
         other = self.db("other", {"layout": self.layout}, path=self.path + ".elsewhere")

@@ -42,6 +42,7 @@ class Push(OwnServer):
         self.addCleanup(thread.result)
         self.addCleanup(stop.set)
 
+    @support.costly
     def test_what_was_there_before_costs_few_looks(self):
         """Each sorts all that waits: not one for each window of a hundred."""
         self.db("sender").rows("""
@@ -54,6 +55,7 @@ class Push(OwnServer):
         self.assertEqual(got, list(range(1, 3001)))
         self.assertLess(self.calls(n) - calls, 15)
 
+    @support.costly
     def test_an_answer_costs_no_find(self):
         n = self.db("asker")
         self.answering()
@@ -144,6 +146,7 @@ class Push(OwnServer):
         id = self.java("Java_1").send(STATUS_TOPIC, msg="status", value="PING")
         until(lambda: self.find({"in_answer_to": {"$oid": id}}))
 
+    @support.costly
     def test_what_was_removed_or_ended_is_not_handed_out(self):
         """Though it was pushed before, or is on its way."""
         n, sender = self.db("listener"), self.db("sender")

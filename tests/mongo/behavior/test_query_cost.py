@@ -1,6 +1,6 @@
 """What queries make the server examine and return, by its profiler."""
 
-from harness import HOUR_MS, Case, date, java_message, main, now_ms, support
+from harness import HOUR_MS, Case, costly, date, java_message, main, now_ms, support
 
 MANY = 1000
 NEXT = "ORDER BY priority, deliver_at, seq LIMIT 5"
@@ -57,6 +57,7 @@ class QueryCost(Case):
         self.check("SELECT * FROM msg_topics WHERE topic = 'rare'", 1, docsExamined=50)
         self.check("SELECT * FROM msg_jobs JOIN msg_runs USING (id) WHERE outcome = 'dead'", 3, docsExamined=50)
 
+    @costly
     def test_old_matches_do_not_make_the_server_read_all_jobs(self):
         node = self.db("me", {"use_change_stream": False})
         insert = "INSERT INTO msg_jobs(topic, value) SELECT ?, key FROM json_each(?)"
@@ -71,6 +72,7 @@ class QueryCost(Case):
                 self.assertEqual(values, sorted(range(250), reverse="DESC" in terms))
                 self.assertLess(sum(read.get("docsExamined", 0) for read in self.profile()), MANY)
 
+    @costly
     def test_a_search_downloads_little_more_than_its_matches(self):
         node = self.db("me", {"use_change_stream": False})
         node.rows("INSERT INTO msg_policies(topic, keep_ms) VALUES ('*', '1d')")
@@ -95,6 +97,7 @@ class QueryCost(Case):
         node.rows("DELETE FROM msg_jobs")
         check("msg_runs", contains)
 
+    @costly
     def test_a_search_without_matches_lets_the_server_answer(self):
         """The query that reads the queue does not sort it, and fills small batches with a sample."""
         insert = "INSERT INTO msg_jobs(topic, value) SELECT 't' || (key % 2), 'a' FROM json_each(?)"
@@ -140,6 +143,7 @@ class QueryCost(Case):
     def test_a_limit_reads_few_jobs(self):
         self.check_limits("standard")
 
+    @costly
     def test_a_limit_reads_few_jobs_of_several_collections(self):
         self.check_limits("multi")
 

@@ -12,7 +12,7 @@ import sqlite3
 
 from harness import HOUR_MS, LAYOUT, Case, clock, main, support
 
-SEEDS = int(os.environ.get("MSG_SEEDS") or 4)
+SEEDS = int(os.environ.get("MSG_SEEDS") or support.scaled(4))
 TRANSACTIONS = 14
 SETTINGS = {"lease_ms": HOUR_MS, "key_window_ms": HOUR_MS, "layout": LAYOUT}
 TOPICS = "kept", "kept", "kept", "plain", "plain", "spare"  # Only the first topic keeps history.

@@ -4,7 +4,7 @@ import json
 import struct
 
 from endings import RUNS, ack, check_endings, keep_history, runs
-from harness import HOUR_MS, Case, clock, home, java_message, main, oid, support, until
+from harness import HOUR_MS, Case, clock, costly, home, java_message, main, oid, support, until
 
 ACK_TAGS = [1, 2, 3, 22, 31, 32, 38]  # These are the tags that commit e213b4c writes.
 
@@ -120,6 +120,7 @@ class Storage(Case):
         db.one("SELECT msg_reject(?, 'boom', NULL, ?)", db.claim("t")["id"], "x" * 20000 + "last")
         self.assertIn("xlast[truncated from 20004 bytes]", db.one("SELECT detail FROM msg_runs WHERE id = ?", job))
 
+    @costly
     def test_large_values_do_not_make_a_transaction_large(self):
         db = self.db(None, {"write_timeout_ms": 30000})
         keep_history(db)

@@ -8,7 +8,7 @@ import unittest
 
 from batch_leases import write_lease
 from endings import RUNS, check_endings, keep_history
-from harness import HOUR_MS, Background, OwnServer, clock, main, mongod, support, until
+from harness import HOUR_MS, Background, OwnServer, clock, costly, main, mongod, support, until
 
 import certificates  # The harness puts its folder on the path.
 
@@ -52,6 +52,7 @@ class Rights(OwnServer):
         db.one("SELECT msg_open('env:SHOP', ?, ?)", json.dumps({"sender_id": node, **options}), announce)
         return db
 
+    @costly
     def test_a_late_reply_to_a_login_is_no_wrong_password(self):
         db = self.open("n")
         if not db.one("SELECT value FROM msg_doctor WHERE item = 'libmongoc'").startswith("1."):
@@ -60,6 +61,7 @@ class Rights(OwnServer):
                         blockConnection=True, blockTimeMS=12000)  # Opening waits 10 s for a reply.
         self.assertFails("msg: UNAVAILABLE", db.one, "SELECT msg_open(?)", os.environ["SHOP"] + "&appName=late")
 
+    @costly
     def test_a_login_that_times_out_is_no_wrong_password(self):
         db = self.open("n")
         # A large job with a key needs a new connection, which is that of a long transaction.
@@ -67,6 +69,7 @@ class Rights(OwnServer):
                         blockConnection=True, blockTimeMS=8000)
         self.assertFails("msg: UNAVAILABLE", lambda: db.enqueue("t", bytes(600000), key="k"))
 
+    @costly
     def test_a_login_during_a_shutdown_is_no_wrong_password(self):
         db = self.open("n")
         # A large job with a key needs a new connection, which is that of a long transaction.
@@ -98,6 +101,7 @@ class Rights(OwnServer):
         self.assertEqual(a.one("SELECT msg_purge('work')"), 1)
         until(lambda: b.one("SELECT count(*) FROM msg_cursors WHERE state = 'running'"))
 
+    @costly
     def test_a_transaction_left_open_is_ended(self):
         # The timeouts are raised, because the server holds a transaction until it counts as abandoned.
         a, b = self.open("a", write_timeout_ms=60000), self.open("b", write_timeout_ms=15000)
@@ -128,6 +132,7 @@ class Rights(OwnServer):
             self.assertIn("AUTH", self.assertFails("may not read the subscriptions", send))
         self.assertEqual((self.find(), a.rows("SELECT * FROM msg_pending")), ([], []))
 
+    @costly
     def test_workers_copy_the_events_of_a_publisher_that_cannot_read_the_subscriptions(self):
         self.open("operator").rows("INSERT INTO msg_subscriptions(name, topic) VALUES ('billing', 'order.*')")
         self.allow_only_messages_and()
@@ -318,6 +323,7 @@ class Tls(OwnServer):
         doctor = dict(a.rows("SELECT item, value FROM msg_doctor"))
         self.assertIn("tls", json.dumps(doctor).lower())
 
+    @costly
     def test_without_it_the_server_is_not_trusted(self):
         plain = self.db(load=False)
         plain.con.enable_load_extension(True)

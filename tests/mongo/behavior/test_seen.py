@@ -1,7 +1,7 @@
 """What was handed out is marked behind it: what comes again, and what does not."""
 import json
 
-from harness import OwnServer, clock, home, main, support, until
+from harness import OwnServer, clock, costly, home, main, support, until
 
 ALL = "SELECT value FROM msg_await('news', ?, 1000)"
 
@@ -118,6 +118,7 @@ class Seen(OwnServer):
             until(lambda: all(self.find(marked, home(topic, "multi")) for topic in topics))
             del link.note
 
+    @costly
     def test_so_many_without_a_mark_that_a_look_waits(self):
         count = 6500
         self.sender.wait("other")  # This creates the indexes while the collection is empty.

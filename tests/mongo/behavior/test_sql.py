@@ -24,7 +24,7 @@ def normalise(text):
 class Sql(Case):
     def test_pages(self):
         """Each in a queue of its own, but for what it opens by itself."""
-        for name in test_readme.pages():
+        for name in support.sampled(test_readme.pages()):
             options = json.dumps({"queue": re.sub(r"\W", "_", name)})
             with self.subTest(page=name), mock.patch.dict(os.environ, MSG_OPTIONS=options):
                 page = test_readme.Page(test_readme.read(name), support.target_of(self.path))

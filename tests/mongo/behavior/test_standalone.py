@@ -4,7 +4,7 @@ import json
 import os
 from unittest import mock
 
-from harness import OwnServer, main, support, until
+from harness import OwnServer, costly, main, support, until
 
 REFUSAL = "standalone mongod"
 OFFLINE = {"offline": True}
@@ -34,6 +34,7 @@ class Standalone(OwnServer):
 class Conversion(OwnServer):
     how = {"standalone": True}
 
+    @costly
     def test_an_offline_node_keeps_its_jobs_until_the_server_is_a_replica_set(self):
         db = self.db(None, OFFLINE)
         db.enqueue("mail", 1)

@@ -2,7 +2,7 @@
 import threading
 
 from between import AWAY, Command, is_sweep
-from harness import HOUR_MS, Background, OwnServer, clock, date, main, now_ms, oid, support, until
+from harness import HOUR_MS, Background, OwnServer, clock, costly, date, main, now_ms, oid, support, until
 from intercept import intercepted
 
 ROUNDS = 40
@@ -21,6 +21,7 @@ class Sweeps(OwnServer):
                 self.assertLessEqual(began_ms, due_ms, "round %d missed a due message" % value)
             self.assertEqual(message["value"], value)
 
+    @costly
     def test_a_claim_finds_a_job_whose_delay_has_ended(self):
         node = self.db("n")
         self.poll_for_delayed_messages("work", node.enqueue, node.claim)

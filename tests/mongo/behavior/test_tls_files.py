@@ -7,7 +7,7 @@ import unittest
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
-from harness import main, mongod
+from harness import costly, main, mongod
 
 # isort: split
 import certificates  # The harness puts its folder on the path.
@@ -39,6 +39,7 @@ class Files(unittest.TestCase):
         ):
             self.assertEqual(self.open(f"tlsCAFile=ca.pem&{key}"), "1\n")
 
+    @costly
     def test_an_unusable_file_gives_advice_and_no_prompt(self):
         keys = "missing", "server.crt", "encrypted.pem", "encrypted.pem&tlsCertificateKeyFilePassword=s3cret2"
         cases = [f"tlsCAFile=ca.pem&tlsCertificateKeyFile={key}" for key in keys]

@@ -5,7 +5,7 @@ import os
 import sys
 from pathlib import Path
 
-from harness import HOUR_MS, LAYOUT, OwnServer, clock, home, java_message, long, main, mongod, support, until
+from harness import HOUR_MS, LAYOUT, OwnServer, clock, costly, home, java_message, long, main, mongod, support, until
 
 sys.path.insert(1, os.path.join(support.SOURCE, "tests", "support"))
 import move  # noqa: E402
@@ -174,6 +174,7 @@ class HeldEvents(Base):
             self.n.claim("idle")
             self.assertEqual(len(self.profile({"command.startTransaction": True})), 2)
 
+    @costly
     def test_events_behind_more_held_ones_than_a_pass_reads(self):
         held = self.from_java(1100, timestamp=long(clock.now_ms() - 1000))
         with self.holding(held):
@@ -190,6 +191,7 @@ class HeldEvents(Base):
             self.n.claim("idle")
             self.await_jobs(self.n, events[2:-1])
 
+    @costly
     def test_a_random_pass_reaches_events_that_both_ends_hide(self):
         """A pass gives up before it gets past 20 held events, whether it begins at the oldest or at the newest."""
         oldest, free, newest = (
@@ -218,6 +220,7 @@ class HeldEvents(Base):
         self.await_jobs(self.n, [event])
         self.assertEqual(doctor.rows(FINDING), [])
 
+    @costly
     def test_the_move_leaves_an_event_that_the_doctor_does_not_warn_of_yet(self):
         old = move.Side(mongod.with_database(mongod.shared_uri(), self.database), {"layout": LAYOUT})
         new = move.Side("local", path=os.path.join(self.directory, "new.db"))

@@ -3,7 +3,7 @@ within write_timeout_ms. Refusals are made by the server's own fail points.
 """
 import json
 
-from harness import OwnServer, main, until
+from harness import OwnServer, costly, main, until
 from stepped import SteppedWorker
 
 
@@ -53,6 +53,7 @@ class Commit(OwnServer):
         # the insert that hung may still arrive: then it was taken back
         until(lambda: not self.sent())
 
+    @costly
     def test_a_transaction_that_the_server_has_no_room_for_names_the_cure(self):
         self.without_outbox()
         self.hold("insert")
@@ -74,6 +75,7 @@ class Commit(OwnServer):
         self.assertFails("enlarge the server's cache", self.n.rows, self.KEYED, str([*range(50001)]))
         self.assertEqual(self.sent(), [])
 
+    @costly
     def test_a_direct_commit_that_is_always_aborted_ends(self):
         self.without_outbox()
         self.fail_point("alwaysOn", failCommands=["insert"], errorCode=112,
@@ -147,6 +149,7 @@ class Commit(OwnServer):
         n.rows("COMMIT")
         self.assertEqual(n.column("SELECT value FROM msg_messages WHERE topic = 't'"), ["sent"])
 
+    @costly
     def test_thousands_at_once_or_none(self):
         many = """WITH RECURSIVE s(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM s WHERE i < 3000)
                   INSERT INTO msg_messages(topic, value, exclusive)

@@ -3,7 +3,7 @@
 import struct
 
 from between import AWAY
-from harness import Between, OwnServer, clock, main, until
+from harness import Between, OwnServer, clock, costly, main, until
 
 JOB_BYTES = 10000
 HELD = {"dispatch": "concurrent", "dispatch_delay_ms": 60000}
@@ -58,6 +58,7 @@ class DeliveryTimeouts(OwnServer):
         self.assertEqual(self.narrow.sizes, [1, 8, 4, 4, 1])
         self.assertEqual([ms > 5000 for ms in self.narrow.limits_ms], [False, False, True, True, True])
 
+    @costly
     def test_after_an_outage_the_relay_begins_small_and_grows(self):
         node = self.db("n", {"offline": True, "write_timeout_ms": 300})
         self.enqueue(node, [0])

@@ -2,7 +2,7 @@
 
 import subprocess
 
-from harness import OwnServer, main, mongod, support, until
+from harness import OwnServer, costly, main, mongod, support, until
 
 
 def doctor(db, item):
@@ -137,6 +137,7 @@ class Driver(OwnServer):
             self.node(queue=f"q{i}")
         self.assertLess(self.connections_made() - before, 20)
 
+    @costly
     def test_with_an_arbiter_the_doctor_warns(self):
         self.assertEqual(doctor(self.node(), "arbiters"), [])
         with WithArbiter(nodes=3) as cluster:

@@ -11,7 +11,7 @@ from unittest import mock
 import wire
 from between import Between
 from edits import EditCase, begin, reject_all
-from harness import HOUR_MS, Background, clock, main, until
+from harness import HOUR_MS, Background, clock, costly, main, until
 
 VICTIM = "victim"  # This application name tells the proxy which connections to stop.
 MANY = 4  # The store writes fewer edits singly.
@@ -213,20 +213,24 @@ class Trials(EditCase):
 
 
 class Killed(Trials):
+    @costly
     def test_a_batch_of_all_kinds(self):
         self.stop_at_each_step(Jobs.EDITS, MANY, kills=True)
 
     def test_a_single_update(self):
         self.stop_at_each_step(["update"], 1, kills=True)
 
+    @costly
     def test_a_single_revival(self):
         self.stop_at_each_step(["revive"], 1, kills=True)
 
+    @costly
     def test_a_single_removal(self):
         self.stop_at_each_step(["delete"], 1, kills=True)
 
 
 class Frozen(Trials):
+    @costly
     def test_a_batch_of_all_kinds(self):
         self.stop_at_each_step(Jobs.EDITS, MANY, kills=False)
 

@@ -4,7 +4,7 @@ import json
 import sqlite3
 
 from edits import TOO_SLOW, ProxyCase, add_jobs, begin, commit
-from harness import HOUR_MS, Background, clock, main, mongod, support, until
+from harness import HOUR_MS, Background, clock, costly, main, mongod, support, until
 
 CANCEL = "SELECT msg_cancel('{}')"
 DELETE = "DELETE FROM msg_jobs WHERE id = '{}'"
@@ -189,9 +189,11 @@ class History(Waiting):
             return False
         return True
 
+    @costly
     def test_a_removal_does_not_go_on_without_the_policies(self):
         self.check_unreadable_policies({})
 
+    @costly
     def test_nor_does_it_without_an_outbox(self):
         self.check_unreadable_policies({"outbox": False})
 

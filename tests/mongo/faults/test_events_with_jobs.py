@@ -2,7 +2,7 @@
 
 import json
 
-from harness import OwnServer, clock, home, main, support
+from harness import OwnServer, clock, costly, home, main, support
 
 TOPIC = "order.placed"
 PATIENT = {"write_timeout_ms": 60000}
@@ -61,6 +61,7 @@ class MergedBatches(PublishCase):
         self.assertEqual([command.name for command in self.commands].count("commitTransaction"), transactions)
         self.assert_each_has(events)
 
+    @costly
     def test_the_relay_splits_a_backlog(self):
         self.subscribe(80)
         events = self.commit_during_outage(62, 2000)  # A new relay merges up to 64 batches.

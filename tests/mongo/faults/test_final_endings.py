@@ -5,7 +5,7 @@ import sqlite3
 import threading
 
 from endings import keep_history, runs
-from harness import HOUR_MS, Background, OwnServer, clock, java_message, main, support, until
+from harness import HOUR_MS, Background, OwnServer, clock, costly, java_message, main, support, until
 from intercept import intercepted
 
 ACK = "SELECT msg_ack(?, ?)"
@@ -197,6 +197,7 @@ class UndeliveredAcks(EndingsCase):
             self.assertEqual(self.status(job, db), "done")
         self.assertDone(job)
 
+    @costly
     def test_a_write_that_could_end_the_job_waits_for_the_outbox(self):
         for sql in REJECT, "SELECT msg_retry(?, 'timeout', ?)":
             with self.subTest(sql):
@@ -402,6 +403,7 @@ class UnconfirmedEndings(EndingsCase):
                     self.assertEqual(self.other.one("SELECT msg_status(?, 100) ->> 'state'", job), "claimed")
                 self.assertEqual((ending.result(), self.status(job)), (1, state))
 
+    @costly
     @support.fresh_database
     def test_the_status_is_the_earlier_state_until_a_majority_has_the_ending(self):
         for layout in "standard", "multi":

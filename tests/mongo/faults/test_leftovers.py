@@ -2,7 +2,7 @@
 import json
 import time
 
-from harness import Background, OwnServer, clock, java_message, main, until
+from harness import Background, OwnServer, clock, costly, java_message, main, until
 
 N = 20
 
@@ -72,6 +72,7 @@ class Leftovers(OwnServer):
         self.assertEqual(n.claim("work")["attempts"], 1)
         until(lambda: self.find({"topic": "news", "processed_by": "default"}))
 
+    @costly
     def test_workers_and_listeners_go_on_after_kills_under_load(self):
         """The survivors keep the default timeout, so a call that is held up for five seconds fails the test."""
         count, victims = 10 * N, [self.worker(f"dead-{i}") for i in range(3)]

@@ -3,7 +3,7 @@
 import json
 
 from between import AWAY
-from harness import Case, clock, main, until
+from harness import Case, clock, costly, main, until
 
 OFFLINE = {"offline": True}
 WRITES = "INSERT INTO app VALUES (msg_enqueue('next', :value))"
@@ -83,6 +83,7 @@ class OfflineWorker(Case):
             self.assertEqual(db.one("SELECT msg_flush(60000)"), 0)
             self.assertEqual(self.reader.rows("SELECT * FROM msg_jobs"), [])
 
+    @costly
     def test_workers_wait_for_a_server_that_is_away_at_their_start(self):
         link = self.link()
         for function in "msg_work", "msg_serve":

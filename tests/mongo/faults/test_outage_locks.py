@@ -2,7 +2,7 @@
 
 import sqlite3
 
-from harness import OwnServer, clock, main, until
+from harness import OwnServer, clock, costly, main, until
 
 KNOWN = "msg: UNAVAILABLE: .*the server is still unreachable"
 ACK = "INSERT INTO msg_acks(id, token) VALUES (:id, :token)"
@@ -47,6 +47,7 @@ class OutageCase(OwnServer):
 
 
 class Outage(OutageCase):
+    @costly
     def test_after_one_timeout_no_call_waits_under_a_write_lock(self):
         first, db = self.db("first"), self.db("second", PATIENT)
         direct = self.db("direct", {**PATIENT, "outbox": False})

@@ -7,7 +7,7 @@ import sqlite3
 import subprocess
 import time
 
-from harness import Background, OwnServer, WithoutTransactions, clock, main, support, until
+from harness import Background, OwnServer, WithoutTransactions, clock, costly, main, support, until
 
 LAYOUTS = ("standard", "multi", "dual")
 OFFLINE = {"offline": True}
@@ -89,6 +89,7 @@ class Crashes(OutboxCase):
                     self.assertEqual(other.state(job), None if commits else "claimed")
                     heir.close()
 
+    @costly
     def test_an_ack_holds_after_its_lease_ended(self):
         other = self.elsewhere()
         for case in ("ready", "claimed again", "id reused", "node already open", "sender's clock ahead"):

@@ -7,9 +7,9 @@ import subprocess
 import sys
 import time
 
-from harness import Background, Case, main, support
+from harness import Background, Case, costly, main, scaled, support
 
-KILLS = {"standard": 100, "multi": 50, "dual": 50}
+KILLS = {"standard": scaled(100), "multi": scaled(50), "dual": scaled(50)}
 
 
 def send(db):
@@ -85,13 +85,14 @@ class Kills(Case):
         plain = support.connect(self.path, load=False)
         plain.executescript("PRAGMA journal_mode = wal; CREATE TABLE orders(id)")
         plain.close()
-        for killer in [Background(self.kill_repeatedly, "send", self.path, {}, 5 + i) for i in range(4)]:
+        for killer in [Background(self.kill_repeatedly, "send", self.path, {}, 1 + scaled(4 + i)) for i in range(4)]:
             killer.result(600)
         db = self.db()
         self.assertEqual(db.one("SELECT msg_flush()"), 0)
         stored = [message["_id"]["$oid"] for message in self.find({"topic": "in"}, sort={"$natural": 1})]
         self.assertEqual(stored, db.column("SELECT id FROM orders ORDER BY rowid"))
 
+    @costly
     def test_one_insert_of_100000(self):
         other = self.db(path=self.path + ".other")
         other.enqueue("warm", key="k")  # This creates the indexes.

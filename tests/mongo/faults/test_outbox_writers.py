@@ -4,7 +4,7 @@
 import sqlite3
 from collections import Counter
 
-from harness import OwnServer, clock, main, support, until
+from harness import OwnServer, clock, costly, main, support, until
 
 PATIENT = {"write_timeout_ms": 120000}
 # One delivery is held, and the next takes the rest. A relay that takes over can save one, and a late one can add one.
@@ -93,6 +93,7 @@ class Writers(OwnServer):
             arrived()
             until(lambda count=count: self.rows() == count)
 
+    @costly
     def test_waiting_acknowledgements_share_a_transaction(self):
         workers = [self.worker(None, PATIENT) for _ in range(6)]
         self.other.rows("DELETE FROM msg_messages")

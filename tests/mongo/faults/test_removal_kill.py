@@ -5,7 +5,7 @@ import threading
 import uuid
 
 from between import Between, is_sweep
-from harness import Background, Case, main, support, until
+from harness import Background, Case, costly, main, support, until
 
 SESSION = b"\x05id\0\x10\0\0\0\x04"  # The 16 bytes of a session's id follow this.
 
@@ -58,9 +58,11 @@ class Kill(Case):
             db.rows("DELETE FROM msg_jobs")
         self.assertEqual(len(outcomes), 2)
 
+    @costly
     def test_a_cancellation(self):
         self.check("SELECT msg_cancel('{}')")
 
+    @costly
     def test_a_deletion(self):
         self.check("DELETE FROM msg_jobs WHERE id = '{}'")
 

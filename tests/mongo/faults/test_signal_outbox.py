@@ -3,7 +3,7 @@
 # test-labels: one-layout
 import json
 
-from harness import HOUR_MS, OwnServer, clock, main, until
+from harness import HOUR_MS, OwnServer, clock, costly, main, until
 from intercept import intercepted
 
 SIGNAL = "SELECT msg_signal(?1, 'go', 7), ?2"
@@ -279,6 +279,7 @@ class Keys(TwoFiles):
         self.assertEqual(self.elsewhere.one("SELECT count(*) FROM msg_jobs WHERE topic = 'other'"), BATCH)
         self.assertEqual((self.elsewhere.state(id), self.values(winner)), (None, []))
 
+    @costly
     def test_a_redirected_signal_is_kept_beyond_the_limit(self):
         sender, _ = self.begin(others=0)
         self.elsewhere.rows("BEGIN IMMEDIATE")

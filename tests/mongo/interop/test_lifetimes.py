@@ -3,8 +3,23 @@
 import threading
 
 from between import Between
-from harness import (HOUR_MS, LAYOUT, Case, WithoutTransactions, clock, date, home, java_message, lane, long, main,
-                     now_ms, oid, until)
+from harness import (
+    HOUR_MS,
+    LAYOUT,
+    Case,
+    WithoutTransactions,
+    clock,
+    costly,
+    date,
+    home,
+    java_message,
+    lane,
+    long,
+    main,
+    now_ms,
+    oid,
+    until,
+)
 
 FOREVER_MS = 253402300799999
 LEASE_MS = 600000
@@ -380,6 +395,7 @@ class RunningJobs(JavaJobs):
         self.assertEqual(n.one("SELECT msg_retry(?, 'no')", id), 1)
         self.assertEqual(n.rows("SELECT value, state, reason FROM msg_jobs"), [("work", "dead", "expired: no")])
 
+    @costly
     def test_the_sender_cannot_delete_a_job_between_its_death_and_its_move(self):
         proxy = self.link()
         n = self.node()

@@ -6,7 +6,7 @@ import re
 import subprocess
 import threading
 
-from harness import Background, Case, clock, date, golden, home, lane, long, main, now_ms, oid, support, until
+from harness import Background, Case, clock, costly, date, golden, home, lane, long, main, now_ms, oid, support, until
 
 NAMES = {"standard": "StandardMessaging", "multi": "MultiCollectionMessaging", "dual": "DualChannelMessaging"}
 OTHERS = [*NAMES.values(), "SomethingMessaging"]
@@ -249,6 +249,7 @@ class Manual(Mixed):
 
 
 class OneProcess(Mixed):
+    @costly
     def test_each_layout_hears_its_own_messages_only(self):
         layouts = ("multi", "standard")
         ears = [self.node(layout, "ear-" + layout) for layout in layouts]

@@ -5,7 +5,21 @@ import threading
 import time
 
 import harness
-from harness import STATUS_TOPIC, Case, OwnServer, date, golden, java_message, long, main, now_ms, oid, support, until
+from harness import (
+    STATUS_TOPIC,
+    Case,
+    OwnServer,
+    costly,
+    date,
+    golden,
+    java_message,
+    long,
+    main,
+    now_ms,
+    oid,
+    support,
+    until,
+)
 from intercept import intercepted
 from mongod_cluster import CommandError
 
@@ -113,6 +127,7 @@ class Topics(Registry):
         self.refused("nobody", n, "other")
         until(lambda: [m for m in java.got if m["topic"] == "news"])
 
+    @costly
     def test_the_registrys_answers_are_handed_out_to_nobody(self):
         n = self.node("n", registry_update_interval_s=1)
         self.java("Java_1", "news", announced=False)
@@ -284,6 +299,7 @@ class Sweep(Lanes):
         self.assertIn("delete_at_1", self.indexes("msg_dm_n"))
         self.assertEqual(n.one("SELECT count(*) FROM msg_lanes WHERE lane = 'msg_dm_full' AND orphan"), 1)
 
+    @costly
     def test_not_without_the_registry_nor_where_it_is_off(self):
         lane = self.lane("gone")
         common = {"layout": "dual", "registry_enabled": True, "registry_update_interval_s": 1,
@@ -297,6 +313,7 @@ class Sweep(Lanes):
             until(lambda later=later: len(self.find(later, "msg_participants")) == len(changes))
         self.assertIn(lane, self.collections())
 
+    @costly
     def test_races_with_owners_that_come(self):
         """They open, find their lane with its index, are sent something and close, while two processes sweep."""
         for i in range(2):

@@ -6,7 +6,7 @@ import sys
 import uuid
 from urllib.parse import urlsplit
 
-from installed import MONGODB, SOURCE, Case, column, needs
+from installed import MONGODB, SOURCE, Case, column, costly, needs
 
 sys.path.append(str(SOURCE / "tests/mongo"))
 from between import Between
@@ -111,6 +111,7 @@ class MongoDB(Case):
         # Without a quick one, the limit ends after five minutes.
         self.assertEqual(self.halves(*worker, slow=b"result-"), REMEMBER_S // SLOW_S + 1)
 
+    @costly
     def test_python_halves_its_groups_and_lets_them_grow_again(self):
         self.check(sys.executable, "-c", PYTHON, large_halves=2)  # It settles the lost group job by job.
 

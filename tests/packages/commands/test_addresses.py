@@ -6,7 +6,7 @@ import sys
 import time
 
 import sqlite_msg
-from installed import MONGODB, PATIENCE_S, Case, column, needs
+from installed import MONGODB, PATIENCE_S, Case, column, costly, needs
 from login_support import root_of_new_server
 from sqlite_msg._cli.command import _COMMANDS
 from web_support import PAGES, printed_address, sign_in
@@ -55,6 +55,7 @@ class Users(Commands):
         self.reader = f"mongodb://read:sesame@{host}/app?replicaSet=rs0"
         self.target = self.reader.replace("read:", "readWrite:")
 
+    @costly
     def test_every_command(self):
         db = self.connect(isolation_level=None)
         job = sqlite_msg.enqueue(db, "mail", "welcome")
@@ -107,6 +108,7 @@ class OtherLayout(Commands):
         sqlite_msg.load(db, self.target, queue=self.queue, **settings)
         return db
 
+    @costly
     def test_the_commands_take_the_layout_of_the_queue(self):
         self.assertEqual(self.tail(self.multi, *self.address), "")
         self.assertEqual(self.command("enqueue", *self.address, "mail", "second")[1], "")

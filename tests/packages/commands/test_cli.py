@@ -14,7 +14,7 @@ import uuid
 from contextlib import closing
 
 import sqlite_msg
-from installed import MONGODB, PATIENCE_S, SOURCE, Case, column, until
+from installed import MONGODB, PATIENCE_S, SOURCE, Case, column, costly, stores_differ, until
 
 COMMAND = [sys.executable, "-m", "sqlite_msg"]
 WITHOUT_EXTRA = [
@@ -106,6 +106,7 @@ class Local(CommandCase):
         varying = re.compile(r"[0-9a-f]{24}|20[0-8]\d-\d\d-\d\d \S+")
         self.assertEqual(varying.sub("…", printed), varying.sub("…", expected))
 
+    @costly
     def test_the_manual_names_every_command_and_only_flags_that_exist(self) -> None:
         page = (SOURCE / "docs/operations/cli.md").read_text("utf-8")
         commands = re.findall(r"^    (\w+)", self.run_program(*COMMAND, "--help"), re.MULTILINE)
@@ -130,6 +131,7 @@ class Local(CommandCase):
         self.assertIn("mail", self.on_terminal("top", "--count", "1"))
         self.assertIn("sqlite-msg[web]", self.on_terminal("top", command=WITHOUT_EXTRA, status=2))
 
+    @costly
     def test_lists_are_filtered_and_limited(self):
         self.add("mail", 600)
         self.add("bill", 2, dead=True)
@@ -181,6 +183,7 @@ class Local(CommandCase):
             [("blob", {"$binary": "/w=="}, "blob"), ("long", "x" * 500, "text"), (f"text{HOSTILE}", HOSTILE, "text")],
         )
 
+    @costly
     def test_a_waiting_job_is_shown_and_signalled(self):
         id = sqlite_msg.enqueue(self.db, "t", "value")
         column(self.db, "SELECT msg_snooze(id, '1h', token, NULL, 'go') FROM msg_claim('t')")
@@ -192,6 +195,7 @@ class Local(CommandCase):
         self.assertIn("with another value", self.call("signal", id, "go", "8", status=1))
         self.assertRegex(self.call("show", id), r"(?s)state +ready.*Signals:\nNAME +SENT +VALUE\ngo .* \[7\]")
 
+    @costly
     def test_the_signal_of_a_dead_letter_is_replaced(self):
         id, seen = sqlite_msg.enqueue(self.db, "t", "value", max_attempts=1), []
         self.call("signal", id, "go")
@@ -203,6 +207,7 @@ class Local(CommandCase):
         sqlite_msg.Worker(self.db, "t", lambda job: seen.append(job.wait("go")["by"]), idle_ms=0).run()
         self.assertEqual(seen, [7])
 
+    @costly
     def test_a_wait_without_a_timeout_shows_no_date(self):
         id = sqlite_msg.enqueue(self.db, "t", "value")
         sqlite_msg.Worker(self.db, "t", lambda job: (job.progress(5), job.wait("go")), idle_ms=0).run()
@@ -215,6 +220,7 @@ class Local(CommandCase):
         self.assertIn("with the same value", self.call("signal", id, "go"))
         self.assertNotRegex(self.call("show", id), r"\b2[1-9]\d\d-\d\d-")
 
+    @costly
     def test_values_come_from_arguments_and_standard_input(self):
         id = self.call("enqueue", "a", "--priority", "5", "--key", "k", "--", "-007", command=WITHOUT_EXTRA).strip()
         self.assertEqual(column(self.db, "SELECT priority || key FROM msg_jobs WHERE id = ?", id), ["5k"])
@@ -276,6 +282,8 @@ class Local(CommandCase):
         self.assertEqual(self.listed("cancel", "--state", "ready", "--yes"), {"cancelled": 12})
         self.assertEqual(column(self.db, "SELECT topic FROM msg_jobs"), ["bill"])
 
+    @costly
+    @stores_differ
     def test_a_pause_keeps_the_limits_and_is_a_warning(self):
         self.db.execute("INSERT INTO msg_policies(topic, high_water) VALUES ('mail.*', 50)")
         id = sqlite_msg.enqueue(self.db, "mail.eu", 1)
@@ -292,6 +300,7 @@ class Local(CommandCase):
             self.assertEqual(self.call("doctor", "--quiet"), "")
         self.assertIn("11 topics?", self.call("pause", *"abcdefghijk", status=1))
 
+    @costly
     def test_looking_changes_nothing(self):
         self.add("mail", 1)
         top = self.start("top", "--json")
@@ -302,6 +311,7 @@ class Local(CommandCase):
             self.assertIsInstance(json.load(self.start(name, "--json", file="empty.db").stdout), list)
         self.assertEqual([file.stat().st_size for file in self.folder.glob("empty*")], [0])
 
+    @costly
     def test_errors_are_one_line(self):
         self.assertIn("No such file", self.call("enqueue", "a", "b", file="shoq\x1b.db", status=1))
         self.assertEqual(list(self.folder.glob("shoq*")), [])

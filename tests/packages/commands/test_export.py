@@ -10,7 +10,7 @@ from unittest.mock import ANY
 
 import sqlite_msg
 import test_import
-from installed import MONGODB, PATIENCE_S, column
+from installed import MONGODB, PATIENCE_S, column, costly, stores_differ
 from sqlite_msg import _admin as admin
 from sqlite_msg._cli import job_file
 from sqlite_msg._cli.command import main
@@ -83,6 +83,7 @@ class LocalToLocal(ExportCase):
         self.copy(lines, "--ignore", "id")
         self.assertEqual(len(self.everything(copy)), 2 * len(before))
 
+    @stores_differ
     def test_a_group_keeps_its_order_whatever_its_ids_and_times(self):
         times = (5000, 5000, 4000) if self.target == "local" else (5000, 5001, 5002)
         sql = "INSERT INTO msg_jobs(topic, value, id, timestamp, \"group\") VALUES ('t', ?, ?, ?, 'g')"
@@ -92,6 +93,7 @@ class LocalToLocal(ExportCase):
         self.assertEqual(taken, [[(digit, 1)] for digit in "cba"])
         self.assertEqual("2 jobs was moved" in printed, self.target == "local" != self.destination)
 
+    @costly
     def test_a_group_from_one_statement_keeps_its_order(self):
         rows = ", ".join(f"('t', '{digit}', '{digit * 24}', 'g')" for digit in "cba")
         self.db.execute(f'INSERT INTO msg_jobs(topic, value, id, "group") VALUES {rows}')
@@ -99,6 +101,7 @@ class LocalToLocal(ExportCase):
         taken = [copy.execute("SELECT value, msg_ack(id, token) FROM msg_claim('t')").fetchall() for _ in "cba"]
         self.assertEqual(taken, [[(digit, 1)] for digit in "cba"])
 
+    @costly
     def test_an_export_that_is_terminated_or_killed_cannot_be_imported(self):
         sql = "INSERT INTO msg_jobs(topic, value) SELECT 't', hex(zeroblob(5000)) FROM json_each(?)"
         self.db.execute(sql, [str([*range(200)])])
@@ -111,6 +114,7 @@ class LocalToLocal(ExportCase):
             self.assertEqual(process.returncode, 1 if sys.platform == "win32" else -signal_number)
             self.assertEqual(self.everything(self.copy(lines, status=1)[0]), [])
 
+    @costly
     def test_only_the_last_write_of_an_export_ends_a_line(self):
         sqlite_msg.enqueue_many(self.db, "t", ["a", "b", "c"])
         arguments = ["export", str(self.folder / "shop.db"), "--target", self.target, "--queue", self.queue]
@@ -121,6 +125,8 @@ class LocalToLocal(ExportCase):
             self.copy(b"".join(writes[:count]), status=1)
         self.assertEqual(self.copy(b"".join(writes))[1], "Imported 3 jobs.\n")
 
+    @costly
+    @stores_differ
     def test_what_is_left_out_is_said(self):
         claims = {}
         for topic in ("claimed", "signal", "retried"):
@@ -148,6 +154,7 @@ class LocalToLocal(ExportCase):
         self.assertEqual("JSON of 1 job is not UTF-8" in printed, self.target == "local" != self.destination)
 
 
+@costly
 class LocalToMongoDB(LocalToLocal):
     destination = MONGODB
     declared_needs = ("mongodb",)
@@ -164,11 +171,13 @@ class MongoDBToLocal(LocalToLocal):
         self.assertEqual(column(db, "SELECT extra FROM msg_jobs"), [None])
 
 
+@stores_differ
 class MongoDBToMongoDB(LocalToLocal):
     target = destination = MONGODB
 
 
 class Command(ExportCase):
+    @costly
     def test_the_filters_of_jobs(self):
         for topic, value in (("a.x", "one"), ("a.y", "two"), ("tasks.b", "three")):
             sqlite_msg.enqueue(self.db, topic, value)

@@ -8,11 +8,12 @@ import os
 import signal
 import time
 import unittest
+import warnings
 from datetime import datetime
 from unittest import mock
 
 import test_cli
-from installed import MONGODB, column
+from installed import MONGODB, column, costly
 from sqlite_msg._cli import job_file, output
 from sqlite_msg._cli.command import main
 
@@ -33,6 +34,8 @@ class ImportCase(test_cli.CommandCase):
         with contextlib.ExitStack() as stack:
             stack.callback(signal.signal, signal.SIGINT, signal.getsignal(signal.SIGINT))
             stack.enter_context(mock.patch.dict(os.environ, self.environment))
+            # Unlike unittest, the command does not show this warning.
+            stack.enter_context(warnings.catch_warnings(action="ignore", category=ResourceWarning))
             stack.enter_context(contextlib.chdir(self.folder))
             stack.enter_context(contextlib.redirect_stdout(printed))
             stack.enter_context(contextlib.redirect_stderr(printed))
@@ -207,6 +210,7 @@ class Reading(ImportCase):
 class Local(ImportCase):
     MANY = "topic,value,id\n" + "".join(f"t,{number},\n" for number in range(1500))
 
+    @costly
     def test_standard_input_and_the_progress_bar(self):
         self.assertEqual(self.call("import", "-", input=CSV.encode("utf-16")), "Imported 3 jobs.\n")
         (self.folder / "jobs.csv").write_text(CSV, "utf-8")

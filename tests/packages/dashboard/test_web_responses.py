@@ -5,7 +5,7 @@ from contextlib import closing
 from http.client import HTTPConnection
 from urllib.parse import urlsplit
 
-from installed import MONGODB, PATIENCE_S
+from installed import MONGODB, PATIENCE_S, costly
 from sqlite_msg.web import create_app
 from web_support import WebCase
 
@@ -20,6 +20,7 @@ class Proxy(WebCase):
             response.read()
             return response
 
+    @costly
     def test_redirects_keep_the_scheme_and_only_a_trusted_proxy_makes_the_cookie_secure(self):
         self.dead_letter("t", "boom")
         for secure, *flags in ((False,), (False, "--trust-proxy=127.0.0.2"), (True, "--trust-proxy=127.0.0.1")):

@@ -8,7 +8,7 @@ import sys
 
 from brokers import BrokerCase, take_all
 from celery.exceptions import WorkerLostError
-from installed import LEASE_MS, MONGODB, PATIENCE_S, column, leases, needs, outlast_lease, until
+from installed import LEASE_MS, MONGODB, PATIENCE_S, column, costly, leases, needs, outlast_lease, until
 from sqlite_msg.celery import MessageTooLarge
 
 APPLICATION = """
@@ -80,6 +80,7 @@ class Worker(BrokerCase):
         path = self.folder / name
         return [int(pid) for pid in path.read_text().split()] if path.exists() else []
 
+    @costly
     def test_results_control_events_and_a_killed_pool_process(self):
         events = self.app.events.Receiver(self.channel().connection.client, routing_key="task.#", queue_ttl=3600)
         events.queue(events.channel).declare()
@@ -121,6 +122,7 @@ class Worker(BrokerCase):
         until(lambda: self.states("celery") == [])
         self.assertEqual((self.states("sent"), os.listdir(self.folder / "elsewhere")), (["ready"], []))
 
+    @costly
     def test_a_gevent_worker_runs_no_task_that_was_revoked_while_it_was_busy(self):
         self.start("--pool=gevent", "--prefetch-multiplier=10")
         until(lambda: column(self.db, "SELECT 1 FROM msg_messages WHERE value ->> 0 = 'celery.pidbox'"))

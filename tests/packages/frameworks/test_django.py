@@ -18,7 +18,7 @@ from urllib.request import ProxyHandler, build_opener
 from zoneinfo import ZoneInfo
 
 import sqlite_msg
-from installed import MONGODB, PATIENCE_S, SOURCE, Case, column, needs, until
+from installed import MONGODB, PATIENCE_S, SOURCE, Case, column, costly, needs, stores_differ, until
 
 PROJECT = SOURCE / "tests/packages/django_project"
 SHOP = SOURCE / "examples/django_shop"
@@ -95,6 +95,7 @@ class CompleteOnMongoDB(OnMongoDB, Complete):
 
 
 class Local(Project):
+    @costly
     def test_the_worker_command(self):
         self.python("-m", "in_production", "Command")
 
@@ -105,6 +106,8 @@ class Local(Project):
         wal = "DATABASES['default']['OPTIONS']['init_command'] = 'PRAGMA journal_mode = wal'"
         self.python("-m", "in_production", "Steps", CHANGE_SETTINGS=wal)
 
+    @costly
+    @stores_differ
     def test_tests_never_touch_the_real_queue(self):
         with self.connect() as db:
             sqlite_msg.enqueue(db, "django.default", "real")
@@ -151,6 +154,7 @@ class Local(Project):
         self.assertEqual([sqlite_msg.result(db, job_id) for job_id in ids], [str(n) for n in range(20)])
         self.assertCountEqual(column(db, "SELECT result FROM msg_runs"), ["preloaded", *map(str, range(20))])
 
+    @costly
     def test_the_example_shop(self):
         self.use(SHOP)
         self.manage("migrate", "--run-syncdb")
@@ -207,11 +211,13 @@ class Settings(Project):
         for text in ("to INSTALLED_APPS", "none named 'absent'", "'target' is unknown", "not 'y'", "not 0"):
             self.assertIn(text, output)
 
+    @costly
     def test_a_default_database_that_is_not_sqlite(self):
         change = "DATABASES['default'] = {}; TASKS['default']['OPTIONS'] = {'database': 'other'}"
         self.manage("shell", "-c", "from app.tasks import echo; echo.enqueue()", CHANGE_SETTINGS=change)
         self.assertRegex(self.manage("msg_worker", "--burst", CHANGE_SETTINGS=change), "app.tasks.echo .* done")
 
+    @costly
     def test_without_autocommit(self):
         change = "DATABASES['default']['AUTOCOMMIT'] = False"
         code = "import app.tasks, django.db; app.tasks.echo.enqueue(7); django.db.transaction.commit()"
@@ -230,6 +236,7 @@ class Settings(Project):
             self.target = f"mongodb://127.0.0.1:{unreachable.getsockname()[1]}/shop"
             self.assertIn("READY [7]", self.manage("shell", "-c", code, MSG_OPTIONS='{"offline": true}'))
 
+    @costly
     def test_workers_wait_for_a_file_that_is_locked_when_they_start(self):
         def wait_for(text):
             deadline = time.monotonic() + PATIENCE_S
@@ -254,6 +261,7 @@ class Settings(Project):
                 for queue, name, value in calls
             ]
 
+    @costly
     def test_admins_get_one_mail_for_each_dead_letter(self):
         calls = ("fail", {"max_attempts": 2}), ("crash", {}), ("hang", {"timeout_ms": 50}), ("crash_once", {})
         ids = self.enqueue(*(("default", *call) for call in calls))
@@ -268,6 +276,7 @@ class Settings(Project):
         self.assertCountEqual(re.findall(r"Subject: .*\s+app\S+\s+(\w{24})", mails), ids[:3], log)
         self.assertEqual(log.count(" ERROR "), 6, log)
 
+    @costly
     def test_a_mail_server_that_hangs_does_not_hold_up_the_supervisor(self):
         (self.folder / "slow.py").write_text(
             "import time\nclass Backend:\n  def __init__(self, *_, **__): print('mailing', flush=True); time.sleep(999)"
@@ -278,12 +287,14 @@ class Settings(Project):
         self.addCleanup(worker.kill)
         until(lambda: self.log().count("mailing") == len(ids))
 
+    @costly
     def test_an_explicit_backend_runs_only_its_queues(self):
         ids = self.enqueue(("mail", "echo", {}), ("mail", "echo", {}), ("video", "echo", {}))
         log = self.manage("msg_worker", "--burst", "--backend", "default", "--batch", "5", "--max-tasks", "1")
         self.assertEqual([job_id in log for job_id in ids], [True, True, False], log)
         self.assertIn(ids[2], self.manage("msg_worker", "--burst"))
 
+    @costly
     def test_reload(self):
         shutil.copytree(PROJECT, self.folder / "project")
         self.use(self.folder / "project")

@@ -17,7 +17,7 @@ from http.client import HTTPConnection
 import aiosqlite
 import sqlalchemy as sa
 import sqlite_msg as msg
-from installed import MONGODB, PATIENCE_S, SOURCE, Case, column, until
+from installed import MONGODB, PATIENCE_S, SOURCE, Case, column, costly, until
 from sqlalchemy import orm
 from sqlalchemy.ext.asyncio import AsyncSession, async_scoped_session, async_sessionmaker, create_async_engine
 
@@ -298,6 +298,7 @@ class Local(Case):
         self.assert_jobs(*hosts)
         self.assertEqual(self.rows(), hosts)
 
+    @costly
     def test_the_fastapi_example_ships_an_order(self):
         command = [sys.executable, "-Bm", "uvicorn", "--app-dir", SOURCE / "examples/python", "--port", "0"]
         log, environment = self.folder / "log", {**os.environ, "MSG_TARGET": self.target}

@@ -12,7 +12,7 @@ from unittest import mock
 import kombu
 import sqlite_msg as msg
 import sqlite_msg.celery  # noqa: F401 (This registers the URL.)
-from installed import MONGODB, PATIENCE_S, Case, column, needs
+from installed import MONGODB, PATIENCE_S, Case, column, costly, needs
 from sqlite_msg._admin import Database
 from sqlite_msg._client.second_connection import SecondConnection, SharedConnection
 
@@ -236,6 +236,7 @@ class WalObstacles(Defaults):
             msg.Tasks(self.path, on_connect=lambda db, sql=sql: column(db, sql)).connect().close()
             self.assertEqual(self.mode(), "delete", sql)
 
+    @costly
     def test_many_processes_may_start_at_once(self) -> None:
         command, pipes = [sys.executable, "-c", STARTER], {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE}
         processes = [self.enterContext(subprocess.Popen(command, cwd=self.folder, **pipes)) for _ in range(8)]

@@ -10,7 +10,18 @@ from datetime import datetime, timedelta, timezone
 from unittest import mock
 
 import sqlite_msg as msg
-from installed import LEASE_MS, MONGODB, PATIENCE_S, Case, column, needs, next_renewal, outlast_lease, until
+from installed import (
+    LEASE_MS,
+    MONGODB,
+    PATIENCE_S,
+    Case,
+    column,
+    needs,
+    next_renewal,
+    outlast_lease,
+    stores_differ,
+    until,
+)
 
 PATIENCE_MS = PATIENCE_S * 1000
 
@@ -239,6 +250,7 @@ class Local(Case):
         self.enqueue(1)
         self.assertEqual(self.worker(handler, lease_ms=LEASE_MS).run(), 1)
 
+    @stores_differ
     @needs("clock")
     def test_a_handler_may_hold_the_write_lock_beyond_the_lease(self):
         def handler(job):
@@ -325,6 +337,7 @@ class Local(Case):
         self.db.execute("CREATE TABLE done(value)")
         msg.load(self.db, self.target)
 
+    @stores_differ
     def test_a_file_without_shared_locks_gets_no_second_connection(self):
         for reason, parameters, mode in (("nolock", "nolock=1", "normal"), ("exclusive", "", "exclusive")):
             self.open_uri(reason, parameters)
@@ -362,6 +375,7 @@ class Local(Case):
         self.assertEqual(msg.Worker(self.db, "empty", self.record, idle_ms=0).run(), 0)
         self.assert_state([], ["ready"])
 
+    @stores_differ
     @needs("mongodb")
     def test_a_worker_needs_no_second_connection_to_a_server_that_msg_open_has_opened(self):
         db = sqlite3.connect(self.folder / "other.db")

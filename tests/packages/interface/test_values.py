@@ -12,7 +12,7 @@ from http import HTTPStatus
 from itertools import product
 
 import sqlite_msg as msg
-from installed import MONGODB, Case, needs
+from installed import MONGODB, Case, costly, needs
 
 SEED = 7
 PLAIN = [None, True, False, 0, -1, 2**53 + 1, -(2**63) + 1, 0.1, -0.0, 1.0, 1e300, 5e-324, "", "7", "[1]", "ü\0😀"]
@@ -117,6 +117,7 @@ class Local(Case):
                     note("answer", index, msg.call(db, "ask", index, "2m"))
         check(self, "payload", "answer", "argument", "signal", "step", "result")
 
+    @costly
     def test_django(self):
         self.run_program(sys.executable, __file__, MSG_OPTIONS=f'{{"queue": "q{uuid.uuid4().hex}"}}')
 

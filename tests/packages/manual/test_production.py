@@ -15,7 +15,7 @@ from pathlib import Path
 from queue import Queue
 from threading import Thread
 
-from installed import PATIENCE_S, SOURCE, needs, until
+from installed import PATIENCE_S, SOURCE, costly, needs, until
 from mongod_cluster import free_ports, roomy
 from mongod_fetch import binary
 
@@ -149,6 +149,7 @@ class TwoMachines(unittest.TestCase):
     def tea_in_stock(self) -> str:
         return self.depot.run("""sqlite3 -cmd '.timeout 30000' shop.db "SELECT units FROM stock WHERE item = 'tea'" """)
 
+    @costly
     def test_the_shop_on_two_machines(self) -> None:
         self.follow_the_page()
         self.assertEqual(self.tea_in_stock(), "99")

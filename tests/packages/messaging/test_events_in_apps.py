@@ -14,7 +14,7 @@ from urllib.request import ProxyHandler, Request, build_opener
 import aiosqlite
 import sqlite_msg as msg
 import test_django
-from installed import MONGODB, PATIENCE_S, SOURCE, Case, column, until
+from installed import MONGODB, PATIENCE_S, SOURCE, Case, column, costly, stores_differ, until
 
 
 class Shop(Case):
@@ -176,10 +176,13 @@ class HooksOnMongoDB(Hooks):
 
 
 class Servers(test_django.Project):
+    @costly
+    @stores_differ
     def test_the_functions_take_djangos_connection(self):
         wal = "DATABASES['default']['OPTIONS']['init_command'] = 'PRAGMA journal_mode = wal'"
         self.python("-m", "on_the_bus", "Bus", *["Local"] * (self.target == "local"), CHANGE_SETTINGS=wal)
 
+    @costly
     def test_a_django_test_never_runs_the_jobs_of_the_real_queue(self):
         with closing(msg.Tasks(self.folder / "shop.db", self.target).connect()) as db:
             with db:
@@ -204,6 +207,7 @@ class Servers(test_django.Project):
         output = self.python("-c", code, fails=True, CHANGE_SETTINGS="INSTALLED_APPS = []")
         self.assertIn("add 'sqlite_msg.django' to INSTALLED_APPS", output)
 
+    @costly
     def test_the_example_of_the_bus_under_gunicorn_with_preload(self):
         for name in "web.py", "run.py":
             shutil.copy(SOURCE / "examples/bus" / name, self.folder)

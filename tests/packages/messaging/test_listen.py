@@ -17,7 +17,7 @@ from unittest import mock
 import aiosqlite
 import sqlalchemy
 import sqlite_msg as msg
-from installed import MONGODB, PATIENCE_S, Case, column, until
+from installed import MONGODB, PATIENCE_S, Case, column, stores_differ, until
 from proxy import Proxy
 
 
@@ -280,6 +280,7 @@ class Local(Case):
         self.assertIn("forks while its listeners have the queue's file open", warning)
         self.assertEqual(lines, ["This listener was opened before fork()", "child", "parent"])
 
+    @stores_differ
     def test_messages_and_jobs_have_what_java_sends(self):
         async def listened():
             async with await msg.listen(self.db, "t") as events:

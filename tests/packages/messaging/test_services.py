@@ -15,7 +15,7 @@ from contextlib import closing, contextmanager
 import aiosqlite
 import pydantic
 import sqlite_msg as msg
-from installed import MONGODB, PATIENCE_S, Case, column, until
+from installed import MONGODB, PATIENCE_S, Case, column, costly, stores_differ, until
 from proxy import Proxy
 from sqlalchemy import NullPool, create_engine
 from sqlalchemy.orm import Session
@@ -453,6 +453,8 @@ class Subscribers(Bus):
         self.assertEqual((self.tasks.drain(), sorted(ran)), (1, ["a.b", "mail", names[0], names[-1]]))
         until(lambda: sorted(column(self.db, "SELECT topic FROM msg_jobs")) == ["aXb", names[-1] + "x"])
 
+    @costly
+    @stores_differ
     def test_the_worker_command_serves_each_kind(self):
         (self.folder / "shop.py").write_text(
             "import sqlite_msg\n"

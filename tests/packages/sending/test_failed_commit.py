@@ -9,7 +9,7 @@ from contextlib import closing, contextmanager
 
 import aiosqlite
 import sqlite_msg as msg
-from installed import MONGODB, SOURCE, Case, column
+from installed import MONGODB, SOURCE, Case, column, costly
 from proxy import Proxy
 from sqlalchemy import create_engine, text
 from sqlalchemy.ext.asyncio import create_async_engine
@@ -237,6 +237,7 @@ class Drivers(Shop):
         self.addCleanup(engine.dispose)
         self.check(place_order)
 
+    @costly
     def test_a_step_in_a_django_project_without_autocommit(self) -> None:
         (self.folder / "sending.py").write_text(DJANGO_STEP)
         self.manage("shell", "-c", "from sending import send; send.enqueue(True); send.enqueue(False)")

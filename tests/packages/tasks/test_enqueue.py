@@ -12,7 +12,7 @@ from contextlib import closing
 from importlib.util import find_spec
 
 import sqlite_msg as msg
-from installed import MONGODB, PATIENCE_S, SOURCE, Case, column
+from installed import MONGODB, PATIENCE_S, SOURCE, Case, column, costly
 
 WEEK_MS = 7 * 86_400_000
 DJANGO = {"PYTHONPATH": str(SOURCE / "tests/packages/django_project"), "DJANGO_SETTINGS_MODULE": "settings"}
@@ -69,6 +69,7 @@ class Defining(Case):
         decorate = msg.Tasks(self.folder / "shop.db").task(timeout_ms=5)
         self.assertEqual([decorate(function)._timeout_ms for function in (column, abs)], [5, 5])
 
+    @costly
     @unittest.skipUnless(find_spec("mypy_django_plugin") and find_spec("mypy"), "This needs mypy and django-stubs.")
     def test_mypy_knows_the_signature_of_a_django_task(self):
         (self.folder / "typed.py").write_text(TYPED)

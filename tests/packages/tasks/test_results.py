@@ -10,7 +10,7 @@ from contextlib import closing
 from unittest.mock import patch
 
 import sqlite_msg as msg
-from installed import MONGODB, PATIENCE_S, Case, until
+from installed import MONGODB, PATIENCE_S, Case, costly, stores_differ, until
 
 FOREVER_MS = PATIENCE_S * 10_000  # A call that waits for a lock so long ends the test run.
 UNKNOWN = "1" * 24
@@ -87,6 +87,7 @@ class Local(Case):
             self.assertRaisesRegex(TimeoutError, "timeout_ms=2", wait, "2ms")
             self.assertRaisesRegex(TimeoutError, "timeout_ms=3", wait, timeout_ms=3)
 
+    @costly
     def test_many_waits_share_one_connection(self):
         async def main(wait):
             job = self.enqueue(self.echo, 7)
@@ -147,6 +148,7 @@ class Local(Case):
         self.tasks.drain()
         self.assertEqual(msg.result(self.db, job.id), 7)
 
+    @stores_differ
     def test_a_wait_leaves_the_writes_of_its_caller_open(self):
         job = self.enqueue(self.echo)
         self.db.execute("INSERT INTO done VALUES (1)")

@@ -12,7 +12,7 @@ from functools import partial
 from unittest.mock import patch
 
 import sqlite_msg as msg
-from installed import MONGODB, PATIENCE_S, Case, column
+from installed import MONGODB, PATIENCE_S, Case, column, stores_differ
 
 WEEK_MS = 7 * 86_400_000
 
@@ -276,6 +276,7 @@ class Local(Case):
         define("mail", msg.Tasks(self.folder / "shop.db", self.target, queue="other"))
         define("mail", self.new_tasks(), "tasks.task(name='mail.cleanup')")
 
+    @stores_differ
     def test_the_tasks_of_two_files_share_their_names_only_on_mongodb(self):
         other = msg.Tasks(self.folder / "other.db", self.target, queue=self.queue)
         with self.assertRaisesRegex(ValueError, "both") if self.target == MONGODB else nullcontext():

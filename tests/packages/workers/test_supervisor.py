@@ -11,7 +11,7 @@ from contextlib import closing
 from pathlib import Path
 
 import sqlite_msg as msg
-from installed import MONGODB, PATIENCE_S, Case, column, until
+from installed import MONGODB, PATIENCE_S, Case, column, costly, until
 
 APPLICATION = """
 import contextlib, os, re, subprocess, sys, time
@@ -157,6 +157,7 @@ class Local(Command):
         for job in jobs:
             self.assertRaisesRegex(msg.JobFailed, "timeout of 200 ms", job.result, 0)
 
+    @costly
     def test_the_timeout_is_named_although_the_job_held_the_write_lock(self):
         self.db.execute("INSERT INTO msg_policies(topic, backoff_ms) VALUES ('*', 1)")
         job = self.enqueue("hangs", "lock", timeout_ms=200, max_attempts=2)
@@ -171,6 +172,7 @@ class Local(Command):
         self.assertIn("timeout of 200 ms", job.status()["error"])
         self.assertEqual(column(self.db, "SELECT value FROM done"), [])
 
+    @costly
     def test_a_killed_job_waits_for_its_backoff_beside_other_workers(self):
         self.db.execute("INSERT INTO msg_policies(topic, backoff_ms) VALUES ('*', '1h')")
         self.db.commit()
@@ -190,11 +192,13 @@ class Local(Command):
                 (self.folder / "program").unlink()
         self.assertEqual(column(self.db, "SELECT value FROM done"), [])
 
+    @costly
     def test_a_job_that_holds_the_write_lock_and_the_gil_is_killed(self):
         job = self.enqueue("hangs", "lock and gil", timeout_ms=200, max_attempts=1)
         self.burst("--processes", "2")
         self.assertRaisesRegex(msg.JobFailed, "timeout of 200 ms", job.result, 0)
 
+    @costly
     def test_the_dead_letter_of_a_crash_says_that_the_process_ended(self):
         by_option = self.enqueue("ends", "crash", max_attempts=1)
         self.burst()
@@ -251,6 +255,7 @@ class Processes(Command):
                 self.assertNotEqual(supervisor.wait(PATIENCE_S), 0)
                 until(lambda pids=pids: all(map(has_ended, pids)))
 
+    @costly
     def test_a_process_that_cannot_start_is_retried_with_backoff(self):
         (self.folder / "broken").touch()
         self.assertEqual(self.start("--burst").wait(PATIENCE_S), 1)
@@ -282,6 +287,7 @@ class Processes(Command):
         self.assertEqual(self.log().count("not ready"), 1)
         self.assertTrue(has_ended(self.pid("importing")))
 
+    @costly
     def test_mistakes_are_explained(self):
         (self.folder / "cron.py").write_text("from shop import *\ntasks.task(name='a', schedule='x')(lambda: 1)")
         for tasks, flags, message in (
@@ -322,6 +328,7 @@ class FailingFile(Command):
         self.assertEqual(self.start().wait(PATIENCE_S), 3, self.log())
         self.assertIn("file is not a database", self.log())
 
+    @costly
     def test_all_workers_stop_on_a_damaged_file(self):
         self.damage("msg_store_message_id")
         self.assertEqual(self.start("--processes", "2").wait(PATIENCE_S), 3, self.log())
@@ -329,6 +336,7 @@ class FailingFile(Command):
         # The second process may get the job of the first before it is stopped.
         self.assertIn((self.folder / "sent").read_text().count("mail"), (1, 2))
 
+    @costly
     def test_a_worker_that_fails_after_each_job_is_restarted_with_backoff(self):
         for _ in range(2):
             self.enqueue("mails", "read-only")

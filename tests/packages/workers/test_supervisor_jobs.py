@@ -4,7 +4,7 @@ import mmap
 import unittest
 
 import test_supervisor
-from installed import MONGODB, PATIENCE_S, until
+from installed import MONGODB, PATIENCE_S, costly, until
 from sqlite_msg import Job
 from sqlite_msg._supervise import board
 
@@ -96,6 +96,7 @@ class Command(test_supervisor.Command):
 
 
 class Local(Command):
+    @costly
     def test_a_thread_that_outlasts_an_async_tasks_timeout_is_killed(self):
         for concurrency in ("1", "2"):
             job = self.enqueue("hangs_in_thread", timeout_ms=50)
@@ -113,6 +114,7 @@ class Local(Command):
         self.assertEqual(self.log().count("ERROR"), 2, self.log())
         self.assertEqual(self.db.execute("SELECT count(*) FROM done").fetchall(), [(2,)])
 
+    @costly
     def test_a_timeout_costs_concurrent_jobs_nothing(self):
         jobs = [self.enqueue("naps", None, max_attempts=2), self.enqueue("naps", None, timeout_ms="1h")]
         hung = self.enqueue("naps", "block", timeout_ms="10m", max_attempts=1)
@@ -132,6 +134,7 @@ class Local(Command):
         until(lambda: f"{running.id} (attempt 1) failed: Its process ended because of another job" in self.log())
         self.assertCountEqual((self.folder / "paid").read_text().split(), [finished.id, running.id])
 
+    @costly
     def test_the_other_threads_finish_before_a_process_is_killed_for_a_timeout(self):
         (self.folder / "patient").touch()
         cases = ("hangs", ["sleep"], "dead", "Its process was killed"), ("late", [], "done", "^$")
@@ -175,6 +178,7 @@ class Processes(Command):
         self.assertEqual(self.summary(*jobs), [("done", 2), ("done", 2), ("done", 1)], self.log())
         self.assertEqual(self.log().count("(attempt 1) lost"), 2, self.log())
 
+    @costly
     def test_threads_combine_with_processes_and_concurrency(self):
         jobs = [self.enqueue("until_stopping", f"thread{n}") for n in range(2)]
         supervisor = self.start("--processes", "2", "--threads", "2", "--concurrency", "2")
@@ -190,6 +194,7 @@ class Processes(Command):
         self.burst("--only", "pid", "--only", "wr*")
         self.assertEqual(self.summary(*jobs), [("done", 1), ("done", 1), ("ready", 0)])
 
+    @costly
     def test_max_tasks_replaces_a_process_at_no_cost(self):
         jobs = [self.enqueue("pid", max_attempts=1) for _ in range(5)]
         self.burst("--max-tasks", "2")

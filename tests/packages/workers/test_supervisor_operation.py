@@ -10,7 +10,7 @@ from http.server import BaseHTTPRequestHandler, HTTPServer
 from pathlib import Path
 
 import test_supervisor
-from installed import PATIENCE_S, column, until
+from installed import PATIENCE_S, column, costly, until
 
 AS_PID_1 = ("unshare", "-pf" if os.geteuid() == 0 else "-rpf", "--mount-proc", "--kill-child")
 SLOW_IMPORT = """
@@ -45,6 +45,7 @@ class Signals(Command):
         process = self.start(prefix=self.prefix)
         return process, until(lambda: children(process.pid))[0] if self.prefix else process.pid
 
+    @costly
     def test_a_signal_ends_the_import(self):
         self.write(SLOW_IMPORT)
         for number in (signal.SIGTERM, signal.SIGINT, signal.SIGHUP):

@@ -12,7 +12,7 @@ from pathlib import Path
 from unittest import mock
 
 import sqlite_msg as msg
-from installed import LEASE_MS, MONGODB, PATIENCE_S, SOURCE, Case, clock, column, needs, until
+from installed import LEASE_MS, MONGODB, PATIENCE_S, SOURCE, Case, clock, column, costly, needs, until
 from proxy import Proxy
 from sqlite_msg._work import write_locks
 from test_threads import Threaded
@@ -224,6 +224,7 @@ class Process(Case):
                 msg.enqueue(db, "t", 1)
             self.assertEqual(msg.Worker(db, "t", lambda _: until(lambda: follow.call_count > 9), idle_ms=0).run(), 1)
 
+    @costly
     def test_a_starting_worker_fails_no_query_of_another_thread(self):
         for event in "Engine after_cursor_execute", "Engine engine_connect", "Pool checkout", "Session after_begin":
             self.assertEqual(self.run_program(sys.executable, "-c", STARTING, *event.split()), "7\n", event)

@@ -8,7 +8,7 @@ import sys
 from pathlib import Path
 
 import sqlite_msg
-from installed import MONGODB, PATIENCE_S, SOURCE, Case, until
+from installed import MONGODB, PATIENCE_S, SOURCE, Case, costly, until
 from proxy import Proxy
 
 APPLICATION = """
@@ -70,11 +70,13 @@ class MongoDB(Case):
         until(lambda: self.log().count(f"Connecting in {child}\n") >= 3)
         self.check_that_it_goes_on(child)
 
+    @costly
     def test_a_process_of_django_waits_too(self):
         project = {"PYTHONPATH": str(SOURCE / "tests/packages/django_project"), "DJANGO_SETTINGS_MODULE": "settings"}
         job = {"topic": "django.default", "value": {"task": "app.tasks.echo"}}
         self.check_that_it_goes_on(self.start_in_outage("django", "msg_worker", **job, **project))
 
+    @costly
     def test_sigterm_ends_the_wait(self):
         os.kill(self.start_tasks_in_outage(), signal.SIGTERM)
         until(lambda: self.log().count(WAITING) == 2)  # The supervisor has replaced the process.

@@ -11,7 +11,7 @@ from contextlib import closing, suppress
 from unittest import mock
 
 import sqlite_msg as msg
-from installed import MONGODB, column, until
+from installed import MONGODB, column, costly, until
 from test_steps import UNCHANGED
 from test_worker import Queue
 
@@ -132,6 +132,7 @@ class Local(Queue):
         asyncio.run(approve(job))
         self.assertEqual((tasks.drain(), job.result()), (1, [1]))
 
+    @costly
     def test_killed_workers_miss_no_signal(self):
         queue, chance = f"q{uuid.uuid4().hex}", random.Random(1)
 

@@ -77,7 +77,7 @@ static void random_expressions_lose_no_topic(void **state) {
   static const char *const LETTERS[] = {"", "a", "b", "A", ".", "|", "(", "\xC3\xA9"};
   uint32_t seed = 1;
   (void)state;
-  for (int round = 0; round < 10000; round++) {
+  for (int round = 0; round < scaled(10000); round++) {
     char text[128] = "/^", topic[8];
     msg_pattern *p = NULL;
     msg_texts cover = {0};

@@ -222,7 +222,7 @@ static void random_expressions_agree_with_regcomp(void **state) {
   (void)state;
   use_glibc_in_utf8();
   size_t found[2] = {0};
-  for (int i = 0; i < 2000; i++) {
+  for (int i = 0; i < scaled(2000); i++) {
     msg_str source = MSG_STR_INIT;
     msg_str_append(&source, next_random() % 2 ? "^" : "");
     append_expression(&source, 0);
@@ -234,7 +234,7 @@ static void random_expressions_agree_with_regcomp(void **state) {
     }
     msg_str_clear(&source);
   }
-  assert_true(found[false] > 5000 && found[true] > 5000);
+  assert_true(found[false] > (size_t)scaled(5000) && found[true] > (size_t)scaled(5000));
 }
 
 /* These blocks are complete in Unicode, so the versions of the two libraries hardly matter. */
