@@ -58,6 +58,7 @@ check: SETS = quick rest
 test-all: SETS = all
 test-all: deps-test-all
 test check test-all: deps-test
+	@[ -z "$(FEATURE)" ] || python3 tests/ci/features.py "$(FEATURE)" packages >/dev/null
 	@$(CONFIGURE) -DMSG_TESTS=ON
 	@$(COMPILE)
 	@FEATURE="$(FEATURE)" tests/ci/make-test.sh "$(BUILD)" $(SETS)

@@ -26,7 +26,7 @@ test_extension() {
 test_packages() {
   MSG_SUMMARY=$summary MSG_DURATIONS=$durations MSG_BUILD=$build tests/ci/packages.sh "$1" && return
   status=1
-  echo "FAILED: \`tests/ci/packages.sh $1\`, whose output is above." >>"$summary"
+  echo "FAILED: the tests of the packages, whose output is above." >>"$summary"
 }
 
 test_set() {
