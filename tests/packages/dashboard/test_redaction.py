@@ -8,7 +8,7 @@ import unittest
 from urllib.parse import quote, quote_plus
 
 import sqlite_msg
-from installed import MONGODB, column, scaled
+from installed import MONGODB, column
 from sqlite_msg import _admin as admin
 from test_incidents import Operator, hidden_fields
 from test_web import form, link
@@ -100,7 +100,7 @@ class Texts(unittest.TestCase):
     def test_long_texts_that_almost_match_stay(self):
         """A pattern that searched the rest of the text from each position would take hours."""
         for part in "a://b:c", "a://b", "\\", ":\\", "&pwd", "?a", "a://b:c ", "a/b", "=a", "%25", "%3A=", "oracle:":
-            self.assertEqual(admin.redact(part * scaled(300_000)), part * scaled(300_000))
+            self.assertEqual(admin.redact(part * 300_000), part * 300_000)
 
 
 class Local(Operator):
