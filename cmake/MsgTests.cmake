@@ -88,7 +88,8 @@ function(msg_add_host_reruns script)
   endif()
   list(TRANSFORM labels REPLACE slow-on-mongodb slow)
   # If no case is marked for MongoDB, the gate need not start the script there, except for the quick set.
-  file(STRINGS ${script} marks REGEX "stores_differ|mongodb_only" LIMIT_COUNT 1)
+  # A script that imports another one may inherit its marks.
+  file(STRINGS ${script} marks REGEX "stores_differ|mongodb_only|^(from|import) test_" LIMIT_COUNT 1)
   if(NOT marks)
     list(APPEND labels repeat)
   endif()

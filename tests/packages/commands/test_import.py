@@ -8,7 +8,6 @@ import os
 import signal
 import time
 import unittest
-import warnings
 from datetime import datetime
 from unittest import mock
 
@@ -34,8 +33,6 @@ class ImportCase(test_cli.CommandCase):
         with contextlib.ExitStack() as stack:
             stack.callback(signal.signal, signal.SIGINT, signal.getsignal(signal.SIGINT))
             stack.enter_context(mock.patch.dict(os.environ, self.environment))
-            # Unlike unittest, the command does not show this warning.
-            stack.enter_context(warnings.catch_warnings(action="ignore", category=ResourceWarning))
             stack.enter_context(contextlib.chdir(self.folder))
             stack.enter_context(contextlib.redirect_stdout(printed))
             stack.enter_context(contextlib.redirect_stderr(printed))

@@ -80,7 +80,7 @@ def _import(db: admin.Database, file: BinaryIO, arguments: argparse.Namespace) -
     count = 0
     notes: Counter[str] = Counter()
     group_ends: dict[tuple[object, object], tuple[int, str]] = {}
-    with output.progress_bar("Importing", os.fstat(file.fileno()).st_size) as show, all_or_nothing(db):
+    with text, output.progress_bar("Importing", os.fstat(file.fileno()).st_size) as show, all_or_nothing(db):
         for count, (line, row) in enumerate(rows, 1):
             job = _job(line, row, arguments)
             if not db.is_local and _move_behind_group(job, group_ends):
