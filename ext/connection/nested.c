@@ -231,6 +231,13 @@ int msg_nested_new_shape(msg_connection *c, unsigned mask, const char *sql, sqli
 
 /* --- interrupt ----------------------------------------------------------------------------- */
 
+void msg_nested_note_failure(msg_connection *c, int rc, msg_err *err) {
+  err->rc = rc;
+  if (rc == MSG_BACKEND && err->native == SQLITE_ERROR && msg_nested_interrupted(c))
+    msg_err_set(err, MSG_INTERRUPTED, "the call was interrupted");
+  c->last_native_error = err->native;
+}
+
 bool msg_nested_interrupted(void *connection) {
   msg_connection *c = connection;
   sqlite3_stmt *stmt;

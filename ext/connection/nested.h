@@ -71,6 +71,10 @@ int msg_nested_text(msg_connection *c, const char *sql, char *out, size_t size, 
 /** Probe for sqlite3_interrupt; void *, as a callback. */
 bool msg_nested_interrupted(void *connection);
 
+/** Complete the error of a call that has failed with `rc`. SQLite reports some interrupts as other
+ *  errors, as when it connects a virtual table, so an unexplained error counts as a pending one. */
+void msg_nested_note_failure(msg_connection *c, int rc, msg_err *err);
+
 /** Finalize what is kept on the host and not in use. */
 void msg_nested_release(msg_connection *c);
 /** The rest too. */

@@ -215,8 +215,7 @@ static void run(sqlite3_context *ctx, int argc, sqlite3_value **argv) {
   int rc = check_and_run(function, &in, &err);
   c->depth--;
   if (rc != MSG_OK) {
-    err.rc = rc;
-    c->last_native_error = err.native;
+    msg_nested_note_failure(c, rc, &err);
     msg_result_error(ctx, &err);
   }
   msg_frame_leave(&frame);

@@ -109,7 +109,7 @@ int msg_table_leave(sqlite3_vtab *table, const msg_frame *frame, int rc, msg_err
   err->rc = rc;
   if (rc == MSG_OK)
     return SQLITE_OK;
-  ((msg_table *)table)->c->last_native_error = err->native;
+  msg_nested_note_failure(((msg_table *)table)->c, rc, err);
   return msg_vtab_error(table, err);
 }
 

@@ -1,5 +1,7 @@
 """History: keep_ms, msg_runs, results, details and msg_status."""
 
+import contextlib
+import itertools
 import json
 import socket
 import sqlite3
@@ -380,6 +382,22 @@ class Status(History):
         waiting = self.me.running(f"SELECT msg_status('{UNKNOWN}', '15s')")
         self.me.interrupt()
         self.assertFails("interrupt", woken, waiting.result)
+
+    @support.local_only("only this store compiles its statements on the host")
+    def test_an_interrupt_during_any_nested_compilation_is_reported_as_such(self):
+        def is_interrupted(nth):
+            calls = itertools.count()
+            with contextlib.closing(support.Db(self.path, "node")) as db:
+                db.con.set_authorizer(lambda *_: (next(calls) == nth and db.interrupt()) or 0)
+                try:
+                    return db.one("SELECT msg_status(?, 1)", UNKNOWN)
+                except support.sqlite3.Error as error:
+                    self.assertIn("INTERRUPTED", str(error))
+                    return True
+
+        self.me.enqueue("t")
+        first_nested = 2  # The earlier calls of the authorizer precede the statement's start.
+        self.assertGreater(len(list(itertools.takewhile(is_interrupted, itertools.count(first_nested)))), 10)
 
     @support.stores_differ
     def test_a_wait_for_an_uncommitted_job_is_refused(self):
