@@ -61,7 +61,7 @@ function inTransaction(db) {
 
 /**
  * @param {Connection} db
- * @returns {{in_transaction: boolean, open_statements: number, serial: number, data_version: number}}
+ * @returns {{in_transaction: boolean, open_statements: number, serial: number, data_version: number, library: number}}
  */
 function stateOf(db) {
   return JSON.parse(query(db, "SELECT msg_connection_state() AS json")[0].json);
@@ -119,13 +119,30 @@ function evaluate(db, expression, ...parameters) {
     return query(db, sql, ...parameters)[0].value;
   } catch (error) {
     if (isOpen(db) && !adapterOf(db).isRefusal(error) && !String(error).includes("no such function")) throw error;
-    if (!spare) {
-      const opened = open(sourceOf(db), ":memory:");
-      load(opened);
-      spare = opened;
-    }
-    return query(spare, sql, ...parameters)[0].value;
+    return query(spareFor(db), sql, ...parameters)[0].value;
   }
+}
+
+/** @param {Connection} db */
+function spareFor(db) {
+  if (!spare) {
+    const opened = open(sourceOf(db), ":memory:");
+    load(opened);
+    spare = opened;
+  }
+  return spare;
+}
+
+/**
+ * Throws if the connection has another copy of the extension than the package's own connections.
+ * @param {Connection} db
+ */
+function checkLibrary(db) {
+  if (stateOf(db).library === stateOf(spareFor(db)).library) return;
+  throw new Error(
+    "The worker's connection has loaded another copy of the extension than the package's, which cannot see its " +
+      "claims. Load the extension with load(db), or from getLoadablePath().",
+  );
 }
 
 /**
@@ -197,6 +214,7 @@ function storeOf(db, files = filesOf(db)) {
 
 module.exports = {
   atomically,
+  checkLibrary,
   evaluate,
   filesOf,
   getLoadablePath,

@@ -6,7 +6,7 @@ const { Access, POLL_MS } = require("./access.js");
 const { nowMs } = require("./attempt.js");
 const { finishBackgroundCalls } = require("./background.js");
 const { Claimer } = require("./claimer.js");
-const { isFree, isOpen, isTemporary, query } = require("./connection.js");
+const { evaluate, isFree, isOpen, isTemporary, query } = require("./connection.js");
 const { Snooze } = require("./handler.js");
 const { declarePolicies } = require("./policies.js");
 const { Settler } = require("./settler.js");
@@ -36,9 +36,6 @@ const WAIT_MS = 500;
 const BUSY_WAIT_MS = 100; // While jobs run, a claim waits at least this long, whatever idleMs says.
 const CHECK_MS = 200;
 const SLOW_MS = 4; // An async handler that takes this long is as good as a pause.
-const POSTPONE_MS = 1000;
-const DRAIN_AFTER_MS = 60_000;
-const MAX_POSTPONED = 4096;
 const EXPIRED = "The job is a dead letter, because it was postponed beyond its lifetime. Give it a longer ttlMs.";
 
 /** @type {Set<Run>} A lease outlasts a normal exit, so these give back their jobs then. */
@@ -71,8 +68,6 @@ class Run {
   #errors = [];
   /** @type {Set<Attempt[]>} Each slot that is in use runs one job, or settles several. */
   #slots = new Set();
-  /** @type {Map<string, number>} When each lost job was first postponed, by its id and attempt. */
-  #postponed = new Map();
   /** The last postponed job is ready again at this time. */
   #dueAt = 0;
   #idleAt;
@@ -225,17 +220,9 @@ class Run {
   #postpone(attempt) {
     // If the snoozes themselves made the worker busy, lost jobs would postpone each other.
     if ([...this.#slots].every(([other]) => other.runsAlone)) return false;
-    const key = `${attempt.job.id} ${attempt.job.attempts}`;
-    if (!this.#postponed.has(key) && this.#postponed.size >= MAX_POSTPONED) {
-      // If recent jobs were forgotten, none might ever get its turn.
-      const [[oldest, oldestSince]] = this.#postponed;
-      if (nowMs() - oldestSince < DRAIN_AFTER_MS) return false;
-      this.#postponed.delete(oldest);
-    }
-    const since = this.#postponed.get(key) ?? nowMs();
-    if (nowMs() - since >= DRAIN_AFTER_MS) return false;
-    this.#postponed.set(key, since);
-    attempt.fail(new Snooze(POSTPONE_MS));
+    const delayMs = evaluate(this.#db, "msg_postpone_ms(?, ?)", attempt.job.id, attempt.job.attempts);
+    if (delayMs === null) return false;
+    attempt.fail(new Snooze(delayMs));
     return true;
   }
 
@@ -244,7 +231,7 @@ class Run {
    * @param {Attempt} attempt
    */
   async #process(attempt) {
-    const isPostponed = attempt.outcome === "failed";
+    const postponedMs = attempt.error instanceof Snooze ? Number(attempt.error.delayMs) : 0;
     const startedAt = nowMs();
     let [isDeferred, hasPaused] = [false, false];
     try {
@@ -260,7 +247,7 @@ class Run {
     } finally {
       if (!isDeferred) await this.#settle([attempt]);
     }
-    if (isPostponed) this.#dueAt = performance.now() + POSTPONE_MS + POLL_MS;
+    if (postponedMs > 0) this.#dueAt = performance.now() + postponedMs + POLL_MS;
     if (hasPaused) return;
     // A signal that came during a synchronous handler is seen in the next poll phase, which lies
     // between two turns of the event loop.

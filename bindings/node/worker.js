@@ -2,7 +2,7 @@
 "use strict";
 const { isAsyncFunction } = require("node:util/types");
 const { MAX_JOBS } = require("./claimer.js");
-const { inTransaction, milliseconds, query } = require("./connection.js");
+const { checkLibrary, inTransaction, milliseconds, query } = require("./connection.js");
 const { encodeOptions } = require("./convert.js");
 const { detailOf } = require("./errors.js");
 const { checkHandler } = require("./handler.js");
@@ -142,6 +142,7 @@ class Worker {
     const [db, plan] = [this.#db, this.#plan];
     if (inTransaction(db)) throw new Error("A worker cannot start inside a transaction. Commit first.");
     query(db, "SELECT msg_check_locks()");
+    checkLibrary(db);
     if (this.#hasObeyed) this.#isStopped = this.#hasObeyed = false;
     const run = new Run(db, plan, () => this.#isStopped);
     const done = await (plan.handleSignals ? withSignals(() => this.stop(), () => run.work()) : run.work());

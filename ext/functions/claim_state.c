@@ -4,6 +4,7 @@
 #include "base/mem.h"
 #include "base/str.h"
 #include "engine/worker/completions.h"
+#include "engine/worker/postponement.h"
 #include "ext/connection/state.h"
 #include "ext/convert/json.h"
 #include "ext/functions/functions.h"
@@ -50,6 +51,18 @@ int msg_run_claim_pause(msg_invocation *in, msg_err *err) {
   int64_t left_ms = msg_renewal_pause(&key, pauses);
   if (left_ms != MSG_NEVER)
     sqlite3_result_int64(in->ctx, left_ms);
+  return MSG_OK;
+}
+
+int msg_run_postpone_ms(msg_invocation *in, msg_err *err) {
+  msg_oid id;
+  int64_t attempt = 0;
+  int rc = msg_in_id(in, &id, err);
+  if (rc != MSG_OK || (rc = msg_arg_int(in->argv[1], "msg_postpone_ms: attempt", 1, INT32_MAX,
+                                        &attempt, err)) != MSG_OK)
+    return rc;
+  if (msg_postponement_allows(&id, attempt, msg_clock_mono_ms()))
+    sqlite3_result_int(in->ctx, MSG_POSTPONE_MS);
   return MSG_OK;
 }
 

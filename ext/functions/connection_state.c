@@ -1,4 +1,7 @@
 /* These functions do what most drivers cannot: tell what a connection has open, or wake it. */
+#include <stdatomic.h>
+
+#include "base/process.h"
 #include "ext/connection/state.h"
 #include "ext/functions/functions.h"
 
@@ -7,6 +10,17 @@ static int count_running_statements(sqlite3 *db) {
   for (sqlite3_stmt *s = sqlite3_next_stmt(db, NULL); s; s = sqlite3_next_stmt(db, s))
     count += sqlite3_stmt_busy(s) != 0;
   return count;
+}
+
+/* A process can load several copies of the extension, and each has its own claims and serials. */
+static uint32_t library_id(void) {
+  static _Atomic uint32_t id;
+  if (!id) {
+    uint32_t none = 0, random;
+    msg_process_random(&random, sizeof random);
+    atomic_compare_exchange_strong(&id, &none, random | 1);
+  }
+  return id;
 }
 
 int msg_run_connection_state(msg_invocation *in, msg_err *err) {
@@ -18,9 +32,9 @@ int msg_run_connection_state(msg_invocation *in, msg_err *err) {
   /* The statement that calls this function is running too, and is not counted. */
   sqlite3_snprintf(sizeof json, json,
                    "{\"in_transaction\":%s,\"open_statements\":%d,\"serial\":%lld,"
-                   "\"data_version\":%u}",
+                   "\"data_version\":%u,\"library\":%u}",
                    sqlite3_get_autocommit(db) ? "false" : "true", count_running_statements(db) - 1,
-                   (long long)in->c->serial, version);
+                   (long long)in->c->serial, version, library_id());
   sqlite3_result_text(in->ctx, json, -1, SQLITE_TRANSIENT);
   sqlite3_result_subtype(in->ctx, 'J');
   return MSG_OK;

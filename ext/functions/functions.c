@@ -88,6 +88,8 @@ static const msg_function FUNCTIONS[] = {
      "Lets the extension acknowledge a finished job if its worker is late with that."},
     {"msg_claim_pause", 3, 3, DIRECT, 0, msg_run_claim_pause, "msg_claim_pause(id, token, paused)",
      "Begins or ends a pause of a claim's timer."},
+    {"msg_postpone_ms", 2, 2, DIRECT, 0, msg_run_postpone_ms, "msg_postpone_ms(id, attempt)",
+     "Returns how long a busy worker may snooze a job that has to run alone."},
     {"msg_claim_state", 2, 2, DIRECT, 0, msg_run_claim_state, "msg_claim_state(id, token)",
      "Returns the state of a claim: held, timed_out, cancelled or lost."},
     {"msg_completion_state", 2, 3, DIRECT, 0, msg_run_completion_state,

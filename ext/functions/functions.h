@@ -88,6 +88,7 @@ int msg_run_snooze(msg_invocation *in, msg_err *err);
 int msg_run_claim_timeout(msg_invocation *in, msg_err *err);
 int msg_run_claim_finish(msg_invocation *in, msg_err *err);
 int msg_run_claim_pause(msg_invocation *in, msg_err *err);
+int msg_run_postpone_ms(msg_invocation *in, msg_err *err);
 int msg_run_claim_state(msg_invocation *in, msg_err *err);
 int msg_run_completion_state(msg_invocation *in, msg_err *err);
 int msg_run_progress(msg_invocation *in, msg_err *err);

@@ -14,6 +14,7 @@
 #include "ext/transaction/beside.h"
 #include "ext/transaction/dispatch.h"
 #include "ext/transaction/unfinished.h"
+#include "ext/transaction/unsharing.h"
 
 /* ---- gathering the facts ---- */
 
@@ -109,6 +110,7 @@ static int fill_call(msg_connection *c, msg_opened *o, msg_call_plan plan, msg_c
                      .running = o->running,
                      .kept = o->schema ? &msg_kept_sends : NULL,
                      .hold_marks = o->channel ? msg_connection_hold_marks : NULL,
+                     .unshare = msg_connection_unshare,
                      .channel = o->channel};
   if (!call->session)
     return msg_err_nomem(err);

@@ -53,7 +53,8 @@ int msg_renewing_claimed(msg_connection *c, msg_opened *o, const msg_list *jobs,
     return msg_err_nomem(err);
   msg_renewal_options options = {.uncommitted = follows && o->schema,
                                  .release_on_hang = release_on_hang,
-                                 .wait_ms = msg_claim_wait_ms(claim->history)};
+                                 .wait_ms = msg_claim_wait_ms(claim->history),
+                                 .revision = claim->slots ? &claim->history->revision : NULL};
   for (size_t i = 0; rc == MSG_OK && i < jobs->n; i++) {
     const msg_message *job = &jobs->at[i];
     keys[i] = msg_claim_key_of(&job->id, job->token);
@@ -62,6 +63,8 @@ int msg_renewing_claimed(msg_connection *c, msg_opened *o, const msg_list *jobs,
       options.start = MSG_START_ANY_TIME;
     options.settles_alone = job->settles_alone;
     options.sender_deletes = job->sender_deletes;
+    options.topic = job->topic;
+    options.key = job->key;
     rc = msg_renewal_add(o->renewal, &keys[i], job->until_ms - job->since_ms, options, err);
   }
   if (rc != MSG_OK)

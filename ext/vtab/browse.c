@@ -3,6 +3,7 @@
 #include "base/mem.h"
 #include "engine/outbox/barrier.h"
 #include "ext/connection/state.h"
+#include "ext/vtab/browse_unshare.h"
 
 int msg_browse_disconnect(sqlite3_vtab *table) {
   msg_rowids_clear(&((msg_browse_table *)table)->rowids);
@@ -164,8 +165,8 @@ static int start(msg_browse *b, msg_opened *o, msg_call *call, msg_filter *f, ms
   b->opened = o;
   if (msg_scan_cache_rewind(&b->cache, t->table.c, o, f))
     return advance(b, err);
-  int rc = await_outbox(b, o, call, err);
-  if (rc == MSG_OK)
+  int rc = msg_browse_unshare(b, call, f, err);
+  if (rc == MSG_OK && (rc = await_outbox(b, o, call, err)) == MSG_OK)
     rc = msg_scan_cache_find(&b->cache, t->table.c, o, call, f, err);
   return rc == MSG_OK ? advance(b, err) : rc;
 }

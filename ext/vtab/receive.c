@@ -54,7 +54,7 @@ static int field_count(const msg_receive_form *f) {
 }
 
 /* These hidden columns of a claim follow its arguments. */
-enum { EVENT_ID, EVENT_TOPIC, CALL_TIMEOUT, RUNS_ALONE, SETTLES_ALONE, EXTRA };
+enum { EVENT_ID, EVENT_TOPIC, CALL_TIMEOUT, RUNS_ALONE, SETTLES_ALONE, IS_LAST_ATTEMPT, EXTRA };
 /* These follow the arguments of the other tables. */
 enum { CALL_ERROR, EXTRA_UNCLAIMED };
 
@@ -86,7 +86,7 @@ static char *declaration(const msg_receive_form *f) {
                     i == MSG_RECEIVE_WAS_LOST ? " INTEGER" : "");
   msg_str_append(&sql, f->claims ? ", event_id TEXT HIDDEN, event_topic TEXT HIDDEN,"
                                    " call_timeout_ms INTEGER HIDDEN, runs_alone INTEGER HIDDEN,"
-                                   " settles_alone INTEGER HIDDEN"
+                                   " settles_alone INTEGER HIDDEN, is_last_attempt INTEGER HIDDEN"
                                  : ", call_error TEXT HIDDEN");
   msg_str_append(&sql, ", extra TEXT HIDDEN)");
   return msg_str_take(&sql);
@@ -538,6 +538,8 @@ static int receive_column(sqlite3_vtab_cursor *cursor, sqlite3_context *ctx, int
     sqlite3_result_int(ctx, c->run->rows.at[c->at].runs_alone);
   else if (arg == t->form->arg_count + SETTLES_ALONE)
     sqlite3_result_int(ctx, c->run->rows.at[c->at].settles_alone);
+  else if (arg == t->form->arg_count + IS_LAST_ATTEMPT)
+    sqlite3_result_int(ctx, c->run->rows.at[c->at].is_last_attempt);
   else if (c->run->args[arg])
     sqlite3_result_value(ctx, c->run->args[arg]);
   return SQLITE_OK;

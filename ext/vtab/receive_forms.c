@@ -139,6 +139,8 @@ static msg_claim_history *history_of(msg_opened *o, const char *pattern) {
   o->sized[0] = found;
   for (size_t i = 0; job_us >= 0 && i < count; i++)
     msg_claim_note_job_time(&o->sized[i].history, job_us);
+  if (o->renewal && msg_renewal_has_withdrawn(o->renewal))
+    msg_claim_note_withdrawal(&o->sized->history);
   return &o->sized->history;
 }
 

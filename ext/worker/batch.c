@@ -1,18 +1,15 @@
 #include "ext/worker/batch.h"
 
-#include <string.h>
-
 #include "base/mem.h"
 #include "base/patience.h"
 #include "engine/node/policies.h"
-#include "engine/outbox/channel.h"
 #include "engine/worker/renewal.h"
 #include "ext/connection/state.h"
 #include "ext/host/errors.h"
 #include "ext/transaction/calls.h"
 #include "ext/transaction/unfinished.h"
 #include "ext/worker/run.h"
-#include "model/rpc.h"
+#include "ext/worker/settling.h"
 
 enum { FULL_PAUSE_MS = 10, OUTAGE_PAUSE_MS = 50 };
 
@@ -30,20 +27,13 @@ static int refresh_schema(const msg_worker *w, msg_err *err) {
 
 /* --- one job ------------------------------------------------------------------------------- */
 
-/* Tells whether a write may go straight to a server, because nothing else has to commit with it. */
-static bool may_bypass_commit(const msg_worker *w) {
-  const msg_channel *channel = w->o->channel;
-  return channel && !channel->settings.offline && channel->txn->buffer.n == 0 &&
-         sqlite3_txn_state(w->c->db, NULL) != SQLITE_TXN_WRITE;
-}
-
 static int reply(msg_worker *w, const msg_message *request, const msg_value *value, msg_err *err) {
   msg_call call;
   msg_oid id;
   int rc = msg_connection_call(w->c, w->o, MSG_CALL_WRITE, &call, err);
   if (rc != MSG_OK)
     return rc;
-  if (w->batches_answers && !request->token[0] && may_bypass_commit(w)) {
+  if (w->batches_answers && !request->token[0] && msg_worker_may_bypass_commit(w)) {
     w->answers = w->answers ? w->answers : msg_answer_batch_begin(w->o->node, w->o->session);
     call.answer_batch = w->answers;
   }
@@ -83,7 +73,7 @@ static bool is_locked_by_others(const msg_worker *w, const msg_err *err) {
 
 /* Runs the handler in a savepoint. The transaction must be repeated after MSG_LOCKED, because the
  * handler's failure ended it, and after MSG_BUSY, because another connection has a lock. */
-static int handle(msg_worker *w, msg_job *j, msg_err *err) {
+static int handle(msg_worker *w, msg_job *j, msg_open_batch *batch, msg_err *err) {
   sqlite3 *db = w->c->db;
   bool wants_result = w->handler.answers || msg_policies_known_to_keep(w->o->node);
   int violations = 0, unused;
@@ -91,11 +81,15 @@ static int handle(msg_worker *w, msg_job *j, msg_err *err) {
   if (rc != MSG_OK || j->error || (rc = msg_worker_execute(w, MSG_WORKER_SAVEPOINT, err)) != MSG_OK)
     return rc;
   msg_job_note_running(w, j);
+  j->run.unshare = msg_open_batch_unshare;
+  j->run.unshare_arg = batch;
   msg_value_clear(&j->result);
   w->c->last_native_error = 0;
   rc = msg_handler_run(&w->handler, j->m, &j->run_value, wants_result ? &j->result : NULL, err);
   w->sql_has_failed = rc != MSG_OK;
   w->o->running = NULL;
+  if (batch->failure.rc != MSG_OK) /* That is not the fault of this job. */
+    return (*err = batch->failure).rc;
   if (j->run.rejection && rc == MSG_OK) /* A function in the handler has ignored the error. */
     rc = MSG_REMOTE;
   sqlite3_db_status(db, SQLITE_DBSTATUS_DEFERRED_FKS, &violations, &unused, 0);
@@ -128,106 +122,9 @@ static int handle(msg_worker *w, msg_job *j, msg_err *err) {
 
 /* --- the batch ----------------------------------------------------------------------------- */
 
-static bool is_open(const msg_job *j) {
-  return j->m->token[0] && !j->error && !j->run.settled && !j->is_deferred && !j->is_settled;
-}
-
-static const char CLAIM_ENDED[] = "the job was removed or its claim ended before the commit";
-
-/* Fails a job whose claim is gone, unless the renewal thread may have acknowledged it. */
-static int note_claim_gone(const msg_worker *w, msg_job *j, msg_err *err) {
-  const msg_claim_key key = msg_claim_key_of(&j->m->id, j->m->token);
-  j->is_settled = msg_renewal_may_have_acked(&key);
-  return j->is_settled ? MSG_OK : msg_job_fail(w, j, CLAIM_ENDED, err);
-}
-
-/* On a server, a check of each claim would cost a round trip under the write lock. */
-static msg_settle_item item_of(const msg_worker *w, const msg_job *j) {
-  return (msg_settle_item){.id = j->m->id,
-                           .token = j->m->token,
-                           .result = is_open(j) ? &j->result : NULL,
-                           .claim = w->o->channel ? j->m : NULL};
-}
-
-/* Acknowledges or extends the open jobs. Those whose claim is gone fail, and give MSG_LOCKED. */
-static int settle_open(const msg_worker *w, enum msg_settle_verb verb, msg_job *jobs, size_t n,
-                       msg_err *err) {
-  msg_settle_item *items = msg_zalloc(n * sizeof *items);
-  if (!items)
-    return msg_err_nomem(err);
-  size_t count = 0;
-  for (size_t i = 0; i < n; i++)
-    if (is_open(&jobs[i]))
-      items[count++] = item_of(w, &jobs[i]);
-  msg_call call;
-  msg_settle how = {.verb = verb, .lease_ms = w->lease_ms, .is_worker = true};
-  int rc = msg_connection_call(w->c, w->o, MSG_CALL_WRITE, &call, err);
-  if (n == 1 && may_bypass_commit(w)) /* One update needs no transaction on the server. */
-    call.buffered = false;
-  if (rc == MSG_OK)
-    rc = msg_node_settle(w->o->node, &call, &how, items, count, err);
-  bool lost = false;
-  for (size_t i = 0, k = 0; rc == MSG_OK && i < n; i++) {
-    if (is_open(&jobs[i]) && !items[k++].done) {
-      lost = true;
-      rc = note_claim_gone(w, &jobs[i], err);
-    }
-  }
-  msg_free(items);
-  return rc == MSG_OK && lost ? MSG_LOCKED : rc;
-}
-
-static int retry_failed(const msg_worker *w, const msg_job *jobs, size_t n, msg_err *err) {
-  int rc = MSG_OK;
-  for (const msg_job *j = jobs; rc == MSG_OK && j < jobs + n; j++) {
-    if ((!j->error && !j->is_deferred) || !j->m->token[0] || j->is_lost)
-      continue;
-    msg_call call;
-    bool waits_for_room = j->run.needs_room && !msg_rpc_is_call(j->m);
-    msg_settle how = {.verb = MSG_SETTLE_RELEASE,
-                      .backoff = true,
-                      .refund = waits_for_room,
-                      .failed = !waits_for_room,
-                      .reason = j->error};
-    if (j->is_deferred)
-      how = j->run.how;
-    how.is_worker = true;
-    msg_settle_item item = item_of(w, j);
-    rc = msg_connection_call(w->c, w->o, MSG_CALL_WRITE, &call, err);
-    if (rc == MSG_OK)
-      rc = msg_node_settle(w->o->node, &call, &how, &item, 1, err);
-  }
-  return rc;
-}
-
-/* A refused COMMIT does not name the claims that have ended. This finds them by extending all the
- * claims, while the write lock is free, and returns whether there are any. */
-static bool fail_lost_jobs(const msg_worker *w, msg_job *jobs, size_t n) {
-  msg_settle_item *items = w->o->channel ? msg_zalloc(n * sizeof *items) : NULL;
-  if (!items)
-    return false;
-  size_t count = 0;
-  for (const msg_job *j = jobs; j < jobs + n; j++)
-    if (j->m->token[0] && !j->is_lost && !j->is_settled)
-      items[count++] = item_of(w, j);
-  const msg_settle how = {.verb = MSG_SETTLE_EXTEND, .lease_ms = w->lease_ms};
-  msg_err ignored = MSG_ERR_INIT;
-  bool found = false;
-  if (msg_node_settle(w->o->node, &(msg_call){.session = w->o->session}, &how, items, count,
-                      &ignored) != MSG_OK)
-    count = 0;
-  for (size_t i = 0, k = 0; k < count; i++) {
-    if (items[k].claim != jobs[i].m || items[k++].done)
-      continue;
-    jobs[i].is_lost = jobs[i].error || note_claim_gone(w, &jobs[i], &ignored) == MSG_OK;
-    found = found || jobs[i].is_lost;
-  }
-  msg_free(items);
-  return found;
-}
-
 /* Lowers *n to the first job that may not start. */
 static int handle_all(msg_worker *w, msg_job *jobs, size_t *n, msg_err *err) {
+  msg_open_batch batch = {w, jobs, .end = w->jobs_end, .failure = MSG_ERR_INIT};
   for (msg_job *j = jobs; j < jobs + *n; j++) {
     if (!msg_job_start(w, j)) {
       *n = (size_t)(j - jobs);
@@ -236,25 +133,17 @@ static int handle_all(msg_worker *w, msg_job *jobs, size_t *n, msg_err *err) {
     if (j->error || j->handled || j->is_settled)
       continue;
     const int64_t began_us = msg_clock_mono_us();
-    int rc = handle(w, j, err);
+    batch.running = j;
+    int rc = handle(w, j, &batch, err);
     w->spent_us += msg_clock_mono_us() - began_us;
     if (rc != MSG_OK)
       return rc;
-    if (!w->handler.has_run && may_bypass_commit(w)) {
+    if (!w->handler.has_run && msg_worker_may_bypass_commit(w)) {
       msg_job_finish(w, j, &j->result);
       j->handled = j->is_finished;
     }
   }
   return MSG_OK;
-}
-
-/* From now on, only the worker settles these jobs. */
-static void take_over(const msg_worker *w, msg_job *jobs, size_t n) {
-  for (msg_job *j = jobs; j < jobs + n; j++) {
-    msg_settle_item item = {.id = j->m->id, .token = j->m->token};
-    if (j->is_finished && msg_renewal_take_over(w->o->node, &item, 1))
-      j->is_settled = true;
-  }
 }
 
 /* Begins a transaction and does everything in it but the commit. MSG_LOCKED means that the
@@ -264,9 +153,9 @@ static int run_jobs(msg_worker *w, msg_job *jobs, size_t *size, msg_err *err) {
   msg_session *session = w->o->session;
   bool local = msg_session_is_local(session);
   for (size_t i = 0; i < n; i++)
-    jobs[i].run.settled = false;
+    jobs[i].run.settled = jobs[i].may_be_settled = false;
   int rc = msg_worker_begin(w, err);
-  take_over(w, jobs, n);
+  msg_jobs_take_over(w, jobs, n);
   if (rc == MSG_OK && w->sql_has_failed && w->handler.writes)
     rc = refresh_schema(w, err);
   if (rc != MSG_OK)
@@ -275,18 +164,18 @@ static int run_jobs(msg_worker *w, msg_job *jobs, size_t *size, msg_err *err) {
     session->ops->transaction.hold_leases(session, true);
   /* Another worker may have taken the jobs while this one waited for the lock. */
   if (local && jobs->m->token[0] && jobs->m->until_ms <= msg_clock_now_ms())
-    rc = settle_open(w, MSG_SETTLE_EXTEND, jobs, n, err);
+    rc = msg_jobs_settle_open(w, MSG_SETTLE_EXTEND, jobs, n, err);
   if (rc == MSG_OK)
     rc = handle_all(w, jobs, size, err);
   n = *size;
-  take_over(w, jobs, n);
+  msg_jobs_take_over(w, jobs, n);
   if (rc == MSG_OK && sqlite3_txn_state(w->c->db, NULL) != SQLITE_TXN_WRITE)
     for (size_t i = 0; i < n; i++)
       jobs[i].handled = true;
   if (rc == MSG_OK)
-    rc = settle_open(w, MSG_SETTLE_ACK, jobs, n, err);
+    rc = msg_jobs_settle_open(w, MSG_SETTLE_ACK, jobs, n, err);
   if (rc == MSG_OK)
-    rc = retry_failed(w, jobs, n, err);
+    rc = msg_jobs_retry_failed(w, jobs, n, err);
   if (local)
     session->ops->transaction.hold_leases(session, false);
   return rc;
@@ -341,7 +230,7 @@ static int commit_jobs(msg_worker *w, msg_job *jobs, size_t *finished, size_t *n
       continue;
     }
     bool refused = committing && !msg_worker_must_stop(rc);
-    if (refused && fail_lost_jobs(w, first, size)) {
+    if (refused && msg_jobs_fail_lost(w, first, size)) {
       rc = MSG_OK;
       continue;
     }
@@ -354,7 +243,7 @@ static int commit_jobs(msg_worker *w, msg_job *jobs, size_t *finished, size_t *n
     } else if (refused && !first->error) {
       rc = msg_job_fail(w, first, err->text, err);
     } else if (refused) {
-      rc = retry_failed(w, first, 1, err);
+      rc = msg_jobs_retry_failed(w, first, 1, err);
       ++*finished;
     } else if (rc == MSG_LOCKED) {
       rc = MSG_OK;
@@ -386,33 +275,6 @@ static int run_and_commit(msg_worker *w, msg_job *jobs, size_t *finished, size_t
   return rc;
 }
 
-/* After an error, this keeps the finished jobs from running again. Its own session works although
- * the host's connection is interrupted. */
-static void acknowledge_finished(msg_worker *w, msg_job *jobs, size_t n) {
-  msg_settle_item *items = NULL;
-  size_t count = 0, cap = 0;
-  take_over(w, jobs, n);
-  for (msg_job *j = jobs; j < jobs + n; j++) {
-    if (!j->is_finished || j->error || j->stopped_worker)
-      continue;
-    w->done += j->is_settled;
-    if (j->is_settled || msg_grow(&items, &cap, count + 1, sizeof *items) != MSG_OK)
-      continue;
-    items[count] = item_of(w, j);
-    items[count++].result = w->handler.has_run ? &j->run_value : &j->result;
-  }
-  msg_call call = {0};
-  if (count > 0 && msg_unfinished_open_session(w->o, &call.session) == MSG_OK) {
-    const msg_settle how = {.verb = MSG_SETTLE_ACK, .is_worker = true};
-    msg_err ignored = MSG_ERR_INIT;
-    if (msg_node_settle(w->o->node, &call, &how, items, count, &ignored) == MSG_OK)
-      for (size_t i = 0; i < count; i++)
-        w->done += items[i].done;
-    call.session->ops->session_close(call.session);
-  }
-  msg_free(items);
-}
-
 int msg_worker_process(msg_worker *w, const msg_list *messages, msg_err *err) {
   const size_t n = messages->n;
   msg_job *jobs = msg_zalloc(n * sizeof *jobs);
@@ -424,6 +286,7 @@ int msg_worker_process(msg_worker *w, const msg_list *messages, msg_err *err) {
   int rc = MSG_OK;
   size_t finished = 0, end = n, reported = 0;
   w->spent_us = 0;
+  w->jobs_end = jobs + n;
   while (rc == MSG_OK && finished < end) {
     rc = w->handler.has_run ? run_and_commit(w, jobs, &finished, &end, err)
                             : commit_jobs(w, jobs, &finished, &end, err);
@@ -432,7 +295,7 @@ int msg_worker_process(msg_worker *w, const msg_list *messages, msg_err *err) {
       reported = finished;
     }
   }
-  acknowledge_finished(w, jobs + finished, n - finished);
+  msg_jobs_acknowledge_finished(w, jobs + finished, n - finished);
   size_t suspect = finished;
   while (suspect < n && !jobs[suspect].stopped_worker)
     suspect++;
@@ -442,6 +305,9 @@ int msg_worker_process(msg_worker *w, const msg_list *messages, msg_err *err) {
   w->delivered += (int64_t)end;
   if (end > 0 && messages->at->token[0])
     msg_claim_note_job_time(&w->history, w->spent_us / (int64_t)end);
+  if ((w->o->renewal && msg_renewal_has_withdrawn(w->o->renewal)) ||
+      (end < n && jobs[end].is_withdrawn))
+    msg_claim_note_withdrawal(&w->history);
   bool needs_room = false;
   for (size_t i = 0; i < n; i++) {
     needs_room |= jobs[i].run.needs_room;

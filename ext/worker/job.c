@@ -48,8 +48,12 @@ void msg_job_note_running(const msg_worker *w, msg_job *j) {
 }
 
 bool msg_job_start(msg_worker *w, msg_job *j) {
-  if (j->has_started)
-    return true;
+  if (j->is_withdrawn || j->has_started)
+    return !j->is_withdrawn;
+  j->is_withdrawn =
+      j->m->token[0] && msg_revision_withdraws(w->history.revision, &j->m->id, j->is_ahead);
+  if (j->is_withdrawn)
+    return false;
   if (j->is_ahead &&
       (w->spent_us >= 2 * msg_claim_budget_us(&w->history) || msg_worker_is_stopping(w)))
     return false;

@@ -9,12 +9,14 @@ typedef struct msg_job {
   const msg_message *m;
   bool is_ahead; /* It waits for other jobs of its claim, and can be given back. */
   bool has_started;
+  bool is_withdrawn;   /* A change of the queue keeps it from starting, so it is given back. */
   bool is_settled;     /* The option `run` or the renewal thread has committed its settlement. */
   bool is_finished;    /* Only its acknowledgement is left, which the renewal thread may make. */
   char *error;         /* Once this is set, the handler does not run for the message again. */
   bool stopped_worker; /* Its handler or its commit met an error that stops the worker. */
   bool handled;        /* Its handler has run and left nothing that a rollback would undo. */
   bool is_lost;        /* Its claim has ended for good, so nothing is left to settle. */
+  bool may_be_settled; /* A later job's handler has settled it in the open transaction. */
   bool is_deferred;    /* The transaction makes the settlement that `run` could not make. */
   msg_running_job run;
   msg_value run_value; /* This is the value of the option `run`. */
@@ -34,7 +36,7 @@ bool msg_job_succeeded(const msg_job *j);
 /** Let the job learn of the settlements that its own handler makes. */
 void msg_job_note_running(const msg_worker *w, msg_job *j);
 /** Start the job and its claim's timer, with which the renewal retries a job that hangs. Returns
- *  false if the job has waited too long, and is left to other workers. */
+ *  false if the job has waited too long or was withdrawn, and is left to other workers. */
 bool msg_job_start(msg_worker *w, msg_job *j);
 /** If only the acknowledgement is left, it can wait for the next jobs. Should one of those be slow,
  *  the renewal thread makes it. */

@@ -1,6 +1,7 @@
 #include "ext/worker/worker.h"
 
 #include "base/patience.h"
+#include "engine/outbox/channel.h"
 #include "ext/connection/state.h"
 #include "ext/worker/yield.h"
 
@@ -30,6 +31,12 @@ bool msg_worker_locks(const msg_worker *w) {
 
 bool msg_worker_renews(const msg_worker *w) {
   return !w->o->schema || w->handler.has_run;
+}
+
+bool msg_worker_may_bypass_commit(const msg_worker *w) {
+  const msg_channel *channel = w->o->channel;
+  return channel && !channel->settings.offline && channel->txn->buffer.n == 0 &&
+         sqlite3_txn_state(w->c->db, NULL) != SQLITE_TXN_WRITE;
 }
 
 bool msg_worker_is_stopping(const msg_worker *w) {

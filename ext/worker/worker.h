@@ -27,6 +27,7 @@ typedef struct msg_worker {
   msg_handler on_error;                       /* Without that option, this has no statement. */
   sqlite3_stmt *control[MSG_WORKER_CONTROLS]; /* BEGIN, COMMIT and so on */
   msg_claim_history history;
+  struct msg_job *jobs_end;  /* The jobs of the current batch end here. */
   int64_t spent_us;          /* The jobs of the current batch have taken this long. */
   int64_t delivered;         /* The handler has started for this many messages. */
   int64_t done;              /* messages whose success is committed */
@@ -44,6 +45,8 @@ bool msg_worker_locks(const msg_worker *w);
 bool msg_worker_is_stopping(const msg_worker *w);
 /** Return whether the worker's claims need renewal, because no write lock protects them. */
 bool msg_worker_renews(const msg_worker *w);
+/** Return whether a write may go straight to a server, because nothing has to commit with it. */
+bool msg_worker_may_bypass_commit(const msg_worker *w);
 void msg_worker_clear(msg_worker *w);
 
 int msg_worker_execute(const msg_worker *w, enum msg_worker_control which, msg_err *err);

@@ -74,11 +74,12 @@ typedef struct msg_message {
   const char *expiry_cause;
   /* From MongoDB: a Java node may have sent this job, and then deletes it by id at its expiry. */
   bool sender_deletes;
-  msg_oid origin;     /* From MongoDB: the id that such a job had before it died, or zero. */
-  bool is_unsent;     /* From a scan: the open transaction sends it, so no server has it yet. */
-  bool was_lost;      /* From a claim: the previous attempt ended without a settlement. */
-  bool runs_alone;    /* From a worker's claim: it may have killed its worker. */
-  bool settles_alone; /* From a worker's claim: it was lost, or this is its last attempt. */
+  msg_oid origin;       /* From MongoDB: the id that such a job had before it died, or zero. */
+  bool is_unsent;       /* From a scan: the open transaction sends it, so no server has it yet. */
+  bool was_lost;        /* From a claim: the previous attempt ended without a settlement. */
+  bool runs_alone;      /* From a worker's claim: it may have killed its worker. */
+  bool settles_alone;   /* From a worker's claim: it was lost, or this is its last attempt. */
+  bool is_last_attempt; /* From a worker's claim: a failure makes it a dead letter. */
   int32_t owner_max_attempts; /* To put a claimed job: the setting of its owner. */
   /* To put: one that was sent before, elsewhere. Sender, times, who has seen it, attempts and a
    * dead letter's state stay, and its key is remembered, but finds nothing. */

@@ -162,6 +162,11 @@ bool msg_policies_decide_keep(const msg_policies *set, const char *topic) {
   return next_match(set, topic, MSG_POLICY_KEEP | KEEP_BY_DEFAULT, NULL) != NULL;
 }
 
+int64_t msg_policies_max_attempts(const msg_policies *set, const char *topic, int64_t otherwise) {
+  const int64_t limit = msg_policies_merge(set, topic, MSG_POLICY_MAX_ATTEMPTS).max_attempts;
+  return limit == MSG_POLICY_UNSET ? otherwise : limit;
+}
+
 int64_t msg_policies_keep_ms(const msg_policies *set, const char *topic) {
   const int64_t keep_ms =
       msg_policies_keep_history(set) ? msg_policies_merge(set, topic, MSG_POLICY_KEEP).keep_ms : 0;

@@ -41,6 +41,8 @@ msg_topic_policy msg_policies_merge(const msg_policies *set, const char *topic, 
 const char *msg_policies_source(const msg_policies *set, const char *topic, unsigned columns);
 /** Tell whether any row gives the topic a keep_ms, which may be 0. */
 bool msg_policies_decide_keep(const msg_policies *set, const char *topic);
+/** Return the topic's max_attempts, or `otherwise` if no row sets it. */
+int64_t msg_policies_max_attempts(const msg_policies *set, const char *topic, int64_t otherwise);
 /** Return the topic's keep_ms, or 0 if it keeps no history. */
 int64_t msg_policies_keep_ms(const msg_policies *set, const char *topic);
 

@@ -14,6 +14,7 @@
 #include "model/settings.h"
 #include "model/step.h"
 #include "model/topic.h"
+#include "store/claim_batch.h"
 
 /* Who acts: borrowed for the call. */
 typedef struct msg_actor {
@@ -91,6 +92,9 @@ typedef struct msg_claim {
   /* Unless this is NULL, `claim` leaves the jobs with a greater priority number alone. It is never
    * set together with `offered`, nor for another operation. */
   const int64_t *max_priority;
+  /* Unless this is NULL, it says where `claim` stops. It is not full, and offers that are likely
+   * free are known to fit. */
+  msg_claim_batch *batch;
 } msg_claim;
 
 enum msg_settle_verb {
@@ -345,6 +349,7 @@ typedef struct msg_event {
   /* MSG_CAP_PUSH: monotonic; what was durable before then was told by earlier events. 0: unknown */
   int64_t told_ms;
   int64_t turn_ms; /* of an exclusive message: how long other processes go first */
+  size_t bytes;    /* An exclusive message has this size with its payload. */
 } msg_event;
 
 typedef struct msg_watch_info { /* for msg_cursors, but the last */

@@ -356,6 +356,65 @@ static void peek_applies_no_limit_on_attempts(void **state) {
   assert_string_equal(contract_claimed(k, "a", "t", 1), "job");
 }
 
+static void put_with_limit(contract *k, const char *topic, const char *text, int32_t max_attempts) {
+  msg_message m;
+  contract_message(&(contract_spec){.topic = topic, .text = text, .exclusive = true}, &m);
+  m.max_attempts = max_attempts;
+  msg_actor actor = contract_actor(k, m.sender);
+  OK(k->s->ops->put(k->s, &actor, &(msg_put){.message = &m}, 1, &k->err));
+  msg_message_clear(&m);
+  contract_pass(k, 2);
+}
+
+/* Claims for a worker with two slots, whose batch has `earlier` jobs. Returns how many it got. */
+static size_t claim_batch(contract *k, const char *pattern, size_t earlier, bool is_cut) {
+  msg_list list = MSG_LIST_INIT;
+  msg_pattern *p = contract_pattern(pattern);
+  msg_actor actor = contract_actor(k, "a");
+  msg_claim_batch batch = {.slots = 2, .max_attempts = 20, .n = earlier, .limit = SIZE_MAX};
+  const msg_claim claim = {.pattern = p, .count = 9, .lease_ms = 900000, .batch = &batch};
+  OK(k->s->ops->claim(k->s, &actor, &claim, &list, &k->err));
+  assert_int_equal(batch.is_cut, is_cut);
+  const size_t n = list.n;
+  msg_list_clear(&list);
+  msg_pattern_free(p);
+  return n;
+}
+
+static void a_claim_stops_at_a_job_that_must_be_alone(void **state) {
+  contract *k = *state;
+  static const int32_t LIMITS[] = {0, 2, 1, 1, 0};
+  for (int is_pattern = 0; is_pattern < 2; is_pattern++) {
+    const char *pattern = is_pattern ? "*" : "t";
+    for (size_t i = 0; i < sizeof LIMITS / sizeof *LIMITS; i++)
+      put_with_limit(k, is_pattern && i % 2 ? "u" : "t", "job", LIMITS[i]);
+    assert_int_equal(claim_batch(k, pattern, 0, true), 2);
+    assert_int_equal(claim_batch(k, pattern, 1, true), 0);
+    assert_int_equal(claim_batch(k, pattern, 0, true), 1);
+    assert_int_equal(claim_batch(k, pattern, 0, true), 1);
+    assert_int_equal(claim_batch(k, pattern, 0, false), 1);
+  }
+}
+
+static void a_claim_takes_no_job_ahead_beside_a_lost_one_or_beyond_its_bytes(void **state) {
+  enum { SIZE = 400000 };
+  contract *k = *state;
+  for (int i = 0; i < 4; i++)
+    put_with_limit(k, "lost", "job", 0);
+  assert_string_equal(claimed_by(k, "b", "lost", 1, 60000), "job");
+  contract_pass(k, 61000);
+  assert_int_equal(claim_batch(k, "lost", 0, true), 2);
+
+  char *large = msg_zalloc(SIZE + 1);
+  assert_non_null(large);
+  memset(large, 'x', SIZE);
+  for (int i = 0; i < 4; i++)
+    put_with_limit(k, "large", large, 0);
+  msg_free(large);
+  assert_int_equal(claim_batch(k, "large", 0, true), 3);
+  assert_int_equal(claim_batch(k, "large", 0, false), 1);
+}
+
 static void a_claim_ends_at_its_max_priority(void **state) {
   contract *k = *state;
   static const struct {
@@ -459,6 +518,8 @@ static const struct CMUnitTest tests[] = {
     cmocka_unit_test(peek_tells_the_first_priority),
     cmocka_unit_test(peek_applies_no_limit_on_attempts),
     cmocka_unit_test(a_claim_ends_at_its_max_priority),
+    cmocka_unit_test(a_claim_stops_at_a_job_that_must_be_alone),
+    cmocka_unit_test(a_claim_takes_no_job_ahead_beside_a_lost_one_or_beyond_its_bytes),
     cmocka_unit_test(tokens_differ),
     cmocka_unit_test(a_clock_set_back_holds_nothing_up),
 };

@@ -39,7 +39,7 @@ static void offer(scene *s, int64_t came_ms, int64_t rank, int priority) {
   job.priority = priority;
   assert_int_equal(msg_message_copy(&copy, &job), MSG_OK);
   msg_parcel *parcel = msg_parcel_new(&copy, 0);
-  msg_offer(s->rig.store, (struct msg_offer){parcel, came_ms, rank * TURN_MS}, true);
+  msg_offer(s->rig.store, (struct msg_offer){parcel, came_ms, .turn_ms = rank * TURN_MS}, true);
   msg_parcel_unref(parcel);
 }
 

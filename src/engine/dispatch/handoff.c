@@ -69,12 +69,6 @@ static bool needs_store(const msg_dispatcher *d, const consumer *c, const msg_de
                    : e->message.delete_after_processing);
 }
 
-/* This is the rule of msg_retry_claim for a job that has no policy and was never delivered. */
-static bool needs_isolation(const consumer *c, const msg_message *job) {
-  int64_t limit = job->max_attempts ? job->max_attempts : c->use->policy->settings.max_attempts;
-  return c->claim && c->use->slots && limit == 1;
-}
-
 /* Records the claim in the entry and appends a copy. Without memory it changes nothing. */
 static bool lease_locked(msg_dispatcher *d, const consumer *c, msg_deferred *e, msg_list *out) {
   msg_message m = e->message;
@@ -88,7 +82,7 @@ static bool lease_locked(msg_dispatcher *d, const consumer *c, msg_deferred *e, 
     msg_free(m.owner);
     return false;
   }
-  out->at[out->n++].settles_alone = needs_isolation(c, &m);
+  out->n++;
   e->message = m;
   e->message.owner_max_attempts = (int32_t)c->use->policy->settings.max_attempts;
   d->claimed++;
@@ -133,13 +127,17 @@ static int take_locked(msg_dispatcher *d, consumer *c, msg_list *out) {
     return MSG_OK;
   if (c->epoch != msg_dispatch_changes)
     return MSG_LOCKED;
-  size_t together = 0;
-  while (together < n && together < c->max && !needs_isolation(c, &found[together]->message))
-    together++;
-  n = together ? together : 1;
+  n = n < c->max ? n : c->max;
+  const bool is_worker = c->use->slots > 0;
+  msg_claim_batch batch = is_worker ? msg_use_claim_batch(c->use, NULL, out) : (msg_claim_batch){};
   bool ok = msg_list_reserve(out, n) == MSG_OK;
-  for (size_t i = 0; ok && i < n && !needs_store(d, c, found[i]); i++)
+  for (size_t i = 0; ok && i < n && !needs_store(d, c, found[i]); i++) {
+    if (is_worker && !msg_claim_batch_add_job(&batch, &found[i]->message))
+      break;
     ok = c->claim ? lease_locked(d, c, found[i], out) : mark_seen_locked(c, found[i], out);
+    if (ok && is_worker)
+      msg_claim_batch_mark(&batch, &out->at[out->n - 1]);
+  }
   return MSG_OK;
 }
 

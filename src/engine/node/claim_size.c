@@ -4,7 +4,6 @@ enum {
   GROWTH = 4,
   BUDGET_MIN_US = 4000, /* Such a transaction fits between the workers' pauses. */
   BUDGET_MAX_US = 400000,
-  BYTES_MAX = 1 << 20,
   WAIT_MS = 100,
   IDLE_BUDGETS = 5, /* Callers that have got their answers are back within this many budgets. */
 };
@@ -26,8 +25,6 @@ int64_t msg_claim_wait_ms(const msg_claim_history *h) {
 size_t msg_claim_size(const msg_claim_history *h, size_t slots, size_t most) {
   size_t size = h->job_us > 0 ? (size_t)(msg_claim_budget_us(h) / h->job_us) : 0;
   size = smaller(size, GROWTH * h->backlog);
-  if (h->job_bytes > 0)
-    size = smaller(size, BYTES_MAX / h->job_bytes);
   return smaller(size > slots ? size : slots, most);
 }
 
@@ -43,7 +40,12 @@ void msg_claim_note_claim_time(msg_claim_history *h, int64_t claim_us) {
   h->claim_us = h->claim_us > 0 && claim_us > 2 * h->claim_us ? 2 * h->claim_us : claim_us;
 }
 
-void msg_claim_note_jobs(msg_claim_history *h, size_t slots, const msg_message *jobs, size_t n,
+/* This halves the next claim, so that handlers which always cause it end up with small claims. */
+void msg_claim_note_withdrawal(msg_claim_history *h) {
+  h->backlog /= (size_t)2 * GROWTH;
+}
+
+void msg_claim_note_jobs(msg_claim_history *h, size_t slots, size_t n, bool is_cut,
                          int64_t now_us) {
   if (n == 0) {
     h->idle_since_us = h->idle_since_us ? h->idle_since_us : now_us;
@@ -51,16 +53,9 @@ void msg_claim_note_jobs(msg_claim_history *h, size_t slots, const msg_message *
       h->backlog = 0;
     return;
   }
-  size_t bytes = 0;
-  bool is_isolated = false;
-  for (size_t i = 0; i < n; i++) {
-    bytes += msg_message_bytes(&jobs[i]);
-    is_isolated |= jobs[i].settles_alone;
-  }
-  if (is_isolated) /* If more such jobs follow, a large claim has to give most of them back. */
-    h->backlog /= 2;
-  else
-    h->backlog = n > slots || (n == slots && !h->idle_since_us) ? n : 0;
-  h->job_bytes = bytes / n;
+  const size_t found = n > slots || (n == slots && !h->idle_since_us && !is_cut) ? n : 0;
+  /* A cut is not the backlog's end. But if cuts go on, the store reads candidates in vain. */
+  const size_t kept = is_cut ? h->backlog * 3 / 4 : 0;
+  h->backlog = found > kept ? found : kept;
   h->idle_since_us = 0;
 }

@@ -64,7 +64,8 @@ bool msg_deliver(msg_store *store, msg_event *event) {
   if (!parcel)
     return false;
   if (parcel->message.exclusive)
-    msg_offer(store, (struct msg_offer){parcel, msg_clock_mono_ms(), event->turn_ms}, false);
+    msg_offer(store, (struct msg_offer){parcel, msg_clock_mono_ms(), event->turn_ms, event->bytes},
+              false);
   else
     msg_nodes_each(store, deliver_to, parcel);
   msg_parcel_unref(parcel);

@@ -16,6 +16,12 @@
 typedef struct msg_node msg_node;
 struct msg_intake;
 
+/* These are the jobs whose states can decide what a call does. A member that is NULL admits all. */
+typedef struct msg_job_scope {
+  const msg_oid *id;
+  const char *topic, *key;
+} msg_job_scope;
+
 /* The job that a SQL handler is running for, and whether the handler has settled it itself. */
 typedef struct msg_running_job {
   msg_oid id;
@@ -25,6 +31,9 @@ typedef struct msg_running_job {
   msg_settle how;  /* This is the settlement in both cases. The struct owns its texts. */
   bool needs_room; /* A send of the handler met a full topic whose on_full is 'wait'. */
   char *rejection; /* The handler has rejected its call for this reason. */
+  /* Unless this is NULL, it does for the worker's open transaction what msg_call.unshare does. */
+  int (*unshare)(void *arg, msg_job_scope scope, msg_err *err);
+  void *unshare_arg;
 } msg_running_job;
 
 void msg_running_job_clear(msg_running_job *job);
@@ -86,6 +95,10 @@ typedef struct msg_call {
   const struct msg_keep_journal *kept;
   /* On a server, this sets *hold if the host can roll the call back: see receive/seen.h. */
   int (*hold_marks)(const struct msg_call *call, msg_oid *hold, msg_err *err);
+  /* Unless NULL, this settles the jobs that only a shared claim keeps claimed, if one of them is in
+   * the scope: see worker/sharing.h. */
+  int (*unshare)(const struct msg_call *call, const msg_node *node, msg_job_scope scope,
+                 msg_err *err);
   /* Unless NULL, a wait calls this before its first look and while it sleeps, to move the rows of
    * the node's intake table into the queue. `waits` tells that a later call can try again. */
   int (*move_intake)(struct msg_intake *intake, bool waits, msg_err *err);
@@ -103,6 +116,12 @@ static inline bool msg_call_interrupted(const msg_call *call) {
   return call && call->interrupted && call->interrupted(call->arg);
 }
 
+/** Call this before an operation whose outcome depends on the states of the scope's jobs. */
+static inline int msg_call_unshare(const msg_call *call, const msg_node *node, msg_job_scope scope,
+                                   msg_err *err) {
+  return call->unshare ? call->unshare(call, node, scope, err) : MSG_OK;
+}
+
 typedef struct msg_await_options {
   bool goes_on;       /* The await goes on where another ended: what is known since is enough. */
   bool skips_answers; /* It leaves the answers that are addressed to the node. */
@@ -111,7 +130,7 @@ typedef struct msg_await_options {
 typedef struct msg_claim_options {
   bool brief; /* msg_claim.brief is enough. */
   /* Unless this is 0, a worker has this many free slots. The claim's count is then only an upper
-   * bound: `history` decides its size, and msg_retry_claim which jobs may share it. */
+   * bound: `history` decides its size, and store/claim_batch.h which jobs may share it. */
   size_t slots;
   msg_claim_history *history;
   msg_selector selector; /* The claim leases only the messages that pass this. */

@@ -114,8 +114,8 @@ typedef struct msg_use {
   msg_node *node;
   msg_policy *policy; /* in force at the last begin or refresh */
   msg_actor actor;
-  size_t slots;  /* Only a claim sets and reads this; see msg_retry_claim. */
-  bool isolated; /* msg_retry_claim has met a job that must be alone, which ends the batch. */
+  size_t slots; /* Only a claim sets and reads this; see msg_retry_claim. */
+  bool is_cut;  /* The claim may take no further job, although more may be ready. */
 } msg_use;
 
 /** Errors: MSG_FORKED, MSG_MISUSE closed. */
@@ -146,6 +146,15 @@ static inline int msg_use_get_header(msg_use *u, msg_session *session, const msg
     return rc;
   msg_message_clear(out); /* Only its lock shows that a Java node is still running this job. */
   return MSG_STORE(u, session, get, id, out, err);
+}
+
+/** Returns the batch of a worker's claim that has these jobs so far. */
+static inline msg_claim_batch msg_use_claim_batch(const msg_use *u, const msg_policies *set,
+                                                  const msg_list *jobs) {
+  msg_claim_batch batch = {u->slots, set, u->actor.settings->max_attempts, .limit = SIZE_MAX};
+  for (size_t i = 0; i < jobs->n; i++)
+    msg_claim_batch_add_job(&batch, &jobs->at[i]);
+  return batch;
 }
 
 /** Where a call may look and listen without touching the host's transaction. */

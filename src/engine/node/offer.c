@@ -123,6 +123,19 @@ size_t msg_bid_list(msg_bid *b, int64_t now_ms, msg_oid ids[MSG_OFFERS_MAX],
   return n;
 }
 
+size_t msg_bid_count_fitting(msg_bid *b, size_t n, msg_claim_batch batch) {
+  size_t i = 0;
+  msg_mutex_lock(b->node->mtx);
+  for (; i < n; i++) {
+    const enum msg_claim_sharing sharing =
+        msg_claim_batch_sharing(&batch, &b->at[i].parcel->message);
+    if (!msg_claim_batch_add(&batch, sharing, b->at[i].bytes))
+      break;
+  }
+  msg_mutex_unlock(b->node->mtx);
+  return i;
+}
+
 void msg_bid_tried(msg_bid *b, size_t n, bool won) {
   msg_node *node = b->node;
   bool had_first_turn = false;

@@ -20,6 +20,7 @@ struct msg_offer {
   msg_parcel *parcel;
   int64_t came_ms; /* monotonic */
   int64_t turn_ms; /* Other processes go first for this long. */
+  size_t bytes;    /* The job has this size with its payload, which the parcel lacks. */
 };
 
 /* A waiting claim. Owner: its caller, on whose stack it is; guarded by the node's mutex from open
@@ -53,6 +54,8 @@ int64_t msg_bid_due(msg_bid *b);
  *  them all. The topics are borrowed until msg_bid_tried. */
 size_t msg_bid_list(msg_bid *b, int64_t now_ms, msg_oid ids[MSG_OFFERS_MAX],
                     const char *topics[MSG_OFFERS_MAX], bool *likely_free);
+/** Return how many of the first `n` offers fit into the batch. */
+size_t msg_bid_count_fitting(msg_bid *b, size_t n, msg_claim_batch batch);
 /** Report whether the claim has won any of the first `n` offers. If not, they are dropped. */
 void msg_bid_tried(msg_bid *b, size_t n, bool won);
 

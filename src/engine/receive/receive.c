@@ -324,6 +324,9 @@ static int claim_offered(claiming *c, msg_list *out, msg_err *err) {
   query.offered_topics = topics;
   query.offered_count = msg_bid_list(&c->bid, c->wait->last ? MSG_NEVER : msg_clock_mono_ms(), ids,
                                      topics, &query.offers_likely_free);
+  if (u->slots && query.offers_likely_free)
+    query.offered_count = msg_bid_count_fitting(&c->bid, query.offered_count,
+                                                msg_use_claim_batch(u, c->policies, out));
   if (query.offered_count == 0)
     return MSG_OK;
   int rc = msg_retry_claim(u, c->policies, c->call->session, &query, out, err);
@@ -355,8 +358,11 @@ static int look_for_claim(claiming *c, msg_list *out, msg_err *err) {
   msg_use *u = c->use;
   msg_policies *policies = NULL;
   int64_t retry_ms = MSG_NEVER;
+  if (u->slots)
+    c->options.history->revision = msg_revision_now();
   int rc = msg_policies_for_claim(u->node, c->call, &policies, err);
   c->policies = policies;
+  u->is_cut = false;
   if (rc == MSG_OK && msg_throttle_applies(policies, c->query->pattern)) {
     c->epoch = 0; /* Offers only wake this claim. They pass to other claims when it ends. */
     c->has_looked = false;
@@ -433,7 +439,7 @@ static int look_with_size(claiming *c, msg_list *out, msg_err *err) {
   const size_t before = out->n, slots = c->options.slots;
   const int64_t began_us = slots ? msg_clock_mono_us() : 0;
   if (slots && history->idle_since_us)
-    msg_claim_note_jobs(history, slots, NULL, 0, began_us);
+    msg_claim_note_jobs(history, slots, 0, false, began_us);
   if (slots)
     c->query->count = msg_claim_size(history, slots, c->most);
   int rc = c->options.is_worker ? look_as_worker(c, out, err) : look_without_queueing(c, out, err);
@@ -442,8 +448,7 @@ static int look_with_size(claiming *c, msg_list *out, msg_err *err) {
   const int64_t now_us = msg_clock_mono_us();
   if (out->n > before && !msg_session_is_local(c->call->session))
     msg_claim_note_claim_time(history, now_us - began_us);
-  msg_claim_note_jobs(history, slots, out->n > before ? out->at + before : NULL, out->n - before,
-                      now_us);
+  msg_claim_note_jobs(history, slots, out->n - before, c->use->is_cut, now_us);
   return MSG_OK;
 }
 

@@ -74,6 +74,18 @@ static void retry_in(throttle *t, int64_t ms) {
     t->retry_ms = at_ms;
 }
 
+static size_t free_slots(const throttle *t) {
+  return t->use->slots > t->out->n ? t->use->slots - t->out->n : 0;
+}
+
+/* A rate is about the starts of jobs, so a worker never claims such a job ahead. This returns how
+ * many of `count` jobs may come from the topic. NULL stands for the topics without limits. */
+static size_t count_within_slots(const throttle *t, const char *topic, size_t count) {
+  const bool needs_slots = t->use->slots && topic &&
+                           msg_policies_merge(t->policies, topic, MSG_POLICY_RATE).rate_per_s > 0;
+  return needs_slots && free_slots(t) < count ? free_slots(t) : count;
+}
+
 /* --- one limited topic --------------------------------------------------------------------- */
 
 typedef struct topic_claim {
@@ -254,16 +266,6 @@ static int claim_limited(throttle *t, const msg_claim *query, size_t *allowed, m
                    .query = *query,
                    .before = t->out->n};
 
-  /* A rate is about the starts of jobs, so a claim with such a job takes none ahead. */
-  const size_t slots = c.policy.rate_per_s > 0 ? t->use->slots : 0;
-  if (slots && c.before >= slots) {
-    t->goal = c.before; /* No less urgent job may pass this topic's. */
-    *allowed = 0;
-    return MSG_OK;
-  }
-  if (slots && c.before + c.wanted > slots)
-    c.wanted = c.query.count = slots - c.before;
-
   /* Read first, so that a throttled worker does not take the write lock. */
   int rc = MSG_OK;
   if (local && (query->waits || t->reader != session))
@@ -275,8 +277,6 @@ static int claim_limited(throttle *t, const msg_claim *query, size_t *allowed, m
   }
   if (rc != MSG_OK)
     msg_list_truncate(t->out, c.before);
-  if (slots && t->out->n > c.before && t->goal > slots)
-    t->goal = slots;
   *allowed = c.query.count;
   return rc;
 }
@@ -287,14 +287,15 @@ static int claim_unlimited(throttle *t, const msg_claim *query, msg_err *err) {
 }
 
 /* Claims by the name of a limited topic. It reads first, so that an idle worker writes nothing. */
-static int claim_topic(throttle *t, const msg_claim *query, msg_err *err) {
+static int claim_topic(throttle *t, msg_claim query, msg_err *err) {
   msg_session *session = t->call->session;
+  query.count = count_within_slots(t, msg_pattern_text(query.pattern), query.count);
   bool ready = true;
   size_t allowed;
   int rc = MSG_OK;
-  if (query->waits || t->reader != session || !msg_session_is_local(session))
-    rc = MSG_STORE(t->use, t->reader, claimable, &t->use->actor, query, &ready, err);
-  return rc == MSG_OK && ready ? claim_limited(t, query, &allowed, err) : rc;
+  if (query.waits || t->reader != session || !msg_session_is_local(session))
+    rc = MSG_STORE(t->use, t->reader, claimable, &t->use->actor, &query, &ready, err);
+  return rc == MSG_OK && ready ? claim_limited(t, &query, &allowed, err) : rc;
 }
 
 /* --- the sources of a claim by pattern ----------------------------------------------------- */
@@ -354,7 +355,8 @@ typedef struct pattern_claim {
   int64_t *claimed; /* Unless it is NULL, this holds the number of claims of each known topic. */
   source_heap heap;
   int lost_races;
-  int64_t stop_ms; /* At this monotonic time, a third of the first job's lease has passed. */
+  int64_t max_priority; /* No less urgent job may pass one that has to wait for a free slot. */
+  int64_t stop_ms;      /* At this monotonic time, a third of the first job's lease has passed. */
   bool nomem;
 } pattern_claim;
 
@@ -461,17 +463,23 @@ static int add_limited_sources(pattern_claim *c, msg_err *err) {
 
 /* Each source costs its own calls of the store, while the leases of the earlier ones run. */
 static bool wants_more(const pattern_claim *c) {
-  return c->t->out->n < c->t->goal && !c->t->use->isolated && msg_clock_mono_ms() < c->stop_ms;
+  return c->t->out->n < c->t->goal && !c->t->use->is_cut && msg_clock_mono_ms() < c->stop_ms;
 }
 
 /* Moves the sources that have the first priority from the heap to `tied`, in the order of their
- * turns, and at most one for each job that the claim still wants. */
+ * turns. It moves at most one for each free slot, or else for each job that the claim still wants,
+ * because each costs a call of the store. */
 static int pop_tied(pattern_claim *c, source *tied, size_t *n, msg_err *err) {
-  const size_t wanted = c->t->goal - c->t->out->n;
+  const size_t missing = c->t->goal - c->t->out->n, slots = free_slots(c->t);
+  const size_t wanted = slots > 0 && slots < missing ? slots : missing;
   *n = 0;
   while (*n < wanted && wants_more(c) && c->heap.n > 0 &&
-         (*n == 0 || c->heap.at[0].priority == tied[0].priority)) {
+         c->heap.at[0].priority <= (*n == 0 ? c->max_priority : tied[0].priority)) {
     source s = heap_pop(&c->heap);
+    if (count_within_slots(c->t, s.topic, missing) == 0) {
+      c->max_priority = s.priority;
+      continue;
+    }
     if (s.peeked) {
       tied[(*n)++] = s;
       continue;
@@ -495,7 +503,11 @@ static int claim_source(pattern_claim *c, source s, size_t count, int64_t max_pr
   const size_t before = c->t->out->n;
   const bool bounded = max_priority < INT64_MAX && c->lost_races < LOST_RACES_MAX;
   const int64_t began_ms = msg_clock_mono_ms();
-  size_t allowed = count;
+  size_t allowed = count = count_within_slots(c->t, s.topic, count);
+  if (count == 0) {
+    heap_push(&c->heap, s);
+    return MSG_OK;
+  }
   msg_claim query;
   msg_pattern *exact;
   int rc = query_source(c, &s, &query, &exact, err);
@@ -525,15 +537,14 @@ static int claim_from_heap(pattern_claim *c, source *tied, msg_err *err) {
     int rc = pop_tied(c, tied, &n, err);
     if (rc != MSG_OK || n == 0)
       return rc;
-    size_t share = (t->goal - t->out->n) / n;
     int64_t max_priority = tied[0].priority;
     if (n == 1 && c->heap.n == 0)
       max_priority = INT64_MAX;
     else if (n == 1 && c->heap.at[0].priority > max_priority)
       max_priority = c->heap.at[0].priority - 1;
+    max_priority = max_priority < c->max_priority ? max_priority : c->max_priority;
     for (size_t i = 0; i < n && wants_more(c); i++) {
-      const size_t wanted = t->goal - t->out->n; /* A limited topic may have lowered the goal. */
-      rc = claim_source(c, tied[i], share < wanted ? share : wanted, max_priority, err);
+      rc = claim_source(c, tied[i], (t->goal - t->out->n) / (n - i), max_priority, err);
       if (rc != MSG_OK)
         return rc;
     }
@@ -586,12 +597,13 @@ static int claim_unpaused(pattern_claim *c, msg_err *err) {
 }
 
 static int claim_pattern(throttle *t, const msg_claim *query, msg_err *err) {
-  pattern_claim c = {.t = t, .query = *query, .stop_ms = MSG_NEVER};
+  pattern_claim c = {.t = t, .query = *query, .max_priority = INT64_MAX, .stop_ms = MSG_NEVER};
   msg_pattern *predicate = msg_pattern_new_predicate(skips_topic, &c);
   if (!predicate)
     return msg_err_nomem(err);
   c.query.skipped = predicate;
   int rc = claim_unpaused(&c, err);
+  t->use->is_cut |= c.max_priority < INT64_MAX && t->out->n < t->goal;
   msg_texts_clear(&c.limited);
   msg_pattern_free(predicate);
   return rc == MSG_OK && c.nomem ? msg_err_nomem(err) : rc;
@@ -605,7 +617,6 @@ int msg_throttle_claim(msg_use *u, const msg_call *call, const msg_policies *pol
   /* An error can end the host's transaction, so this has to be asked beforehand. */
   const bool may_roll_back = query->count > 1 && msg_session_is_local(call->session) &&
                              transaction->blocks_writers(call->session);
-  u->isolated = false;
   throttle t = {.use = u,
                 .call = call,
                 .policies = policies,
@@ -619,7 +630,7 @@ int msg_throttle_claim(msg_use *u, const msg_call *call, const msg_policies *pol
   else if (msg_policies_merge(policies, topic, MSG_POLICY_PAUSED).paused)
     retry_in(&t, POLICY_POLL_MS);
   else
-    rc = claim_topic(&t, query, err);
+    rc = claim_topic(&t, *query, err);
   *retry_ms = t.retry_ms;
 
   /* A worker that lost a race inside BEGIN now holds the write lock, and must not wait with it. */
@@ -632,7 +643,7 @@ int msg_throttle_claim(msg_use *u, const msg_call *call, const msg_policies *pol
     msg_list_truncate(out, before);
     return rc;
   }
-  if (out->n > before)
+  if (out->n > before && !u->slots) /* A worker must find the jobs for its slots first. */
     msg_list_sort(&(msg_list){.at = out->at + before, .n = out->n - before});
   return MSG_OK;
 }

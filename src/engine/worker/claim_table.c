@@ -38,7 +38,10 @@ static void end_run_locked(claim *c) {
 /* The gap before a job that was claimed ahead includes all that the worker does between jobs. */
 static void start_locked(claim *c, int64_t now_us) {
   msg_renewal *r = c->owner;
-  if (c->is_ahead && now_us / 1000 >= c->start_by_ms) {
+  const bool is_withdrawn = c->checks_revision && !c->has_started && !c->released &&
+                            msg_revision_withdraws(c->revision, &c->key.id, c->is_ahead);
+  r->has_withdrawn |= is_withdrawn;
+  if (is_withdrawn || (c->is_ahead && now_us / 1000 >= c->start_by_ms)) {
     release_locked(c, now_us / 1000);
     msg_claim_schedule_locked(c, now_us / 1000);
   }
@@ -114,6 +117,10 @@ int msg_renewal_add(msg_renewal *renewal, const msg_claim_key *key, int64_t leas
                .wait_ms = options.wait_ms,
                .start_by_ms = MSG_NEVER,
                .is_ahead = options.start == MSG_START_AHEAD,
+               .checks_revision = options.revision != NULL,
+               .revision = options.revision ? *options.revision : (msg_revision){},
+               .topic_hash = msg_claim_text_hash(options.topic),
+               .key_hash = msg_claim_text_hash(options.key),
                .ack_at_ms = MSG_NEVER,
                .uncommitted = options.uncommitted,
                .release_on_hang = options.release_on_hang,
@@ -193,6 +200,11 @@ void msg_renewal_note(const msg_claim_key *keys, size_t n, enum msg_claim_event 
     case MSG_CLAIM_COMMITTED: c->uncommitted = false; break;
     case MSG_CLAIM_SETTLING: c->settling = true; break;
     case MSG_CLAIM_UNSETTLED: c->settling = false; break;
+    case MSG_CLAIM_UNSHARED:
+      c->settling = false;
+      c->ack = c->released ? ACK_NONE : ACK_WRITTEN;
+      msg_claim_finish_locked(c, MSG_CLAIM_LOST, now_ms);
+      break;
     case MSG_CLAIM_ABANDONED:
       c->abandoned = true;
       if (!c->released) /* The release may still have to be written. */
@@ -245,6 +257,7 @@ bool msg_renewal_finish(const msg_claim_key *key, const msg_value *result) {
     const msg_value former = c->result;
     c->result = copy;
     copy = former;
+    c->has_finished = true;
     c->start_by_ms = MSG_NEVER;
     c->ack_at_ms = now_ms + c->wait_ms;
     msg_claim_schedule_locked(c, now_ms);
@@ -266,6 +279,14 @@ int64_t msg_renewal_job_us(msg_renewal *renewal) {
                 gap_us = take_mean_locked(&renewal->gaps);
   msg_global_unlock();
   return run_us > gap_us ? run_us : gap_us;
+}
+
+bool msg_renewal_has_withdrawn(msg_renewal *renewal) {
+  msg_global_lock();
+  const bool has_withdrawn = renewal->has_withdrawn;
+  renewal->has_withdrawn = false;
+  msg_global_unlock();
+  return has_withdrawn;
 }
 
 static int64_t left_of(const claim *c, int64_t now_ms) {

@@ -6,6 +6,7 @@
 #include <string.h>
 
 #include "base/gate.h"
+#include "base/hash.h"
 #include "base/thread.h"
 #include "engine/node/node_int.h"
 #include "engine/worker/renewal.h"
@@ -35,7 +36,10 @@ typedef struct claim {
   int64_t started_us;  /* The job has been running since this time. Otherwise it is 0. */
   int64_t ack_at_ms;   /* The thread then acknowledges a finished job, with this result. */
   msg_value result;
-  bool is_ahead, has_started;
+  bool is_ahead, has_started, has_finished;
+  bool checks_revision; /* See msg_renewal_options. */
+  msg_revision revision;
+  uint64_t topic_hash, key_hash;                   /* These come from msg_claim_text_hash. */
   enum { ACK_NONE, ACK_WRITING, ACK_WRITTEN } ack; /* This is about the thread's acknowledgement. */
   bool is_ack_in_doubt;   /* One that has failed may have reached the server. */
   char *progress;         /* This is the JSON text that was last reported, or NULL. */
@@ -69,6 +73,7 @@ struct msg_renewal {
   struct mean {
     int64_t sum_us, n;
   } runs, gaps;
+  bool has_withdrawn; /* See msg_renewal_has_withdrawn. */
 };
 
 static inline int64_t earlier(int64_t a, int64_t b) {
@@ -103,10 +108,16 @@ static inline void release_locked(claim *c, int64_t now_ms) {
   c->start_by_ms = c->ack_at_ms = MSG_NEVER;
 }
 
+static inline uint64_t msg_claim_text_hash(const char *text) {
+  return text ? msg_hash_text(MSG_HASH_INIT, text) : 0;
+}
+
 static inline bool shares_queue(const msg_node *a, const msg_node *b) {
   return a->store == b->store && strcmp(a->queue, b->queue) == 0;
 }
 
+/** Return the first of the process's handles, which form a list. */
+msg_renewal *msg_renewals_locked(void);
 /** Find a claim by its token or, if that is NULL, by its node. If both are NULL, any claim of the
  *  job counts. Returns NULL if there is none. */
 claim *msg_claim_find_locked(const msg_oid *id, const char *token, const msg_node *node);

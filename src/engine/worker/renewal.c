@@ -16,6 +16,10 @@ enum {
 
 static msg_renewal *renewals; /* The global lock guards this list of all handles. */
 
+msg_renewal *msg_renewals_locked(void) {
+  return renewals;
+}
+
 msg_claim_key msg_claim_key_of(const msg_oid *id, const char *token) {
   msg_claim_key key = {.id = *id};
   memcpy(key.token, token, strnlen(token, MSG_OID_HEX));

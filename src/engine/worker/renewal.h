@@ -24,6 +24,7 @@ enum msg_claim_event {
   MSG_CLAIM_COMMITTED, /* The transaction that made the claim has committed. */
   MSG_CLAIM_SETTLING,  /* An open transaction has settled the claim. */
   MSG_CLAIM_UNSETTLED, /* That settlement was rolled back. */
+  MSG_CLAIM_UNSHARED,  /* What msg_sharing_end has written for the claim has committed. */
   MSG_CLAIM_ABANDONED, /* A settlement has found the claim gone, or its worker gives it up. */
   MSG_CLAIM_ENDED      /* The settlement has committed, or the claim was rolled back. */
 };
@@ -42,6 +43,9 @@ typedef struct msg_renewal_options {
    * block the worker's event loop. A worker that is merely slow thus still makes progress. */
   enum msg_claim_start { MSG_START_ANY_TIME, MSG_START_IN_SLOT, MSG_START_AHEAD } start;
   bool sender_deletes; /* If the job is gone, a renewal may bring it back. */
+  /* Unless this is NULL, msg_revision_withdraws can keep the job from starting. */
+  const msg_revision *revision;
+  const char *topic, *key; /* These are the job's, for msg_sharing_end. */
 } msg_renewal_options;
 
 /* This keeps a host connection out of transactions while another thread writes to its file. */
@@ -87,6 +91,8 @@ bool msg_renewal_state(const msg_claim_key *key, enum msg_claim_state *out);
 bool msg_renewal_finish(const msg_claim_key *key, const msg_value *result);
 /** Return how long each of the handle's jobs has taken since the last call, or -1 without any. */
 int64_t msg_renewal_job_us(msg_renewal *renewal);
+/** Tell whether a change of the queue has withdrawn jobs of the handle since the last call. */
+bool msg_renewal_has_withdrawn(msg_renewal *renewal);
 /** Begin or end one of the clock's pauses, which may overlap. A paused claim counts as running.
  *  Returns the time until the timeout, or MSG_NEVER if the clock is not running afterwards. */
 int64_t msg_renewal_pause(const msg_claim_key *key, bool pauses);

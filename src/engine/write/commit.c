@@ -397,9 +397,11 @@ void msg_txn_commit(msg_txn *txn) {
     }
   }
   /* The commit cannot fail any more. What these steps leave undone, later calls make up for. */
-  for (size_t i = 0; delivered && i < txn->buffer.n; i++) {
+  for (size_t i = 0; i < txn->buffer.n; i++) {
     const msg_write *w = txn->buffer.at[i];
-    if (w->record.change.kind)
+    if (w->record.is_edit && w->record.edit.removes)
+      msg_revision_note_removal(&w->record.message.id);
+    if (delivered && w->record.change.kind)
       delivered = msg_route_changed(w->channel->node, w->channel->session, &w->record.change,
                                     &err) == MSG_OK;
   }

@@ -106,9 +106,12 @@ static int store_in_order(msg_use *u, const msg_call *call, const edit *e, msg_e
     rc = call_store(u, call, e, err);
   u->actor.policies = NULL;
   msg_policies_release(policies);
-  if (rc == MSG_OK && !call->buffered)
-    msg_deliver_doubt(u->node->store);
-  return rc;
+  if (rc != MSG_OK || call->buffered)
+    return rc;
+  msg_deliver_doubt(u->node->store);
+  if (e->kind == REMOVE || e->kind == CANCEL)
+    msg_revision_note_removal(e->id);
+  return MSG_OK;
 }
 
 /* A worker's commit checks its claim on the server and then writes the outbox, both under the write
@@ -181,9 +184,9 @@ int msg_edit_commit(msg_channel *channel, const msg_record *record, msg_err *err
 
 int msg_edit_cancel(msg_node *node, const msg_call *call, const msg_oid *id, msg_err *err) {
   int rc = check_not_running(call, id, err);
-  return rc == MSG_OK
-             ? run(node, call, (edit){CANCEL, id, .expect = MSG_EXPECT_UNFINISHED_JOB}, err)
-             : rc;
+  if (rc != MSG_OK || (rc = msg_call_unshare(call, node, (msg_job_scope){.id = id}, err)) != MSG_OK)
+    return rc;
+  return run(node, call, (edit){CANCEL, id, .expect = MSG_EXPECT_UNFINISHED_JOB}, err);
 }
 
 static int refuse_in_transaction(const char *function, const char *statement, msg_err *err) {
@@ -198,6 +201,11 @@ int msg_edit_purge(msg_node *node, const msg_call *call, const msg_pattern *patt
   if (call->buffered)
     return refuse_in_transaction(
         "msg_purge", "DELETE FROM msg_messages WHERE topic = ? AND state <> 'claimed'", err);
+  const bool is_exact = pattern && msg_pattern_kind_of(pattern) == MSG_PATTERN_EXACT;
+  const msg_job_scope scope = {.topic = is_exact ? msg_pattern_text(pattern) : NULL};
+  const int rc = msg_call_unshare(call, node, scope, err);
+  if (rc != MSG_OK)
+    return rc;
   return run(node, call, (edit){PURGE, .pattern = pattern, .count = count, .records = true}, err);
 }
 

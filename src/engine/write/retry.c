@@ -1,9 +1,7 @@
 #include "engine/write/retry.h"
 
-#include "base/mem.h"
 #include "engine/dispatch/handoff.h"
 #include "engine/write/route.h"
-#include "model/rpc.h"
 
 int64_t msg_retry_delay(const msg_topic_policy *policy, int32_t attempts, uint64_t random) {
   int64_t delay = policy->backoff_ms, cap = policy->backoff_max_ms;
@@ -27,11 +25,6 @@ static int64_t highest_limit(const msg_policies *set) {
   return highest;
 }
 
-static int64_t topic_limit(const msg_policies *set, const char *topic, int64_t otherwise) {
-  int64_t limit = msg_policies_merge(set, topic, MSG_POLICY_MAX_ATTEMPTS).max_attempts;
-  return limit == MSG_POLICY_UNSET ? otherwise : limit;
-}
-
 int msg_retry_release(msg_use *u, msg_call *call, const msg_settle *how, msg_settle_item *items,
                       size_t n, msg_err *err) {
   msg_policies *set = NULL;
@@ -39,12 +32,16 @@ int msg_retry_release(msg_use *u, msg_call *call, const msg_settle *how, msg_set
   int rc = msg_handoff_settle(u, call, items, n, NULL, err);
   if (rc == MSG_OK)
     rc = msg_policies_acquire(u->node, call, &set, err);
-  bool by_topic = how->backoff || highest_limit(set) > 0;
+  /* A claim that is undone was within its limit, so its job need not be read for its topic. */
+  const bool is_undone = msg_settle_undoes_claim(how) && !how->backoff;
+  bool by_topic = !is_undone && (how->backoff || highest_limit(set) > 0);
   if (rc == MSG_OK && by_topic)
     rc = msg_session_lock(call->session, err);
 
   /* Consecutive items with the same limit and delay share one store call. */
   msg_settle run = *how;
+  if (is_undone)
+    run.max_attempts = INT32_MAX;
   size_t first = 0;
   for (size_t i = 0; rc == MSG_OK && by_topic && i < n; i++) {
     msg_message stored = MSG_MESSAGE_INIT;
@@ -55,7 +52,7 @@ int msg_retry_release(msg_use *u, msg_call *call, const msg_settle *how, msg_set
       continue;
     }
     msg_settle next = *how;
-    next.max_attempts = topic_limit(set, job->topic, 0);
+    next.max_attempts = msg_policies_max_attempts(set, job->topic, 0);
     if (how->backoff) {
       msg_oid unique = msg_oid_new();
       const msg_topic_policy policy = msg_policies_merge(set, job->topic, MSG_POLICY_BACKOFF);
@@ -85,7 +82,8 @@ struct limiting {
  * and the next claim tries again. */
 static bool keep_within_limit(void *arg, size_t i, const msg_message *job) {
   const struct limiting *l = arg;
-  int64_t limit = topic_limit(l->set, job->topic, l->use->actor.settings->max_attempts);
+  int64_t limit =
+      msg_policies_max_attempts(l->set, job->topic, l->use->actor.settings->max_attempts);
   if (i < l->from || job->max_attempts || job->attempts <= limit)
     return true;
   msg_settle how = {.verb = MSG_SETTLE_RELEASE, .refund = true, .max_attempts = limit};
@@ -112,7 +110,7 @@ static int claim_within_limits(msg_use *u, const msg_policies *set, msg_session 
   actor.settings = &settings;
   if (msg_pattern_kind_of(query->pattern) == MSG_PATTERN_EXACT)
     settings.max_attempts =
-        topic_limit(set, msg_pattern_text(query->pattern), settings.max_attempts);
+        msg_policies_max_attempts(set, msg_pattern_text(query->pattern), settings.max_attempts);
   else if (highest > settings.max_attempts)
     settings.max_attempts = highest;
 
@@ -126,63 +124,20 @@ static int claim_within_limits(msg_use *u, const msg_policies *set, msg_session 
   return MSG_OK;
 }
 
-static int64_t limit_of(const msg_use *u, const msg_policies *set, const msg_message *job) {
-  return job->max_attempts ? job->max_attempts
-                           : topic_limit(set, job->topic, u->actor.settings->max_attempts);
-}
-
-/* One kill loses all the jobs of a worker, and is rarely their fault. So a job may share its second
- * attempt, provided that another crash would leave it two more. */
-static void mark_isolation(const msg_use *u, const msg_policies *set, msg_message *job) {
-  const int64_t attempts_left = limit_of(u, set, job) - job->attempts;
-  job->runs_alone = job->was_lost && (job->attempts > 2 || attempts_left < 2);
-  job->settles_alone =
-      job->was_lost || (attempts_left < 1 && !(job->max_attempts && msg_rpc_is_call(job)));
-}
-
-/* Returns how many jobs a claim may have that begins with these, or SIZE_MAX. */
-static size_t isolation_limit(const msg_list *jobs, size_t slots) {
-  size_t limit = SIZE_MAX;
-  for (size_t i = 0; i < jobs->n && i < limit; i++) {
-    const msg_message *job = &jobs->at[i];
-    if (job->runs_alone || (job->settles_alone && !job->was_lost))
-      return i > 0 ? i : 1;
-    if (job->was_lost)
-      limit = i > slots ? i : slots;
-  }
-  return limit;
-}
-
 int msg_retry_claim(msg_use *u, const msg_policies *set, msg_session *session,
                     const msg_claim *query, msg_list *out, msg_err *err) {
+  if (!u->slots)
+    return claim_within_limits(u, set, session, query, out, err);
+  msg_claim_batch batch = msg_use_claim_batch(u, set, out);
+  msg_claim request = *query;
+  request.batch = &batch;
+  batch.is_cut = msg_claim_batch_is_full(&batch);
   const size_t before = out->n;
-  u->isolated = u->slots && isolation_limit(out, u->slots) <= before;
-  if (u->isolated)
-    return MSG_OK;
-  int rc = claim_within_limits(u, set, session, query, out, err);
-  if (rc != MSG_OK || !u->slots)
-    return rc;
+  const int rc = batch.is_cut ? MSG_OK : claim_within_limits(u, set, session, &request, out, err);
+  /* A store that is asked for one job need not look at it first. */
+  u->is_cut |= batch.is_cut ||
+               (out->n == 1 && msg_claim_batch_sharing(&batch, out->at) == MSG_SHARES_NOTHING);
   for (size_t i = before; i < out->n; i++)
-    mark_isolation(u, set, &out->at[i]);
-  const size_t kept = isolation_limit(out, u->slots);
-  u->isolated = kept <= out->n;
-  if (kept >= out->n)
-    return MSG_OK;
-
-  /* The other jobs return to their places. They were within their limits, which may be above the
-   * worker's setting. If that fails, the caller gets them after all. */
-  struct msg_unit_settle rest = {
-      .how = {.verb = MSG_SETTLE_RELEASE, .refund = true, .max_attempts = INT32_MAX},
-      .n = out->n - kept};
-  rest.items = msg_zalloc(rest.n * sizeof *rest.items);
-  if (!rest.items)
-    return MSG_OK;
-  for (size_t i = 0; i < rest.n; i++)
-    rest.items[i] = (msg_settle_item){.id = out->at[kept + i].id, .token = out->at[kept + i].token};
-  msg_err ignored = MSG_ERR_INIT;
-  msg_unit unit = {.settles = &rest, .settle_count = 1};
-  if (msg_route_store(u, session, &unit, &ignored) == MSG_OK)
-    msg_list_truncate(out, kept);
-  msg_free(rest.items);
-  return MSG_OK;
+    msg_claim_batch_mark(&batch, &out->at[i]);
+  return rc;
 }

@@ -16,12 +16,8 @@ int64_t msg_retry_delay(const msg_topic_policy *policy, int32_t attempts, uint64
 int msg_retry_release(msg_use *u, msg_call *call, const msg_settle *how, msg_settle_item *items,
                       size_t n, msg_err *err);
 
-/** Call the store's claim under the limits of the policies.
- *
- *  A worker that dies costs every job of its claim an attempt. With `u->slots`, a job that is on
- *  its last attempt or suspected of killing a worker is therefore alone in `out`, and a claim with
- *  any other lost job has no more jobs than slots. Calls share a claim, because their callers learn
- *  of the loss by their timeout. */
+/** Call the store's claim under the limits of the policies. With `u->slots`, it takes only the jobs
+ *  that may share a claim with those in `out` (store/claim_batch.h). */
 int msg_retry_claim(msg_use *u, const msg_policies *set, msg_session *session,
                     const msg_claim *query, msg_list *out, msg_err *err);
 

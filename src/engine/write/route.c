@@ -234,6 +234,19 @@ static bool batch_answer(msg_use *u, const msg_call *call, const msg_message *an
          msg_answer_batch_add(call->answer_batch, answer);
 }
 
+int msg_route_unshare(const msg_use *u, const msg_call *call, const msg_unit *unit, msg_err *err) {
+  int rc = MSG_OK;
+  for (size_t i = 0; rc == MSG_OK && i < unit->put_count; i++) {
+    const msg_message *m = unit->puts[i].message;
+    if (m->keeps || m->replaces)
+      rc = msg_call_unshare(call, u->node, (msg_job_scope){.topic = m->topic, .key = m->key}, err);
+  }
+  for (size_t i = 0; rc == MSG_OK && i < unit->change_count; i++)
+    if (strcmp(unit->changes[i].kind, MSG_POLICY_KIND) == 0)
+      rc = msg_call_unshare(call, u->node, (msg_job_scope){}, err);
+  return rc;
+}
+
 int msg_route_write(msg_use *u, const msg_call *call, msg_session *session, msg_unit *unit,
                     msg_err *err) {
   if (call->answer_batch && unit->put_count == 1 && batch_answer(u, call, unit->puts->message))
@@ -242,7 +255,9 @@ int msg_route_write(msg_use *u, const msg_call *call, msg_session *session, msg_
   msg_call routed = *call;
   routed.buffered = call->buffered || (call->channel && msg_unit_is_compound(unit));
   bool taken = false;
-  int rc = dispatch_or_drain(u, &routed, unit, &taken, err);
+  int rc = msg_route_unshare(u, call, unit, err);
+  if (rc == MSG_OK)
+    rc = dispatch_or_drain(u, &routed, unit, &taken, err);
   msg_policies *policies = NULL;
   if (rc == MSG_OK && !taken)
     rc = msg_policies_for_settling(u->node, &routed, unit, &policies, err);

@@ -40,4 +40,8 @@ int msg_route_outbox_file(const msg_channel *channel, bool needs_outbox, msg_out
 /** Make a change that the store now has take effect in this process. */
 int msg_route_changed(msg_node *node, msg_session *session, const msg_change *change, msg_err *err);
 
+/** Calls msg_call_unshare for the jobs on which the unit's outcome depends. msg_route_write does
+ *  that itself, so only a caller that looks at those jobs beforehand needs this. */
+int msg_route_unshare(const msg_use *u, const msg_call *call, const msg_unit *unit, msg_err *err);
+
 #endif

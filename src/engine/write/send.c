@@ -149,8 +149,10 @@ static int forget_own_claim(msg_use *u, msg_session *session, msg_put *put, msg_
 static int find_duplicate(msg_use *u, const msg_call *call, msg_put *put, msg_err *err) {
   if (!put->message->key || put->message->replaces)
     return MSG_OK;
-  const int rc = call->channel ? msg_channel_find_duplicate(call->channel, call, put, err)
-                               : MSG_STORE(u, call->session, find_duplicate, put, err);
+  int rc = msg_route_unshare(u, call, &(msg_unit){.puts = put, .put_count = 1}, err);
+  if (rc == MSG_OK)
+    rc = call->channel ? msg_channel_find_duplicate(call->channel, call, put, err)
+                       : MSG_STORE(u, call->session, find_duplicate, put, err);
   return rc == MSG_OK && put->existed && put->claimed ? forget_own_claim(u, call->session, put, err)
                                                       : rc;
 }

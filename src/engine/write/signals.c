@@ -217,6 +217,7 @@ int msg_node_signal(msg_node *node, const msg_call *call, const msg_oid *id, con
   if ((rc = check_node(call, err)) != MSG_OK ||
       (rc = msg_signal_check(call, name, err)) != MSG_OK ||
       (rc = check_value(name, value, err)) != MSG_OK ||
+      (rc = msg_call_unshare(call, node, (msg_job_scope){.id = id}, err)) != MSG_OK ||
       (rc = msg_use_begin(&u, node, err)) != MSG_OK)
     return rc;
   rc = send_signal(&u, call, signal, err);

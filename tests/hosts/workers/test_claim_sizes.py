@@ -120,7 +120,7 @@ class Workers(Case):
         self.assertEqual(self.app.column("SELECT value FROM done"), [n for n in range(JOBS) if n not in (30, 40)])
         self.assertEqual((self.states(), len(self.claims)), ([("delayed", 2, 2)], 8))
 
-    def test_jobs_that_a_claim_gives_back_keep_the_limit_of_their_policy(self):
+    def test_jobs_that_a_claim_leaves_keep_the_limit_of_their_policy(self):
         self.me.rows("SELECT msg_config('max_attempts', 1)")
         self.app.rows("INSERT INTO msg_policies(topic, max_attempts) VALUES ('t', 2)")
         self.fill(3)
@@ -183,9 +183,48 @@ class Workers(Case):
         self.fill(30, "t.few"), self.fill(10, "t.rate"), self.fill(JOBS, "t.free")
         done = self.work_quickly("SELECT note(:token, :topic)", "t.*", max=JOBS + 40, idle_ms=HOUR_MS)
         self.assertEqual(done, JOBS + 40)
-        self.assertEqual([claim for claim in topics.values() if "t.rate" in claim], [["t.rate"]] * 10)
+        positions = [n for claim in topics.values() for n, topic in enumerate(claim) if topic == "t.rate"]
+        self.assertEqual(positions, [0] * 10)
         self.assertEqual(max(claim.count("t.few") for claim in topics.values()), 3)
         self.assertGreater(max(map(len, topics.values())), 10)
+
+    @support.stores_differ
+    def test_the_rates_of_other_topics_do_not_shrink_the_claims_of_a_topic(self):
+        self.app.rows("INSERT INTO msg_policies(topic, rate_per_s) VALUES ('t.rate*', 1e6)")
+        for n in range(3):
+            self.fill(10, f"t.rate{n}")
+        self.fill(300, "t.free")
+        self.assertEqual(self.work_quickly(f"{HANDLE} WHERE :topic = 't.free'", "t.*", max=330, idle_ms=HOUR_MS), 330)
+        self.assertLessEqual(len(self.claims), 7)  # They have at least 3, 15, 63 and then 99 jobs.
+
+    def test_no_job_is_claimed_ahead_of_a_more_urgent_one_that_needs_a_slot(self):
+        self.app.rows("INSERT INTO msg_policies(topic, rate_per_s) VALUES ('t.rate', 1e6)")
+        for first, topic, priority in (0, "t.free", 1), (10, "t.rate", 2), (20, "t.free", 3):
+            for n in range(first, first + 10):
+                self.app.enqueue(topic, n, priority=priority)
+        self.assertEqual(self.work_quickly(HANDLE, "t.*", max=30, idle_ms=HOUR_MS), 30)
+        self.assertEqual(self.handled, list(range(30)))
+
+    @support.stores_differ
+    def test_a_claim_ends_once_it_has_a_mebibyte(self):
+        self.fill(85)
+        self.app.rows("INSERT INTO msg_jobs(topic, value) SELECT 't', ? FROM json_each(?)", "x" * 400_000, str([0] * 9))
+        self.assertEqual(self.work_quickly("SELECT handle(length(:value), :token)"), 94)
+        self.assertEqual(list(self.claims.values()), [1, 4, 16, 64, 3, 3, 3])
+
+    @support.stores_differ
+    def test_a_waiting_worker_takes_offered_jobs_on_their_last_attempt_singly(self):
+        waiting = self.me.running("SELECT value FROM msg_claim('t', 9, '1h', '15s') WHERE slots = 9")
+        time.sleep(0.5)  # On MongoDB, a claim that is waiting by then gets the jobs from its watch, without a query.
+        self.fill(3, max_attempts=1)
+        self.assertEqual(support.woken(waiting.result), [(0,)])
+        self.assertEqual(self.states(), [("claimed", 1, 1), ("ready", 2, 0)])
+
+    def test_handlers_that_always_change_the_next_job_get_small_claims(self):
+        self.fill(200)
+        change = "UPDATE msg_jobs SET ttl = '1h' WHERE topic = 't' AND value = :value + 1"
+        self.assertEqual(self.work_quickly(change), 200)
+        self.assertLess(self.me.one("SELECT value FROM msg_stats WHERE name = 'claimed'"), 3 * 200)
 
     def test_groups_keep_their_order(self):
         sql = """INSERT INTO msg_jobs(topic, value, "group") SELECT 't', value, value % 20 FROM json_each(?)"""
@@ -271,6 +310,64 @@ class Protocol(Case):
         self.finish(job)
         until(lambda: self.me.one("SELECT msg_claim_state(?, ?)", job["id"], job["token"]) == "cancelled")
         self.assertEqual((self.finish(job), self.me.one("SELECT msg_ack(?, ?)", job["id"], job["token"])), (0, 0))
+
+    @support.stores_differ
+    def test_a_job_for_a_free_slot_does_not_start_after_its_cancellation(self):
+        self.fill(3)
+        jobs = self.me.dicts(CLAIM, 3)
+        self.app.rows("SELECT msg_cancel(?)", jobs[0]["id"])
+        self.app.rows("BEGIN")
+        self.app.rows("DELETE FROM msg_jobs WHERE id = ?", jobs[1]["id"])
+        self.app.rows("COMMIT")
+        self.assertEqual([self.start(job) for job in jobs], [0, 0, 1])
+
+    @support.mongodb_only("a local pause holds the write lock until its commit")
+    def test_a_pause_reaches_the_jobs_that_were_claimed_ahead_before_its_commit(self):
+        self.fill()
+        pauser = self.db("pauser", path=self.path + "-other")
+        with clock.paused():
+            pauser.rows("BEGIN")
+            pauser.rows("SELECT msg_pause_topic('t')")
+            first, ahead, *_ = self.grow()
+            pauser.rows("COMMIT")
+            self.assertEqual((self.start(first), self.start(ahead)), (1, 0))
+
+    @support.stores_differ
+    def test_a_cancellation_that_is_rolled_back_loses_neither_a_job_nor_a_result(self):
+        self.fill()
+        with clock.paused():
+            finished, *ahead = self.grow()
+            self.assertEqual((self.start(finished), self.finish(finished)), (1, 1))
+            self.app.rows("BEGIN")
+            cancelled = [self.app.one("SELECT msg_cancel(?)", job["id"]) for job in (finished, ahead[0])]
+            self.app.rows("ROLLBACK")
+        self.assertEqual(cancelled, [0, 1])
+        until(lambda: self.states() == [("ready", JOBS - ahead[0]["value"], 0)])
+        self.acknowledge([finished])
+        self.assertEqual(self.runs(), [(n, 1, "done", n) for n in range(ahead[0]["value"])])
+
+    def test_a_query_or_a_change_of_other_jobs_leaves_a_shared_claim_alone(self):
+        self.fill()
+        with clock.paused():
+            jobs = self.grow()
+            self.app.rows("SELECT id FROM msg_jobs WHERE state = 'ready'")
+            self.app.enqueue("t", "other", key="k", on_duplicate="replace")
+            self.app.rows("DELETE FROM msg_jobs WHERE key = 'k'")
+            self.app.rows("SELECT msg_cancel(?), msg_purge('u')", self.app.enqueue("u"))
+            self.assertEqual([self.start(job) for job in jobs], [1] * len(jobs))
+
+    def test_a_job_that_has_to_run_alone_is_postponed_for_a_minute(self):
+        id = self.app.enqueue("t")
+        self.assertEqual(self.me.one("SELECT msg_postpone_ms(?, 2)", id), 1000)
+        clock.skip(60_000)
+        self.assertEqual(self.app.rows("SELECT msg_postpone_ms(?1, 2), msg_postpone_ms(?1, 3)", id), [(None, 1000)])
+        self.assertFails("attempt", self.me.one, "SELECT msg_postpone_ms(?, 0)", id)
+
+    def test_a_claim_tells_which_attempt_is_the_last(self):
+        self.app.rows("INSERT INTO msg_policies(topic, max_attempts) VALUES ('t', 1)")
+        self.fill(1), self.fill(1, max_attempts=2)
+        claim = "SELECT id, is_last_attempt FROM msg_claim('t', 9) WHERE slots = 9"
+        self.assertEqual([[last for _, last in self.me.rows(claim)] for _ in range(2)], [[1], [0]])
 
     def test_a_lost_job_is_never_claimed_ahead(self):
         self.fill()

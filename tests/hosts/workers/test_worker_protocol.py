@@ -592,7 +592,7 @@ class ForPrograms(Case):
             db.load_extension(support.MSG_SO)
 
             def state():
-                sql = "SELECT value FROM json_each(msg_connection_state()) WHERE key NOT IN ('serial', 'data_version')"
+                sql = "SELECT value FROM json_each(msg_connection_state()) LIMIT 2"
                 return db.execute(sql).fetchall()
 
             self.assertEqual(state(), [(0,), (0,)])

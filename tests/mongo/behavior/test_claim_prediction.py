@@ -48,6 +48,16 @@ class Standard(Case):
             self.assertEqual(sent, ["update", "aggregate"])
         self.assert_rest()
 
+    def test_so_does_a_workers_claim_of_a_job_on_its_last_attempt(self) -> None:
+        def claim() -> None:
+            self.assertEqual(len(self.me.rows("SELECT id FROM msg_claim('t', 100, '1h') WHERE slots = 1")), 1)
+
+        for value in range(JOBS):
+            self.other.enqueue("t", value, max_attempts=1)
+        for _ in range(WARM_UP):
+            claim()
+        self.assertEqual(self.commands(lambda: [claim(), claim()]), ["update", "aggregate"] * 2)
+
     def test_a_list_of_topics_needs_no_search_for_them(self) -> None:
         self.start(LIST)
         self.assertEqual(self.commands(lambda: self.claims(1, LIST)), ["update", "aggregate"])

@@ -255,6 +255,16 @@ class Batches(Counting):
         self.assert_sent(ids[0], *self.searches, "update", "commitTransaction", "aggregate")
 
     @for_10_and_100
+    def test_a_refund_under_a_limit_of_attempts(self, n):
+        self.me.rows("UPDATE msg_policies SET max_attempts = 1")
+        self.enqueue(n)
+        ids, token = self.claim(n)
+        with self.counted():
+            self.assertEqual(self.me.one("SELECT msg_release(?, ?, NULL, 1)", json.dumps(ids), token), n)
+        self.assert_sent(ids[-1], "update", "commitTransaction")
+        self.assertEqual(self.stored("state, attempts"), [("ready", 0)] * n)
+
+    @for_10_and_100
     def test_direct_acks_with_results(self, n):
         self.enqueue(n)
         ids, token = self.claim(n)

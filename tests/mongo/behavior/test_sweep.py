@@ -50,6 +50,29 @@ class Sweeps(OwnServer):
         self.assertTrue(has_begun.wait(support.PATIENCE_S))
         self.assertEqual(node.claim("work")["value"], "urgent")
 
+    def test_a_claim_prefers_an_urgent_job_that_the_sweep_of_another_claim_has_yet_to_move(self) -> None:
+        has_begun, may_go_on = threading.Event(), threading.Event()
+
+        def hold_first_sweep(command: Command) -> bool:
+            if is_sweep(command) and clock.shared.shift_ms and not has_begun.is_set():
+                has_begun.set()
+                may_go_on.wait()
+            return False
+
+        self.link().refuse(hold_first_sweep, AWAY)
+        node, other = self.db("n"), self.db("other")
+        self.addCleanup(may_go_on.set)
+        node.enqueue("work", "urgent", priority=1, delay_ms=HOUR_MS)
+        node.enqueue("work", "ordinary")
+        self.assertEqual((node.claim("other"), other.claim("other")), (None, None))
+        with clock.paused():  # No background sweep falls due.
+            clock.advance(HOUR_MS)
+            sweeping = Background(other.claim, "other")
+            self.assertTrue(has_begun.wait(support.PATIENCE_S))
+            self.assertEqual(node.claim("work")["value"], "urgent")
+        may_go_on.set()
+        self.assertIsNone(sweeping.result())
+
     def test_a_claim_finds_the_follower_of_a_head_that_expired_while_it_was_claimed(self):
         node = self.db("n")
         for group in range(5):

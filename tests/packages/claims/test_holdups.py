@@ -1,11 +1,9 @@
 """A hung handler or a lost job holds up no healthy jobs of a Python worker."""
 
 import gc
-import itertools
 import sqlite3
 import threading
 import time
-import unittest
 import warnings
 from contextlib import closing
 from functools import partial
@@ -71,7 +69,7 @@ class LostJobs:
     def test_a_worker_drains_for_a_lost_job_that_it_has_postponed_for_long(self):
         def send_a_new_job():
             self.await_lost("delayed", 1)
-            self.enterContext(mock.patch.object(claimer, "_POSTPONE_FOR_S", 0))
+            self.enterContext(mock.patch.object(claimer, "ask_engine", return_value=None))
             until(lambda: column(self.other, "SELECT 1 FROM msg_locks WHERE id = ? AND since < ?", self.lost, ago()))
             self.send("new")
             time.sleep(0.3)  # A worker that went on claiming would start the job now.
@@ -86,28 +84,16 @@ class LostJobs:
             self.await_lost("claimed", 2)
             [token] = column(self.other, "SELECT token FROM msg_locks WHERE id = ?", self.lost)
             column(self.other, "SELECT msg_snooze(?, 0, ?)", self.lost, token)
+            is_taken.set()
             self.send("new")
             until(lambda: "new" in self.events)
 
-        answers = itertools.chain([False], itertools.repeat(True))
-        self.enterContext(mock.patch.object(claimer.Postponements, "allows", side_effect=answers))
+        def delay_ms(*_):
+            return 1000 if is_taken.is_set() else None
+
+        is_taken = threading.Event()
+        self.enterContext(mock.patch.object(claimer, "ask_engine", delay_ms))
         self.assertEqual(self.run_beside_a_long_job(take_it), ["long", "new", "long ended", "lost"])
-
-
-class Memory(unittest.TestCase):
-    def test_a_full_memory_drops_only_a_job_whose_time_is_over(self):
-        def allows(id, attempts=2):
-            return postponements.allows(mock.Mock(id=id, attempts=attempts))
-
-        postponements = claimer.Postponements()
-        self.enterContext(mock.patch.object(claimer, "_MOST_POSTPONED", 2))
-        now = self.enterContext(mock.patch.object(claimer, "time")).monotonic
-        now.return_value = 0
-        self.assertEqual([allows(id) for id in "abca"], [True, True, False, True])
-        now.return_value = 60
-        self.assertEqual([allows(id) for id in "cbb"], [True, False, True])
-        now.return_value = 120
-        self.assertEqual([allows("b", attempts=3), allows("b")], [True, False])
 
 
 class Workers(LostJobs, Queue):

@@ -170,15 +170,23 @@ class OnBothStores:
         self.assertEqual([msg.result(self.other, id) for id in ids], [list(range(n + 1)) for n in range(5)])
         self.assertEqual(self.written(), [0, 3])
 
-    def test_a_cancelled_job_does_not_hold_up_the_acknowledgement_of_the_others(self):
+    def assert_cancels_finished_job(self, states):
         def handler(job):
             if job.value == 2:
                 msg.cancel(self.other, ids[1])
 
         self.share()
         ids = self.enqueue(0, 1, 2)
-        self.assertEqual((self.worker(handler, batch=3).run(), self.left()), (2, []))
-        self.assertEqual([msg.status(self.other, id)["state"] for id in ids], ["done", "cancelled", "done"])
+        self.assertEqual((self.worker(handler, batch=3).run(), self.left()), (states.count("done"), []))
+        self.assertEqual([msg.status(self.other, id)["state"] for id in ids], states)
+
+    def test_its_own_process_cannot_cancel_a_finished_job(self):
+        self.assert_cancels_finished_job(["done", "done", "done"])
+
+    def test_a_cancelled_job_does_not_hold_up_the_acknowledgement_of_the_others(self):
+        # The engine does not learn that the job has finished, and so acts like that of another process.
+        self.enterContext(mock.patch.object(Attempt, "_finish_claim", return_value=True))
+        self.assert_cancels_finished_job(["done", "cancelled", "done"])
 
     @needs("clock")
     def test_waiting_jobs_do_not_start_once_cancelled(self):
@@ -377,6 +385,26 @@ class Local(OnBothStores, Queue):
 
 class MongoDB(OnBothStores, Queue):
     target = MONGODB
+
+    def test_a_finished_job_is_done_for_other_threads_while_its_acknowledgement_is_under_way(self):
+        calls = {
+            "cancel": lambda: msg.cancel(self.other, ids[0]),
+            "keep": lambda: msg.enqueue(self.other, self.topic, 3, key="0", on_duplicate="keep", delay_ms="1h") in ids,
+        }
+        self.share()
+        for name, call in calls.items():
+            with self.subTest(name):
+                ids, answers = [self.enqueue(n, key=str(n), on_duplicate="keep")[0] for n in range(3)], []
+
+                def trace(sql, call=call, answers=answers):
+                    if sql == "COMMIT" and not answers:
+                        answers.append(call())
+
+                self.db.set_trace_callback(trace)
+                self.assertEqual((self.worker(lambda _: None, batch=3).run(), answers), (3, [False]))
+                self.db.set_trace_callback(None)
+                self.assertEqual([msg.status(self.other, id)["state"] for id in ids], ["done"] * 3)
+        self.assertEqual(self.left("value"), [(3,)])
 
 
 class Tasks(Threaded):

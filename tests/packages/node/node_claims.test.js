@@ -40,16 +40,19 @@ const enqueue = (start, end, options) => msg.enqueueMany(db, topic, range(start,
 const worker = (handler, options) => new msg.Worker(db, topic, handler, { ...OPTIONS, ...options });
 const taskWorker = (task) => new msg.Worker(db, [task], OPTIONS);
 
-/** Runs a worker in another process, and returns how that has ended. */
-function runProgram(handler) {
+/** Runs statements in another process, and returns how that has ended. */
+function runElsewhere(statements) {
   const program = `const [target, topic] = process.argv.slice(-2), msg = require("sqlite-msg");
     const db = require("./node_driver.js").open(topic + ".db");
     msg.load(db, target, { queue: "claims" });
-    new msg.Worker(db, topic, ${handler}, { idleMs: 0, leaseMs: "1h" }).run();`;
+    ${statements}`;
   const { status, signal, stderr } = spawnSync(process.execPath, ["-e", program, target, topic], { encoding: "utf8" });
   assert.equal(stderr, "");
   return signal ?? status;
 }
+
+const runProgram = (handler) =>
+  runElsewhere(`new msg.Worker(db, topic, ${handler}, { idleMs: 0, leaseMs: "1h" }).run()`);
 
 for (const [kind, create] of Object.entries({
   "a synchronous handler": (note) => worker(note),
@@ -238,14 +241,14 @@ test("no handler runs twice, and each kind of write commits at once with its own
   assert.deepEqual([column("SELECT value FROM done"), jobs("state = 'delayed'")], [[31, 36, 36.5, 37], [38, 39]]);
 });
 
-test("a finished job that is cancelled or has a bad result harms no other", async () => {
+test("a finished job that another process cancels or that has a bad result harms no other", async () => {
   enqueue(0, 21);
   const tooDeep = range(0, 2500).reduce((inner) => [inner], []);
   const [ids, seen] = [[], []];
   const handler = async ({ id, value }) => {
     seen.push(value);
     ids.push(id);
-    if (value === 8) msg.cancel(other, ids[6]);
+    if (value === 8) assert.equal(runElsewhere(`msg.cancel(db, "${ids[6]}")`), 0);
     return { 10: tooDeep, 11: new Set([1]) }[value];
   };
   assert.deepEqual([await worker(handler).run(), seen, jobs()], [20, range(0, 21), []]);

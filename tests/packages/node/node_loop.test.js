@@ -248,7 +248,7 @@ test("a busy worker postpones a lost job for free, and drains for it after a min
       await until(() => lostJob().state === "delayed");
       msg.enqueue(db, topic, "quick");
       await until(() => seen.length === 2 && lostJob().state === "delayed");
-      skipOwnClock(60_000);
+      skip(60_000);
       await until(() => lostJob().state === "claimed");
       await sleep(200);
       msg.enqueue(db, topic, "late");
@@ -259,6 +259,15 @@ test("a busy worker postpones a lost job for free, and drains for it after a min
   db.prepare("UPDATE msg_policies SET backoff_ms = 0 WHERE topic = ?").run(topic);
   assert.equal(await worker(handler, { concurrency: 5 }).run(), 4, errors[0]);
   assert.deepEqual(seen, [["long", 1, 1], ["quick", 1, 2], ["lost", 2, 1], ["late", 1, 1]]);
+});
+
+test("a connection with another copy of the extension is refused", async () => {
+  const copy = `${topic}/${require("node:path").basename(msg.getLoadablePath())}`;
+  fs.cpSync(msg.getLoadablePath(), copy);
+  const foreign = open(":memory:");
+  foreign.loadExtension(copy);
+  await assert.rejects(new msg.Worker(foreign, topic, () => {}, { idleMs: 0 }).run(), /another copy of the extension/);
+  foreign.close();
 });
 
 test("lost jobs resume together unless they are suspect", async () => {

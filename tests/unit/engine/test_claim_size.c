@@ -26,8 +26,6 @@ static void the_size_follows_the_history(void **state) {
        1,
        100,
        2},
-      {"large jobs are few", {.backlog = 64, .job_us = 1, .job_bytes = 200000}, 1, 100, 5},
-      {"and huge ones alone", {.backlog = 64, .job_us = 1, .job_bytes = 9000000}, 1, 100, 1},
   };
   for (size_t i = 0; i < sizeof CASES / sizeof *CASES; i++) {
     const size_t size = msg_claim_size(&CASES[i].history, CASES[i].slots, CASES[i].most);
@@ -52,19 +50,24 @@ static void only_a_backlog_lets_the_next_claim_grow(void **state) {
       {"a short gap does not end a backlog", 0, 6, 3},
       {"a long one does", 0, 30000, 0},
   };
-  msg_message jobs[3] = {MSG_MESSAGE_INIT, MSG_MESSAGE_INIT, MSG_MESSAGE_INIT};
   msg_claim_history history = {0};
   for (size_t i = 0; i < sizeof CLAIMS / sizeof *CLAIMS; i++) {
-    msg_claim_note_jobs(&history, 1, jobs, CLAIMS[i].found, CLAIMS[i].now_us);
+    msg_claim_note_jobs(&history, 1, CLAIMS[i].found, false, CLAIMS[i].now_us);
     if (history.backlog != CLAIMS[i].backlog)
       fail_msg("%s: the backlog is %zu", CLAIMS[i].why, history.backlog);
   }
-  msg_claim_note_jobs(&history, 1, jobs, 3, 40000);
-  jobs->settles_alone = true;
-  for (size_t backlog = 2; backlog-- > 0;) {
-    msg_claim_note_jobs(&history, 1, jobs, 1, 50000);
-    assert_int_equal(history.backlog, backlog);
+}
+
+static void a_claim_that_is_cut_shrinks_the_next_ones_slowly(void **state) {
+  (void)state;
+  static const size_t BACKLOGS[] = {6, 4, 3, 2, 1, 0};
+  msg_claim_history history = {.backlog = 8};
+  for (size_t i = 0; i < sizeof BACKLOGS / sizeof *BACKLOGS; i++) {
+    msg_claim_note_jobs(&history, 1, 1, true, 1);
+    assert_int_equal(history.backlog, BACKLOGS[i]);
   }
+  msg_claim_note_jobs(&history, 1, 30, true, 1);
+  assert_int_equal(history.backlog, 30);
 }
 
 static void the_estimates_err_towards_small_claims(void **state) {
@@ -89,6 +92,7 @@ int main(void) {
   const struct CMUnitTest tests[] = {
       cmocka_unit_test(the_size_follows_the_history),
       cmocka_unit_test(only_a_backlog_lets_the_next_claim_grow),
+      cmocka_unit_test(a_claim_that_is_cut_shrinks_the_next_ones_slowly),
       cmocka_unit_test(the_estimates_err_towards_small_claims),
   };
   return cmocka_run_group_tests(tests, NULL, NULL);

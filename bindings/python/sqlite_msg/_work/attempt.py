@@ -203,7 +203,8 @@ _FIELDS = [column.name for column in fields(Job)]
 _COLUMNS = ", ".join(f'"{name}"' for name in _FIELDS)
 CLAIM = (
     f"SELECT {_COLUMNS}, {CONTENT_COLUMNS}, delete_at, event_id, event_topic, call_timeout_ms, runs_alone, "
-    "settles_alone FROM msg_claim(?, ?, ?, ?) WHERE slots = ? AND prefetch = ? AND renew = ? AND release_on_hang = ?"
+    "settles_alone, is_last_attempt FROM msg_claim(?, ?, ?, ?) "
+    "WHERE slots = ? AND prefetch = ? AND renew = ? AND release_on_hang = ?"
 )
 
 
@@ -244,11 +245,12 @@ class Attempt:
         object.__setattr__(job, "_attempt", self)
         job._set_content(row[len(_FIELDS) :])
         self.claimer = claimer
-        self.has_lifetime = row[-6] is not None
-        self.event: tuple[str | None, ...] = row[-5:-3]  # A subscription has copied the event with this id and topic.
-        self._call_timeout_ms: int | None = row[-3]  # If the job is a call, its caller waits this long after the claim.
-        self.runs_alone: int = row[-2]  # The job may have caused the crash that has ended its previous attempt.
-        self._settles_alone: int = row[-1]  # The job is on its last attempt, or its previous attempt was lost.
+        self.has_lifetime = row[-7] is not None
+        self.event: tuple[str | None, ...] = row[-6:-4]  # A subscription has copied the event with this id and topic.
+        self._call_timeout_ms: int | None = row[-4]  # If the job is a call, its caller waits this long after the claim.
+        self.runs_alone: int = row[-3]  # The job may have caused the crash that has ended its previous attempt.
+        self._settles_alone: int = row[-2]  # The job is on its last attempt, or its previous attempt was lost.
+        self.is_last: int = row[-1]  # A failure makes the job a dead letter.
         self._claimed_at = self._started_at = time.monotonic()
 
     @property

@@ -100,6 +100,9 @@ class BaseWorker:
     def _moved_deadline(self, job: Job, deadline: float) -> None:
         """A pause has moved the end of the job's timeout."""
 
+    def _succeeded(self, job: Job) -> None:
+        """The worker has decided to acknowledge the job, without a result or an answer."""
+
     def _around(self, job: Job) -> AbstractContextManager[object]:
         """Enclose the handler, but not the wait for its commit."""
         return _NO_CONTEXT

@@ -10,9 +10,9 @@ from collections.abc import Callable, Sequence
 from concurrent.futures import Future
 from contextlib import suppress
 
-from .._client.connection import query, query_messages
+from .._client.connection import ask_engine, query, query_messages
 from .._client.options import duration_ms
-from .attempt import CLAIM, Attempt, Job
+from .attempt import CLAIM, Attempt
 from .base import MAX_JOBS, BaseWorker
 from .transaction import commit
 
@@ -20,33 +20,9 @@ _log = logging.getLogger("sqlite_msg")
 
 _WORKS_S = 0.004  # A handler that takes this long does more than write.
 _LONG_PAUSE_MS = 100  # Only the rare, long pause of msg_yield_ms reaches this.
-_POSTPONE_MS = 1000  # A busy worker snoozes a lost job for this long.
-_POSTPONE_FOR_S = 60  # After doing so for this long, it waits for its running jobs instead.
-_DUE_AFTER_S = 1.05  # By then the store has certainly ended that snooze.
-_MOST_POSTPONED = 4096
+_DUE_MARGIN_S = 0.05  # The store has certainly ended a snooze this long after its delay.
 
 Room = tuple[int, bool | None]  # This is a number of free slots, and their kind unless any will do.
-
-
-class Postponements:
-    """Remembers since when a worker has been postponing each lost job."""
-
-    def __init__(self) -> None:
-        self.due_at = 0.0  # All the postponed jobs are ready again at this time.
-        self._since: dict[tuple[str, int], float] = {}  # A job that is lost again has another number of attempts.
-
-    def allows(self, job: Job) -> bool:
-        """Tell whether the job may be postponed. If so, remember it, and otherwise forget it."""
-        key, now = (job.id, job.attempts), time.monotonic()
-        if key not in self._since and len(self._since) >= _MOST_POSTPONED:
-            oldest = next(iter(self._since))
-            if now - self._since[oldest] < _POSTPONE_FOR_S:
-                return False  # If recent jobs were forgotten, none might ever get its turn.
-            del self._since[oldest]
-        if now - self._since.setdefault(key, now) < _POSTPONE_FOR_S:
-            return True
-        del self._since[key]
-        return False
 
 
 class Claimer:
@@ -60,7 +36,7 @@ class Claimer:
         self.waiting: deque[Attempt] = deque()
         self.pending: Future[list[Attempt]] | None = None  # The second connection is making a claim,
         self.pending_room: Room = 0, None  # for this room.
-        self.postponements = Postponements()
+        self.postponed_until = 0.0  # All the postponed jobs are ready again at this time.
         self._held: dict[Attempt, None] = {}
         self.worker, self._slots, self.is_local, self.is_stopped = worker, worker._slots(), is_local, is_stopped
         self._kinds = worker._kinds() if self._slots > 1 else {}
@@ -160,9 +136,14 @@ class Claimer:
             self.worker._given_back(attempt.job)
 
     def postpone(self, db: sqlite3.Connection, attempt: Attempt) -> None:
-        """Snooze a waiting job for a moment, at no cost of an attempt."""
-        query(db, "SELECT msg_snooze(?, ?, ?)", attempt.job.id, _POSTPONE_MS, attempt.job.token)
-        self.postponements.due_at = time.monotonic() + _DUE_AFTER_S
+        """Snooze a waiting job at no cost of an attempt, unless the engine says that it has waited long enough."""
+        job = attempt.job
+        if attempt.is_lost():  # The engine releases it if a running job hangs.
+            return self.release(db, [attempt])
+        if (delay_ms := ask_engine("SELECT msg_postpone_ms(?, ?)", job.id, job.attempts)) is None:
+            return
+        query(db, "SELECT msg_snooze(?, ?, ?)", job.id, delay_ms, job.token)
+        self.postponed_until = time.monotonic() + delay_ms / 1000 + _DUE_MARGIN_S
         self.waiting.remove(attempt)
         self.forget(attempt)
         self.worker._given_back(attempt.job)

@@ -43,7 +43,6 @@ class Run:
         self._was_idle = self._is_idle = False  # The former says that the last claim began with no job left.
         self._last_runs_alone = False  # This is about the job that started last.
         self._settle_by = 0.0  # The deferred jobs are due at this time.
-        self._kept: Attempt | None = None  # The worker waits for its running jobs instead of postponing this one.
         self._locks = LockWatcher(state.claimer.held, worker._name_of)
         # A claim must not block a settlement while it waits for jobs.
         self._may_block = worker._slots() == 1
@@ -94,10 +93,6 @@ class Run:
         attempt = next((each for each in claimer.waiting if each.runs_alone), None) if claimer.waiting else None
         if not attempt or not self._is_running() or self._state.stopped:
             return
-        if attempt is self._kept or not claimer.postponements.allows(attempt.job):
-            self._kept = attempt
-            if not attempt.is_lost():  # The engine releases it if a running job hangs.
-                return
         try:
             claimer.postpone(self._scope.db, attempt)
         except sqlite3.OperationalError as error:
@@ -113,7 +108,7 @@ class Run:
         if room and claimer.pending:
             state.background.wake()  # That claim waits only for the other kind of job.
         elif room > len(state.finished) and not state.stopped:
-            self._was_idle = kind is None and not claimer.held() and time.monotonic() >= claimer.postponements.due_at
+            self._was_idle = kind is None and not claimer.held() and time.monotonic() >= claimer.postponed_until
             wait_ms = min(WAIT_MS, max(self._idle_left_ms(), 0 if self._was_idle else _BUSY_WAIT_MS))
             if self._claims_in_background:
                 claimer.pending = state.background.submit(lambda db: claimer.claim(db, room, wait_ms, kind))

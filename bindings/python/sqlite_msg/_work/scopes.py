@@ -77,7 +77,7 @@ class Scope:
             if attempt.completion:  # Its own transaction has made the job done, so this one must not commit.
                 self._undo()
             elif not attempt.ending:
-                attempt.keep_result()
+                self._keep_result(attempt)
         except BaseException as error:
             self._fail(attempt, error)
 
@@ -86,7 +86,7 @@ class Scope:
         try:
             await call_handler(self.state, self, attempt, may_await=True)
             if not attempt.ending:
-                attempt.keep_result()
+                self._keep_result(attempt)
         except BaseException as error:
             self.state.note_failure(attempt, error)
 
@@ -116,6 +116,11 @@ class Scope:
             return False
         reset_cursors(self.db)
         return not has_open_cursor(self.db)
+
+    def _keep_result(self, attempt: Attempt) -> None:
+        attempt.keep_result()
+        if attempt.kept_result is None:
+            self.state.worker._succeeded(attempt.job)
 
     def _acknowledge(self, attempt: Attempt) -> None:
         db = self.db

@@ -5,7 +5,7 @@ import sqlite3
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 
-from .._client.connection import query
+from .._client.connection import ask_engine, query
 from .._client.hosts import PlainHost, is_django, lent
 from .._client.options import duration_ms, encode_options
 from .base import MAX_JOBS, BaseWorker
@@ -14,6 +14,8 @@ from .handler import NOT_ASYNC
 from .run import Run
 from .scopes import Scope
 from .state import RunState
+
+_LIBRARY = "SELECT msg_connection_state() ->> 'library'"
 
 
 def work(db: PlainHost, topic: str, sql: str, **options: object) -> int:
@@ -84,6 +86,11 @@ class Worker(BaseWorker):
                 "connection with autocommit=False."
             )
         query(self.db, "SELECT msg_check_locks()")
+        if query(self.db, _LIBRARY) != [(ask_engine(_LIBRARY),)]:
+            raise sqlite3.ProgrammingError(
+                "The worker's connection has loaded another copy of the extension than the package's, which cannot "
+                "see its claims. Load the extension with sqlite_msg.load(db), or from sqlite_msg.loadable_path()."
+            )
 
     def _new_scope(self, state: RunState) -> Scope:
         """Return the scope of the worker's own connection."""

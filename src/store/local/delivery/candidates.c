@@ -69,9 +69,10 @@ static int test_selector(const struct search *f, msg_rank rank, bool *passes, ms
   *passes = !selector->test;
   if (*passes)
     return MSG_OK;
-  const msg_local_candidates one = {.first = {.at = &rank, .n = 1}};
+  msg_local_candidates one = {.first = {.at = &rank, .n = 1}};
   msg_list loaded = MSG_LIST_INIT;
-  int rc = msg_local_candidates_messages(f->session, &one, NULL, f->now_ms, &loaded, err);
+  int rc = msg_local_candidates_messages(f->session, &one, NULL, f->now_ms, (msg_local_admission){},
+                                         &loaded, err);
   if (rc == MSG_OK && loaded.n > 0)
     rc = selector->test(selector->arg, &loaded.at[0], passes, err);
   msg_list_clear(&loaded);
@@ -250,8 +251,25 @@ struct messages {
   char *topic;   /* not NULL: brief rows of it, lent */
   int64_t state; /* 0 any */
   int64_t now_ms;
+  msg_local_admission admission;
+  msg_local_firsts *candidates;
   msg_list *out;
 };
+
+/* Returns MSG_NOTFOUND if the reading ends with the message that was read last. */
+static int admit(const struct messages *r, msg_err *err) {
+  const msg_message *m = &r->out->at[r->out->n - 1];
+  bool admits = true, more = true;
+  const int rc = r->admission.test(r->admission.arg, m, &admits, &more, err);
+  if (rc != MSG_OK || (admits && more))
+    return rc;
+  size_t position = 0;
+  while (r->candidates->at[position].seq != m->seq)
+    position++;
+  r->candidates->n = position + admits;
+  msg_list_truncate(r->out, r->out->n - !admits);
+  return MSG_NOTFOUND;
+}
 
 static int read_rows(msg_local_session *s, const struct messages *r, sqlite3_stmt *stmt,
                      msg_err *err) {
@@ -263,54 +281,46 @@ static int read_rows(msg_local_session *s, const struct messages *r, sqlite3_stm
     else
       rc = r->topic ? msg_local_read_brief(stmt, r->topic, r->out, m, err)
                     : msg_local_read_row(stmt, r->now_ms, m, err);
-    if (rc != MSG_OK)
+    if (rc != MSG_OK || (r->admission.test && (rc = admit(r, err)) != MSG_OK))
       break;
   }
   msg_local_done(s, stmt);
   return rc == MSG_NOTFOUND ? MSG_OK : rc;
 }
 
-/* `seqs` in ascending order. */
-static int read_runs(msg_local_session *s, const struct messages *r, const int64_t *seqs, size_t n,
-                     msg_err *err) {
+static int read_runs(msg_local_session *s, const struct messages *r, msg_err *err) {
+  const msg_rank *at = r->candidates->at;
   int rc = MSG_OK;
-  for (size_t i = 0, run; rc == MSG_OK && i < n; i += run) {
+  for (size_t i = 0, run; rc == MSG_OK && i < r->candidates->n; i += run) {
     sqlite3_stmt *stmt = NULL;
-    run = msg_local_seqs_run(&seqs[i], n - i);
+    for (run = 1; i + run < r->candidates->n && at[i + run].seq == at[i + run - 1].seq + 1;)
+      run++;
     if (run == 1)
-      rc = msg_local_bound(s, r->topic ? SQL_ROW_BRIEF : SQL_ROW, &stmt, err, "ii", seqs[i],
+      rc = msg_local_bound(s, r->topic ? SQL_ROW_BRIEF : SQL_ROW, &stmt, err, "ii", at[i].seq,
                            r->state);
     else
-      rc = msg_local_bound(s, r->topic ? SQL_RUN_BRIEF : SQL_RUN, &stmt, err, "iii", seqs[i],
-                           seqs[i + run - 1], r->state);
+      rc = msg_local_bound(s, r->topic ? SQL_RUN_BRIEF : SQL_RUN, &stmt, err, "iii", at[i].seq,
+                           at[i + run - 1].seq, r->state);
     if (rc == MSG_OK)
       rc = read_rows(s, r, stmt, err);
   }
   return rc;
 }
 
-int msg_local_candidates_messages(msg_local_session *s, const msg_local_candidates *c,
-                                  const char *topic, int64_t now_ms, msg_list *out, msg_err *err) {
+int msg_local_candidates_messages(msg_local_session *s, msg_local_candidates *c, const char *topic,
+                                  int64_t now_ms, msg_local_admission admission, msg_list *out,
+                                  msg_err *err) {
   struct messages r = {.topic = topic ? msg_list_lend(out, topic) : NULL,
                        .state = c->unchecked ? MSG_LOCAL_READY : 0,
                        .now_ms = now_ms,
+                       .admission = admission,
+                       .candidates = &c->first,
                        .out = out};
-  size_t before = out->n;
   if ((topic && !r.topic) || msg_list_reserve(out, c->first.n) != MSG_OK)
     return msg_err_nomem(err);
   if (c->first.n == 0) /* an authorizer that forbids to read them is met even so */
     return msg_local_ready(s, SQL_ROW, err);
-  msg_local_seqs seqs = {.at = msg_alloc(c->first.n * sizeof *seqs.at), .n = c->first.n};
-  if (!seqs.at)
-    return msg_err_nomem(err);
-  for (size_t i = 0; i < seqs.n; i++)
-    seqs.at[i] = c->first.at[i].seq;
-  bool sorted = msg_local_seqs_sort(&seqs);
-  int rc = read_runs(s, &r, seqs.at, seqs.n, err);
-  if (rc == MSG_OK && !sorted && out->n > before)
-    msg_list_sort(&(msg_list){.at = out->at + before, .n = out->n - before});
-  msg_free(seqs.at);
-  return rc;
+  return read_runs(s, &r, err);
 }
 
 int msg_local_candidates_wide(msg_local_session *s, const char *node, const char *topic,

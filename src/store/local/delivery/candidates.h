@@ -40,11 +40,20 @@ int msg_local_candidates_read(msg_local_session *s, sqlite3_stmt *stmt, msg_loca
 int msg_local_candidates_find(msg_local_session *s, const char *node, const msg_claim *claim,
                               size_t count, int64_t now_ms, msg_local_candidates *out,
                               msg_err *err);
+/* `test` sees each message as it is read. The reading ends at one that it refuses, or if it clears
+ * *more. Both flags are true when it is called. */
+typedef struct msg_local_admission {
+  int (*test)(void *arg, const msg_message *m, bool *admits, bool *more, msg_err *err);
+  void *arg;
+} msg_local_admission;
+
 /** Append their messages in delivery order, without those that are no more there, or not what
  *  `unchecked` says. topic: all are of it, and READY, and need be read as far as
- *  msg_local_read_brief does; NULL: read whole. */
-int msg_local_candidates_messages(msg_local_session *s, const msg_local_candidates *c,
-                                  const char *topic, int64_t now_ms, msg_list *out, msg_err *err);
+ *  msg_local_read_brief does; NULL: read whole. If `admission` has a test, the candidates that it
+ *  leaves out are dropped from *c. */
+int msg_local_candidates_messages(msg_local_session *s, msg_local_candidates *c, const char *topic,
+                                  int64_t now_ms, msg_local_admission admission, msg_list *out,
+                                  msg_err *err);
 /** Are there messages with expiry or recipients that `node` may claim on `topic` (or, with
  * recipients, on any)? */
 int msg_local_candidates_wide(msg_local_session *s, const char *node, const char *topic,

@@ -46,6 +46,7 @@ static const char SQL_CLAIM_ALIKE[] =
 static const char SQL_TAKE_ALIKE[] = "DELETE FROM" ALIKE;
 
 struct claiming {
+  msg_local_session *session;
   const msg_actor *actor;
   const msg_claim *claim;
   int64_t now_ms;
@@ -59,10 +60,15 @@ struct claiming {
   bool gaps;      /* this round: one that was found was buried or not there */
   msg_oid *spent; /* whose rolled-back deliveries this round counts */
   size_t spent_n, spent_cap;
+  msg_claim_batch batch; /* If the request has a batch, this is its copy with the jobs of *out. */
 };
 
+static bool is_cut(const struct claiming *c) {
+  return c->claim->batch && msg_claim_batch_is_full(&c->batch);
+}
+
 static size_t missing(const struct claiming *c) {
-  return c->claim->count - (c->out->n - c->base);
+  return is_cut(c) ? 0 : c->claim->count - (c->out->n - c->base);
 }
 
 static const char *exact_topic(const msg_claim *claim) {
@@ -204,6 +210,30 @@ static int bury_poison(msg_local_session *s, struct claiming *c, msg_err *err) {
   return rc;
 }
 
+/* ---- a worker's batch ---- */
+
+/* A round may be repeated, so each begins with the jobs of the earlier ones. */
+static void begin_batch(struct claiming *c) {
+  c->batch = *c->claim->batch;
+  for (size_t i = c->base; i < c->before; i++)
+    msg_claim_batch_add_job(&c->batch, &c->out->at[i]);
+}
+
+static int admit_to_batch(void *arg, const msg_message *m, bool *admits, bool *more, msg_err *err) {
+  struct claiming *c = arg;
+  msg_message job = *m;
+  const size_t spent_n = c->spent_n;
+  int rc = msg_local_undone_any(c->session->store->undone) ? add_undone(c->session, c, &job, err)
+                                                           : MSG_OK;
+  c->spent_n = spent_n; /* bury_poison notes the jobs that stay in this round. */
+  if (rc != MSG_OK || job.attempts >= max_attempts(c, &job))
+    return rc;
+  rc = msg_local_lapsed_last(c->session, &job, &job.was_lost, err);
+  *admits = msg_claim_batch_add_job(&c->batch, &job);
+  *more = !is_cut(c);
+  return rc;
+}
+
 /* ---- leasing ---- */
 
 static int forget_unknown_task(msg_local_session *s, msg_message *m, msg_err *err) {
@@ -335,12 +365,15 @@ static int claim_work(msg_local_session *s, void *arg, msg_err *err) {
   msg_list_truncate(c->out, c->before);
   c->gaps = false;
   c->spent_n = 0;
+  const msg_local_admission admission = {c->claim->batch ? admit_to_batch : NULL, c};
+  if (admission.test)
+    begin_batch(c);
   int rc = find(s, c, err);
   apply_max_priority(c);
   if (rc == MSG_OK)
     rc = msg_local_candidates_messages(
         s, &c->found, is_narrow(c) && c->claim->brief ? exact_topic(c->claim) : NULL, c->now_ms,
-        c->out, err);
+        admission, c->out, err);
   if (rc == MSG_OK && is_narrow(c) && c->out->n - c->before < c->found.first.n)
     rc = drop_orphans(s, c, err);
   if (rc == MSG_OK)
@@ -478,7 +511,8 @@ int msg_local_claim(msg_session *base, const msg_actor *actor, const msg_claim *
                     msg_list *out, msg_err *err) {
   msg_local_session *s = (msg_local_session *)base;
   const char *topic = exact_topic(claim);
-  struct claiming c = {.actor = actor,
+  struct claiming c = {.session = s,
+                       .actor = actor,
                        .claim = claim,
                        .now_ms = msg_clock_now_ms(),
                        .may_roll_back = msg_local_pinned(s),
@@ -486,6 +520,8 @@ int msg_local_claim(msg_session *base, const msg_actor *actor, const msg_claim *
                        .base = out->n};
   if (topic && !msg_local_claim_wants(claim, topic))
     return MSG_OK;
+  if (claim->batch)
+    c.batch = *claim->batch;
   msg_oid token = msg_oid_new();
   msg_oid_hex(&token, c.token);
   bool backlog;
@@ -505,6 +541,8 @@ int msg_local_claim(msg_session *base, const msg_actor *actor, const msg_claim *
     return rc;
   }
   s->claim_dry = !some;
+  if (claim->batch)
+    claim->batch->is_cut = is_cut(&c);
   if (some) { /* of several rounds */
     msg_list tail = {.at = out->at + c.base, .n = out->n - c.base};
     msg_list_sort(&tail);

@@ -189,6 +189,10 @@ static int pick_everywhere(msg_mongo_claiming *c, size_t count, bool *tried, msg
   return rc;
 }
 
+static bool is_cut(const msg_mongo_claiming *c) {
+  return c->claim->batch && c->claim->batch->is_cut;
+}
+
 /* *tried: there may be something that others of this process are not at. */
 static int pick(msg_mongo_claiming *c, size_t count, bool *tried, msg_err *err) {
   size_t batch = msg_mongo_window_draw(c) % (ROUND_MAX / count);
@@ -202,7 +206,7 @@ static int pick(msg_mongo_claiming *c, size_t count, bool *tried, msg_err *err) 
     msg_mongo_predict_from_picked(c);
   msg_mongo_window_choose(c, count, batch);
   msg_mongo_claiming_hold(c, count);
-  *tried = *tried && (found == 0 || found >= asked || c->picked_count > 0);
+  *tried = *tried && (found == 0 || (found >= asked && !is_cut(c)) || c->picked_count > 0);
   return rc;
 }
 
@@ -282,7 +286,7 @@ static int sweep_after_miss(msg_mongo_claiming *c, bool *more, msg_err *err) {
   return rc;
 }
 
-/* The result is empty only if no candidate is left. */
+/* The result is empty only if no candidate is left, or the first does not fit into the batch. */
 static int play(msg_mongo_claiming *c, msg_list *out, msg_err *err) {
   const size_t count = c->claim->count;
   bool looked = c->among_offers; /* A sweep cannot free an offered job. */
@@ -293,7 +297,7 @@ static int play(msg_mongo_claiming *c, msg_list *out, msg_err *err) {
     if (rc != MSG_OK) /* what earlier rounds claimed must reach the caller */
       return c->handed ? MSG_OK : rc;
     c->handed += won;
-    if (won == ask)
+    if (won == ask && !c->claim->batch)
       continue;
     if (c->handed) /* what is left is for the next claim */
       return MSG_OK;
@@ -307,7 +311,7 @@ static int play(msg_mongo_claiming *c, msg_list *out, msg_err *err) {
     }
     if (tried)
       continue;
-    if (looked)
+    if (looked || is_cut(c))
       return MSG_OK;
     looked = true;
     rc = sweep_after_miss(c, &more, err);

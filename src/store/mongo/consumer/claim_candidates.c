@@ -55,9 +55,21 @@ msg_mongo_candidate msg_mongo_candidate_of(const bson_t *doc) {
   return x;
 }
 
+static int read_sharing(const msg_mongo_claiming *c, const bson_t *doc, msg_mongo_candidate *x,
+                        msg_err *err) {
+  msg_message job;
+  const int rc = msg_mongo_message(doc, c->now_ms, true, &job, err);
+  if (rc != MSG_OK)
+    return rc;
+  x->sharing = msg_claim_batch_sharing(c->claim->batch, &job);
+  x->bytes = msg_mongo_document_bytes(doc);
+  msg_message_clear(&job);
+  return MSG_OK;
+}
+
 static int note_candidate(void *arg, const bson_t *doc, msg_err *err) {
   msg_mongo_claiming *c = arg;
-  const msg_mongo_candidate x = msg_mongo_candidate_of(doc);
+  msg_mongo_candidate x = msg_mongo_candidate_of(doc);
   if (c->claim->max_priority && x.priority > *c->claim->max_priority)
     return MSG_OK;
   c->seen++;
@@ -83,8 +95,9 @@ static int note_candidate(void *arg, const bson_t *doc, msg_err *err) {
   }
   if (msg_grow(&c->at, &c->cap, c->n + 1, sizeof *c->at) != MSG_OK)
     return msg_err_nomem(err);
+  const int rc = msg_mongo_claim_may_be_cut(c->claim) ? read_sharing(c, doc, &x, err) : MSG_OK;
   c->at[c->n++] = x;
-  return MSG_OK;
+  return rc;
 }
 
 /* One page of a claim with a selector. The client skips and limits, because only it can test. */
@@ -126,9 +139,15 @@ static int query_candidates(msg_mongo_claiming *c, char *const *topics, size_t n
     BSON_APPEND_INT32(opts, "batchSize", search ? SEARCH_BATCH : SELECTION_BATCH);
     return msg_mongo_each(c->u, messages, "claim", filter, opts, note_selected, &page, err);
   }
-  MSG_BSON_APPEND(opts, {"projection": {"priority": 1, "timestamp": 1, "sq.attempts": 1,
-                                        "sq.max_attempts": 1, "sq.group": 1, "delete_at": 1,
-                                        "timing_out": 1, "sq.own": 1}});
+  const bool cuts = msg_mongo_claim_may_be_cut(c->claim);
+  const bool sizes = cuts && c->claim->batch->n + c->claim->count > c->claim->batch->slots;
+  /* PoppyDB has no $bsonSize, so only its whole documents show their size. */
+  MSG_BSON_APPEND(opts, {If(!sizes || !c->s->store->plain) "projection": {
+    "priority": 1, "timestamp": 1, "sq.attempts": 1, "sq.max_attempts": 1, "sq.group": 1,
+    "delete_at": 1, "timing_out": 1, "sq.own": 1,
+    If(cuts) ...{"topic": 1, "name": 1, "exclusive": 1, "sq.lapsed.attempts": 1,
+                 "delete_after_processing": 1, "map_value._call": 1},
+    If(sizes) "sq_bytes": {"$bsonSize": "$$ROOT"}}});
   msg_mongo_append_limit(opts, limit);
   if (skip)
     BSON_APPEND_INT64(opts, "skip", skip);

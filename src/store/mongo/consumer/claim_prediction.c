@@ -34,7 +34,7 @@ void msg_mongo_prediction_take(const msg_mongo_session *s, msg_mongo_claiming *c
   const msg_claim *q = c->claim;
   exchange(s, q, &c->prediction);
   c->predicts = q->count == 1 && !q->offered_count && !q->selector.test && !q->max_priority &&
-                !s->store->plain && !s->store->sharded;
+                !msg_mongo_claim_may_be_cut(q) && !s->store->plain && !s->store->sharded;
   c->trusts_prediction = c->predicts && c->prediction.hits >= HITS_TO_TRUST;
 }
 

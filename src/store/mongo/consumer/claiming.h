@@ -10,8 +10,10 @@
 typedef struct msg_mongo_candidate {
   msg_oid id;
   int64_t priority, at_ms;
-  size_t spot; /* where it is */
-  bool is_new; /* It has had no attempt, and has no group. */
+  size_t spot;                    /* where it is */
+  bool is_new;                    /* It has had no attempt, and has no group. */
+  enum msg_claim_sharing sharing; /* These two are known only where they could cut a claim. */
+  size_t bytes;
 } msg_mongo_candidate;
 
 /* A place at which is claimed. */
@@ -62,6 +64,11 @@ typedef struct msg_mongo_claiming {
   char token[MSG_OID_HEX + 1];
 } msg_mongo_claiming;
 
+/** Tell whether the request's batch could refuse a job. It always has room for a first one. */
+static inline bool msg_mongo_claim_may_be_cut(const msg_claim *q) {
+  return q->batch && q->batch->n + q->count > 1;
+}
+
 /* ---- claim.c ---- */
 
 /** Find where: the topics' places, and the node's lane, in which somebody may have put an exclusive
@@ -81,7 +88,8 @@ int msg_mongo_claiming_run(msg_session *base, msg_mongo_claiming *c, const char 
 
 /** How many to look for to find `count` that no other claim of this process is at. */
 size_t msg_mongo_claiming_ask(msg_mongo_claiming *c, size_t count);
-/** The first `count` that no other is at stay picked, and are this one's until it lets go. */
+/** The first `count` that no other is at stay picked, as far as they fit into the claim's batch,
+ *  and are this one's until it lets go. */
 void msg_mongo_claiming_hold(msg_mongo_claiming *c, size_t count);
 /** Nothing is picked any more. */
 void msg_mongo_claiming_let_go(msg_mongo_claiming *c);

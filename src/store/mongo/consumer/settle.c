@@ -15,6 +15,7 @@
 
 #include "base/clock.h"
 #include "base/mem.h"
+#include "store/history.h"
 #include "store/mongo/catalog/group_presence.h"
 #include "store/mongo/catalog/set_catalog.h"
 #include "store/mongo/client/clock.h"
@@ -392,7 +393,10 @@ static int settle_piece(msg_mongo_session *s, msg_mongo_use *u, const settling *
 
 /* The topic of a job cannot change while it is claimed. */
 static bool may_get_runs(const struct msg_unit_settle *settle, const msg_policies *policies) {
-  if (settle->how.verb == MSG_SETTLE_EXTEND || !msg_policies_keep_history(policies))
+  const msg_settle *how = &settle->how;
+  const bool may_die = !msg_settle_undoes_claim(how) || how->max_attempts < INT32_MAX;
+  if (how->verb == MSG_SETTLE_EXTEND || !msg_policies_keep_history(policies) ||
+      msg_history_outcome(how, may_die) == MSG_OUTCOME_NONE)
     return false;
   for (const msg_settle_item *item = settle->items; item < settle->items + settle->n; item++)
     if (!item->claim || msg_policies_keep_ms(policies, item->claim->topic) > 0)

@@ -95,6 +95,10 @@ static inline void msg_mongo_append_oid(bson_t *doc, const char *key, const msg_
 bool msg_mongo_get_oid(const bson_t *doc, const char *key, msg_oid *out);
 /** A number of any type, or a date, at a dotted path; dflt where there is none. */
 int64_t msg_mongo_get_int(const bson_t *doc, const char *path, int64_t dflt);
+/** Returns the size of a stored document. A projection of it has that size in "sq_bytes". */
+static inline size_t msg_mongo_document_bytes(const bson_t *doc) {
+  return (size_t)msg_mongo_get_int(doc, "sq_bytes", doc->len);
+}
 /** Text at a dotted path, borrowed; NULL where there is none. */
 const char *msg_mongo_get_text(const bson_t *doc, const char *path);
 

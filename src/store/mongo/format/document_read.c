@@ -383,7 +383,7 @@ static bool read_ours(const bson_iter_t *field, msg_message *m, const char **sta
     ok = (m->progress = msg_strdup(progress)) != NULL;
   if (outlasts_expiry && *state)
     m->expiry_cause = strcmp(*state, "claimed") == 0 ? MSG_RUN_LEASE_ENDED : MSG_RUN_NO_SIGNAL;
-  m->was_lost = lost_attempt > 0 && lost_attempt == (int64_t)m->attempts - 1;
+  m->was_lost = lost_attempt > 0 && lost_attempt == (int64_t)m->attempts - (m->token[0] != '\0');
   m->waiting =
       m->waiting && *state && (strcmp(*state, "delayed") == 0 || strcmp(*state, "blocked") == 0);
   return ok;

@@ -383,19 +383,23 @@ static int sweep(msg_mongo_session *s, msg_mongo_use *u, sweep_timers *timers, i
   return rc;
 }
 
-int msg_mongo_sweep(msg_mongo_session *s, msg_mongo_use *u, int *moved, msg_err *err) {
-  if (moved)
-    *moved = 0;
-  sweep_timers *timers = timers_of(s);
-  if (!timers)
-    return msg_err_nomem(err);
-  const msg_mongo_turn turn = {msg_clock_now_ms(), PAUSE_MS, msg_clock_mono_ms()};
+/* A sweep counts only once it has ended. A claim that skipped its own sweep while this one was
+ * running would pass over the due jobs. */
+static int sweep_and_pause(msg_mongo_session *s, msg_mongo_use *u, sweep_timers *timers,
+                           int64_t pause_ms, int *moved, msg_err *err) {
+  const msg_mongo_turn turn = {msg_clock_now_ms(), pause_ms, msg_clock_mono_ms()};
   const int rc = sweep(s, u, timers, moved, err);
-  /* A claim that skipped its own sweep before this point would pass over the due jobs. */
   msg_mutex_lock(s->store->mtx);
   timers->swept = turn;
   msg_mutex_unlock(s->store->mtx);
   return rc;
+}
+
+int msg_mongo_sweep(msg_mongo_session *s, msg_mongo_use *u, int *moved, msg_err *err) {
+  if (moved)
+    *moved = 0;
+  sweep_timers *timers = timers_of(s);
+  return timers ? sweep_and_pause(s, u, timers, PAUSE_MS, moved, err) : msg_err_nomem(err);
 }
 
 int msg_mongo_sweep_throttled(msg_mongo_session *s, msg_mongo_use *u, size_t sharers, bool *swept,
@@ -403,10 +407,12 @@ int msg_mongo_sweep_throttled(msg_mongo_session *s, msg_mongo_use *u, size_t sha
   sweep_timers *timers = timers_of(s);
   if (!timers)
     return msg_err_nomem(err);
-  *swept = is_turn(s, &timers->swept, PAUSE_MS * (int64_t)sharers);
+  msg_mutex_lock(s->store->mtx);
+  *swept = is_time(&timers->swept, msg_clock_now_ms());
+  msg_mutex_unlock(s->store->mtx);
   if (!*swept)
     return MSG_OK;
-  int moved = 0, rc = sweep(s, u, timers, &moved, err);
+  int moved = 0, rc = sweep_and_pause(s, u, timers, PAUSE_MS * (int64_t)sharers, &moved, err);
   /* A claim from a distant server outlasts PAUSE_MS, so each one would sweep in vain. */
   if (rc == MSG_OK && moved == 0)
     end_turn(s, &timers->swept, IDLE_MS);

@@ -8,10 +8,10 @@
  *  One call when nothing is due. *moved (may be NULL): how many. */
 int msg_mongo_sweep(msg_mongo_session *s, msg_mongo_use *u, int *moved, msg_err *err);
 /** Sweeps unless this process began a sweep of the collection in the last 50 ms, or up to a
- *  second ago if that sweep was slow and found nothing. A call of msg_mongo_sweep counts only once
- *  it has ended. If *swept is false, the next query can miss a due message, and a sweep after that
- *  query cannot tell: another sweep may move the message in between. So an empty result needs a
- *  sweep and a second query.
+ *  second ago if that sweep was slow and found nothing. A sweep counts only once it has ended. If
+ *  *swept is false, the next query can miss a due message, and a sweep after that query cannot
+ *  tell: another sweep may move the message in between. So an empty result needs a sweep and a
+ *  second query.
  *  `sharers` estimates how many busy processes sweep the collection, and multiplies the pause. */
 int msg_mongo_sweep_throttled(msg_mongo_session *s, msg_mongo_use *u, size_t sharers, bool *swept,
                               msg_err *err);

@@ -94,7 +94,7 @@ static int tell_change(mongo_watch *w) {
 }
 
 /* Takes *m over. */
-static int tell_message(mongo_watch *w, msg_message *m) {
+static int tell_message(mongo_watch *w, msg_message *m, size_t bytes) {
   msg_event *e = add_told(w);
   if (!e) {
     msg_message_clear(m);
@@ -102,6 +102,7 @@ static int tell_message(mongo_watch *w, msg_message *m) {
   }
   e->kind = MSG_EVENT_MESSAGE;
   e->message = *m;
+  e->bytes = bytes;
   if (m->exclusive)
     e->turn_ms = MSG_MONGO_TURN_MS *
                  (int64_t)msg_mongo_rivals_before(&w->upkeep.rivals, msg_process_self(), &m->id);
@@ -127,7 +128,7 @@ static int tell_insert(mongo_watch *w, const bson_t *doc) {
   msg_free(m.processed_by);
   m.processed_by = NULL;
   if (plain && m.state == MSG_STATE_READY && w->store->replicated)
-    return tell_message(w, &m);
+    return tell_message(w, &m, msg_mongo_document_bytes(doc));
   msg_message_clear(&m);
   return blocked ? MSG_OK : tell_change(w);
 }

@@ -11,10 +11,16 @@
 
 /* Of an exclusive message not its body: who claims it reads it. */
 bson_t *msg_mongo_wanted_fields(void) {
-  static const char *const OF_EXCLUSIVE[] = {
-      "_id",       "topic",     "name",      "sender", "recipients",   "priority",
-      "exclusive", "timestamp", "delete_at", "sq",     "in_answer_to", "processed_by"};
-  msg_auto_bson *few = bson_new();
+  static const char *const OF_EXCLUSIVE[] = {"_id",          "topic",
+                                             "name",         "sender",
+                                             "recipients",   "priority",
+                                             "exclusive",    "timestamp",
+                                             "delete_at",    "sq",
+                                             "in_answer_to", "processed_by",
+                                             "timing_out",   "delete_after_processing"};
+  /* A worker's batch needs the size of a job, and whether it is a call. */
+  msg_auto_bson *few = MSG_BSON({"sq_bytes": {"$bsonSize": "$fullDocument"},
+                                 "map_value": {"_call": "$fullDocument.map_value._call"}});
   char path[64];
   for (size_t i = 0; i < sizeof OF_EXCLUSIVE / sizeof OF_EXCLUSIVE[0]; i++) {
     snprintf(path, sizeof path, "$fullDocument.%s", OF_EXCLUSIVE[i]);

@@ -1,0 +1,12 @@
+/* browse_unshare.h - ends the shared claims (engine/worker/sharing.h) that a scan would meet. */
+#ifndef MSG_EXT_BROWSE_UNSHARE_H
+#define MSG_EXT_BROWSE_UNSHARE_H
+
+#include "ext/vtab/browse.h"
+
+/** Call this before a scan of b->opened. It does nothing unless the statement writes, or calls
+ *  msg_cancel, because a query must not change the queue. */
+int msg_browse_unshare(const msg_browse *b, const msg_call *call, const msg_filter *f,
+                       msg_err *err);
+
+#endif
