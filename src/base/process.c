@@ -18,6 +18,8 @@
 
 /* --- identity ------------------------------------------------------------------------------ */
 
+static const char SUPERVISED[] = ":supervised";
+
 static int self_once; /* guards self_text; the child of a fork writes it anew */
 static char self_text[MSG_PROCESS_ID_MAX];
 
@@ -28,7 +30,10 @@ static void build_self(void) {
   msg_system_pid_scope(boot, ns);
   if (!msg_system_process_is_reliable() || msg_system_process(pid, &start) != MSG_ALIVE)
     start = 0;
-  snprintf(self_text, sizeof self_text, "%s:%s:%d:%" PRIu64, boot, ns, pid, start);
+  /* The variable names a process, because its children inherit it. */
+  const char *supervised = msg_process_env("MSG_SUPERVISED_PID");
+  snprintf(self_text, sizeof self_text, "%s:%s:%d:%" PRIu64 "%s", boot, ns, pid, start,
+           supervised && strtol(supervised, NULL, 10) == pid ? SUPERVISED : "");
 }
 
 const char *msg_process_self(void) {
@@ -43,7 +48,7 @@ static size_t machine_prefix(const char *identity) {
   return colon ? (size_t)(colon - identity) + 1 : 0;
 }
 
-static bool parse_tail(const char *tail, int *pid, uint64_t *start) {
+static bool parse_tail(const char *tail, int *pid, uint64_t *start, bool *is_supervised) {
   char *end;
   if (!isdigit((unsigned char)tail[0]))
     return false;
@@ -54,7 +59,8 @@ static bool parse_tail(const char *tail, int *pid, uint64_t *start) {
     return false;
   *start = strtoull(end + 1, &end, 10);
   *pid = (int)number;
-  return errno == 0 && *end == '\0';
+  *is_supervised = strcmp(end, SUPERVISED) == 0;
+  return errno == 0 && (*end == '\0' || *is_supervised);
 }
 
 enum msg_liveness msg_process_liveness(const char *identity) {
@@ -62,8 +68,9 @@ enum msg_liveness msg_process_liveness(const char *identity) {
   size_t n = identity ? machine_prefix(identity) : 0;
   int pid;
   uint64_t start;
+  bool is_supervised;
   if (n == 0 || strncmp(identity, self, n) != 0 || strncmp(identity, "-:", 2) == 0 ||
-      strstr(identity, ":-:") || !parse_tail(identity + n, &pid, &start))
+      strstr(identity, ":-:") || !parse_tail(identity + n, &pid, &start, &is_supervised))
     return MSG_UNKNOWN;
 
   uint64_t found_start;
@@ -71,7 +78,7 @@ enum msg_liveness msg_process_liveness(const char *identity) {
   if (state == MSG_ALIVE && start != 0 && found_start == start)
     return MSG_ALIVE;
   /* This is asked each time, because a running process can change its mounts and namespaces. */
-  if (!msg_system_process_is_reliable())
+  if (!msg_system_process_is_reliable() || (state == MSG_DEAD && is_supervised))
     return msg_process_exists(pid) ? MSG_UNKNOWN : MSG_DEAD;
   if (state != MSG_ALIVE)
     return state;

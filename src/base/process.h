@@ -10,14 +10,16 @@
  *  call, new after fork. Source: /proc/sys/kernel/random/boot_id, /proc/self/ns/pid, getpid(),
  *  /proc/<pid>/stat field 22. Where /proc is missing, boot and namespace are "-" and start is 0;
  *  where it shows another pid namespace, or a time namespace shifts its times, start is 0. Other
- *  systems put their own values into the four parts (platform/system.h). Thread: any. */
+ *  systems put their own values into the four parts (platform/system.h). ":supervised" follows if
+ *  the variable MSG_SUPERVISED_PID names this process. Thread: any. */
 const char *msg_process_self(void);
 
 enum msg_liveness { MSG_ALIVE, MSG_DEAD, MSG_UNKNOWN };
 
 /** Is the process behind an identity running? MSG_UNKNOWN when boot id or pid namespace differ from
  *  ours, or the text is malformed: then only the lease counts. It is also MSG_UNKNOWN if the pid
- *  exists but its start time cannot be compared, as under hidepid. A zombie is dead.
+ *  exists but its start time cannot be compared, as under hidepid. A zombie is dead, unless it is
+ *  supervised: its parent then settles its jobs before it waits for it.
  *  Thread: any. Blocks: one /proc read, and two more unless the process is alive. */
 enum msg_liveness msg_process_liveness(const char *identity);
 /** Tells whether this pid namespace has a process with that number. */

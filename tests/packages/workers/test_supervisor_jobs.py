@@ -2,9 +2,10 @@
 
 import mmap
 import unittest
+from collections import Counter
 
 import test_supervisor
-from installed import MONGODB, PATIENCE_S, costly, until
+from installed import MONGODB, PATIENCE_S, costly, stores_differ, until
 from sqlite_msg import Job
 from sqlite_msg._supervise import board
 
@@ -16,6 +17,36 @@ if Path("patient").exists():
 @tasks.task
 def pid():
     return os.getpid()
+
+@tasks.task
+def shares(how):
+    with open("shared", "a") as shared:
+        print(how, file=shared)
+    if Path("crashed").exists():
+        return None
+    if how == "crashes":
+        Path("crashed").touch()
+        os._exit(1)
+    if how == "snoozes":
+        raise sqlite_msg.Snooze(0)
+    return "result" if how == "returns" else 1 / 0 if how == "fails" else None
+
+if Path("unsettled").exists():  # The worker takes all jobs in one claim, and settles none before the crash.
+    from sqlite_msg._work import attempt, claimer, executors, settler
+    def claim(db, sql, pattern, most, lease_ms, wait_ms, _slots, *rest, real=claimer.query_messages):
+        return real(db, sql, pattern, most, lease_ms, wait_ms, None, *rest)
+    claimer.query_messages = claim
+    if not Path("crashed").exists():
+        attempt.Attempt.defer = lambda *_, **__: False
+        executors.Inline.has_room = lambda _: True
+
+    # Another worker looks for jobs before the supervisor has settled those of the dead process.
+    from sqlite_msg._supervise.settlement import Settlement
+    def write_after_a_rival(self, db, real=Settlement._write):
+        with db:
+            db.execute("SELECT id FROM msg_claim('tasks.*', 9, 1)").fetchall()
+        real(self, db)
+    Settlement._write = write_after_a_rival
 
 @tasks.task
 def writes():
@@ -113,6 +144,16 @@ class Local(Command):
         self.assertEqual(self.summary(*jobs), [done, ("delayed", 1), done, done, ("done", 2), done], self.log())
         self.assertEqual(self.log().count("ERROR"), 2, self.log())
         self.assertEqual(self.db.execute("SELECT count(*) FROM done").fetchall(), [(2,)])
+
+    @stores_differ
+    def test_after_a_crash_the_supervisor_acknowledges_only_the_jobs_that_have_succeeded_without_a_result(self):
+        ways = "succeeds", "returns", "fails", "snoozes", "crashes", "waits"
+        jobs = [self.enqueue("shares", how) for how in ways]
+        (self.folder / "unsettled").touch()
+        self.burst()
+        runs = Counter((self.folder / "shared").read_text().split())
+        self.assertEqual([runs[how] for how in ways], [1, 2, 2, 2, 2, 1], self.log())
+        self.assertEqual(self.summary(*jobs), [("done", 1)] * 4 + [("done", 2), ("done", 1)])
 
     @costly
     def test_a_timeout_costs_concurrent_jobs_nothing(self):

@@ -187,6 +187,20 @@ static void processes_live_and_die(void **state) {
   follows_a_process_to_its_end("");
 }
 
+static void a_supervised_zombie_is_not_dead_until_its_parent_has_waited(void **state) {
+  not_on_windows("It tests how /proc shows names and zombies.");
+  (void)state;
+  char identity[MSG_PROCESS_ID_MAX], supervised[2 * MSG_PROCESS_ID_MAX];
+  const pid_t pid = start_named("worker", identity);
+  (void)snprintf(supervised, sizeof supervised, "%s:supervised", identity);
+  assert_int_equal(msg_process_liveness(supervised), MSG_ALIVE);
+  kill(pid, SIGKILL);
+  assert_int_equal(waitid(P_PID, (id_t)pid, &(siginfo_t){}, WEXITED | WNOWAIT), 0);
+  assert_int_equal(msg_process_liveness(supervised), MSG_UNKNOWN);
+  assert_int_equal(waitpid(pid, NULL, 0), pid);
+  assert_int_equal(msg_process_liveness(supervised), MSG_DEAD);
+}
+
 static void linger(void *arg) {
   (void)arg;
   for (;;)
@@ -391,6 +405,7 @@ int main(void) {
       cmocka_unit_test(malformed_is_unknown),
       cmocka_unit_test(number_given_to_another_is_dead),
       cmocka_unit_test(processes_live_and_die),
+      cmocka_unit_test(a_supervised_zombie_is_not_dead_until_its_parent_has_waited),
       cmocka_unit_test(a_process_without_its_first_thread_is_alive),
       cmocka_unit_test(names_are_plain),
       cmocka_unit_test(proc_may_be_missing),

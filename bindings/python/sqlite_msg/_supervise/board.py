@@ -15,15 +15,16 @@ from typing import NamedTuple
 from .._work.attempt import Job
 
 _ROWS = 2048  # A claim has 1,000 jobs at most, and a worker holds the next one while it commits.
-_CLAIM = struct.Struct("32p32pq")  # These are the id, the token and the attempts.
+_CLAIM = struct.Struct("32p32pq?")  # These are the id, the token, the attempts, and whether this is the last one.
 _START = struct.Struct("dd?255p")  # These are the time, the timeout in milliseconds or 0, its finality, and the name.
 _ROW_SIZE = _CLAIM.size + _START.size
 _STATES_SIZE = 8 * _ROWS
 SIZE = _STATES_SIZE + _ROWS * _ROW_SIZE
 
 # A row's state is one aligned number, so a reader never sees half of a change. While the job's own
-# code runs, the state is the time at which its timeout ends, which may be infinite.
-_FREE, _WAITING, _RETURNED = 0.0, -1.0, -2.0
+# code runs, the state is the time at which its timeout ends, which may be infinite. After that code has ended
+# in any way, the job is _RETURNED. It is _SUCCEEDED once only a plain acknowledgement is left.
+_FREE, _WAITING, _RETURNED, _SUCCEEDED = 0.0, -1.0, -2.0, -3.0
 
 
 class Entry(NamedTuple):
@@ -32,6 +33,7 @@ class Entry(NamedTuple):
     id: str
     token: str
     attempts: int
+    is_last_attempt: bool
     state: float
     started_at: float
     timeout_ms: int
@@ -45,6 +47,10 @@ class Entry(NamedTuple):
     @property
     def is_running(self) -> bool:
         return self.state > 0
+
+    @property
+    def has_succeeded(self) -> bool:
+        return self.state == _SUCCEEDED
 
     def timed_out_before(self, moment: float) -> bool:
         return 0 < self.state <= moment
@@ -68,10 +74,10 @@ class Reader:
             return view[:_STATES_SIZE].cast("d").tolist()
 
     def _entry(self, row: int, state: float) -> Entry:
-        id, token, attempts = _CLAIM.unpack_from(self._memory, _offset(row))
+        id, token, attempts, is_last = _CLAIM.unpack_from(self._memory, _offset(row))
         started_at, timeout_ms, is_timeout_final, name = _START.unpack_from(self._memory, _offset(row) + _CLAIM.size)
         id, token, name = (text.decode(errors="ignore") for text in (id, token, name))
-        return Entry(id, token, attempts, state, started_at, int(timeout_ms), is_timeout_final, name)
+        return Entry(id, token, attempts, is_last, state, started_at, int(timeout_ms), is_timeout_final, name)
 
 
 class Writer:
@@ -89,10 +95,10 @@ class Writer:
         self._rows: dict[tuple[str, str], int] = {}  # The key is a job's id and token.
         self._timeouts_s = [math.inf] * _ROWS
 
-    def add(self, job: Job) -> int:
+    def add(self, job: Job, is_last_attempt: bool = False) -> int:
         """List a job as waiting, and return its row."""
         row = self._free.pop() if self._free else self._take_stale_row()
-        _CLAIM.pack_into(self._memory, _offset(row), job.id.encode(), job.token.encode(), job.attempts)
+        _CLAIM.pack_into(self._memory, _offset(row), job.id.encode(), job.token.encode(), job.attempts, is_last_attempt)
         self._states[row] = _WAITING
         self._rows[job.id, job.token] = row
         return row
@@ -110,13 +116,19 @@ class Writer:
             self._states[row] = time.monotonic() + self._timeouts_s[row] if is_running else _RETURNED
 
     def move_deadline(self, job: Job, deadline: float) -> None:
-        if (row := self._rows.get((job.id, job.token))) is not None and os.getpid() == self._pid:
-            self._states[row] = deadline
+        self._set_state(job, deadline)
+
+    def set_succeeded(self, job: Job) -> None:
+        self._set_state(job, _SUCCEEDED)
 
     def remove(self, job: Job) -> None:
         if (row := self._rows.pop((job.id, job.token), None)) is not None and os.getpid() == self._pid:
             self._states[row] = _FREE
             self._free.append(row)
+
+    def _set_state(self, job: Job, state: float) -> None:
+        if (row := self._rows.get((job.id, job.token))) is not None and os.getpid() == self._pid:
+            self._states[row] = state
 
     def _take_stale_row(self) -> int:
         """Reuse the oldest waiting row. Nothing removes a job that the worker has lost before its start."""

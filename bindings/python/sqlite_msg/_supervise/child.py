@@ -125,7 +125,7 @@ class SupervisedWorker(Worker):
     def _claimed(self, attempts: Sequence[Attempt]) -> None:
         if self._child:
             for attempt in attempts:
-                self._child.board.add(attempt.job)
+                self._child.board.add(attempt.job, bool(attempt.is_last))
 
     def _given_back(self, job: Job) -> None:
         if self._child:
@@ -142,6 +142,10 @@ class SupervisedWorker(Worker):
     def _moved_deadline(self, job: Job, deadline: float) -> None:
         if self._child:
             self._child.board.move_deadline(job, deadline)
+
+    def _succeeded(self, job: Job) -> None:
+        if self._child:
+            self._child.board.set_succeeded(job)
 
     def _around(self, job: Job) -> AbstractContextManager[object]:
         return _RunningOnBoard(self._child, job) if self._child else super()._around(job)

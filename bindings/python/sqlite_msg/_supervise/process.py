@@ -57,7 +57,7 @@ class Process:
 
     def has_ended(self) -> bool:
         """Read the reports, and tell whether the process has exited or has had enough time to."""
-        exited = self.popen.poll() is not None
+        exited = self.popen.peek() is not None
         try:
             while not self.pipe.closed and self.pipe.poll():
                 self._note(self.pipe.recv())
@@ -110,14 +110,23 @@ class Process:
         limit_s = _HALTED_S if self.pipe.closed else _HALT_S
         return self.halted_at is not None and time.monotonic() >= self.halted_at + limit_s
 
-    def close(self) -> str:
+    def kill(self) -> str:
         """Kill what is left of the process group, and describe how the process has ended."""
         self.popen.kill()
-        with self.popen, self.pipe:
-            status = self.popen.wait()
-        if status >= 0:
+        self.pipe.close()
+        if (status := self.popen.peek(blocks=True) or 0) >= 0:
             return f"exited with status {status}"
         return f"was ended by signal {-status} ({signal.strsignal(-status)})"
+
+    def reap(self) -> None:
+        """Call this after kill(). On the local store, any worker may then take the jobs that the process held."""
+        with self.popen:
+            self.popen.wait()
+
+    def close(self) -> str:
+        death = self.kill()
+        self.reap()
+        return death
 
     def _note(self, report: Report) -> None:
         if report == "ready":

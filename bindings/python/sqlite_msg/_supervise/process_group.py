@@ -62,6 +62,9 @@ if sys.platform == "win32":
                 self.terminate()
                 raise error
 
+        def peek(self, blocks: bool = False) -> int | None:
+            return self.wait() if blocks else self.poll()
+
         def kill(self) -> None:
             job, self._job = self._job, HANDLE()
             _kernel32.TerminateJobObject(job, 1)
@@ -104,6 +107,14 @@ else:
                     start_new_session=True,
                 )
 
+        def peek(self, blocks: bool = False) -> int | None:
+            """Return the exit status, but leave the zombie. Other workers keep off its jobs until wait()."""
+            try:
+                end = os.waitid(os.P_PID, self.pid, os.WEXITED | os.WNOWAIT | (0 if blocks else os.WNOHANG))
+            except ChildProcessError:  # The application ignores or handles SIGCHLD.
+                return self.wait()
+            return None if end is None else end.si_status if end.si_code == os.CLD_EXITED else -end.si_status
+
         def kill(self) -> None:
             kill_group(self.pid)
 
@@ -120,6 +131,7 @@ else:
 
     def join_group(pipe: Connection) -> None:
         """Prepare a worker process, so that its group is killed when its stdin closes."""
+        os.environ["MSG_SUPERVISED_PID"] = str(os.getpid())
         os.set_inheritable(pipe.fileno(), False)
         if not _kill_by_kernel():
             subprocess.run(["/bin/sh", "-c", "exec 3<&0; (read -r _ <&3; kill -9 0) &"], check=True)

@@ -19,18 +19,11 @@ _log = logging.getLogger("sqlite_msg")
 _RETRY_S = 0.25
 _GIVE_UP_S = 60
 
-_RELEASE = (
+_SETTLE_ALL = (
     "INSERT OR IGNORE INTO msg_acks(id, token, action, refund) "
-    "SELECT json_extract(value, '$[0]'), json_extract(value, '$[1]'), 'release', 1 FROM json_each(?)"
+    "SELECT value ->> 0, value ->> 1, ?2, ?3 FROM json_each(?1)"
 )
 _FAIL = "INSERT OR IGNORE INTO msg_acks(id, token, action, error) VALUES (?, ?, ?, ?)"
-_IS_LAST = "attempts >= coalesce(max_attempts, msg_policy(topic, 'max_attempts'), msg_config('max_attempts'))"
-_LAST_ATTEMPTS = f"SELECT id, attempts FROM msg_jobs WHERE id IN (SELECT value FROM json_each(?)) AND {_IS_LAST}"
-# Another worker may have settled the job first, and may even have made further attempts.
-_IS_FINAL = (
-    f"SELECT attempts = ?2 AND (state = 'dead' OR state = 'claimed' AND {_IS_LAST}), "
-    "delete_at FROM msg_jobs WHERE id = ?1"
-)
 _ATTEMPT_STATE = "SELECT msg_attempt_state(?, ?)"
 _UNSETTLED = "Its process ended because of another job, after this job had begun its last attempt."
 
@@ -40,27 +33,32 @@ Connect = Callable[[], sqlite3.Connection]
 class Settlement(threading.Thread):
     """Takes an attempt from the `failed` jobs and logs them, and returns the `innocent` ones at no cost.
 
-    An innocent job that has begun its last attempt must not run again, so it fails too.
+    An innocent job that has succeeded is acknowledged instead. Any other that has begun its last attempt must not run
+    again, so it fails too.
 
     It is a thread because the file may be locked by a hung process, which the supervisor has yet to
     kill, and because a handler of the log may wait for a mail server.
 
+    reap: lets other workers take the jobs of a process that has died.
     death: how the process has died, or None if it is killed for the timeouts of the failed jobs.
     """
 
-    def __init__(self, connect: Connect, failed: list[Entry], innocent: list[Entry], death: str | None = None) -> None:
+    def __init__(
+        self, connect: Connect, failed: list[Entry], innocent: list[Entry], reap: Callable[[], None], death: str | None
+    ) -> None:
         super().__init__(name="sqlite-msg-settlement", daemon=True)
         self.is_writing = True
         self._connect, self._failed, self._innocent, self._death = connect, failed, innocent, death
-        self._noticed_at = time.monotonic()
+        self._reap, self._noticed_at = reap, time.monotonic()
         self._is_final: dict[Entry, bool | None] = {}  # None means that the job has ended in another way.
         self._done: set[Entry] = set()  # A job can go on running after job.complete().
-        self._spent: list[Entry] = []  # These innocent jobs have begun their last attempt.
+        self._spent = [job for job in innocent if job.has_started and job.is_last_attempt and not job.has_succeeded]
 
     def run(self) -> None:
         try:
             self._write_when_available()
         finally:
+            self._reap()
             self.is_writing = False
             for job in self._failed + self._spent:
                 self._log_failure(job)
@@ -78,30 +76,33 @@ class Settlement(threading.Thread):
                 time.sleep(_RETRY_S)
 
     def _write(self, db: sqlite3.Connection) -> None:
-        if started := [job.id for job in self._innocent if job.has_started]:
-            last = query(db, _LAST_ATTEMPTS, json.dumps(started))
-            self._spent = [job for job in self._innocent if job.has_started and (job.id, job.attempts) in last]
-        if released := [(job.id, job.token) for job in self._innocent if job not in self._spent]:
-            with db:
-                query(db, _RELEASE, json.dumps(released))
+        succeeded = [(job.id, job.token) for job in self._innocent if job.has_succeeded]
+        released = [(job.id, job.token) for job in self._innocent if not job.has_succeeded and job not in self._spent]
+        for claims, action, refund in (succeeded, "ack", None), (released, "release", 1):
+            if claims:
+                with db:
+                    query(db, _SETTLE_ALL, json.dumps(claims), action, refund)
         for job in self._failed + self._spent:
-            found = query(db, _IS_FINAL, job.id, job.attempts)
-            self._is_final[job] = bool(found[0][0]) if found else None
-            if not found and query(db, _ATTEMPT_STATE, job.id, job.attempts) == [("done",)]:
-                self._done.add(job)
-            is_rejected = job.is_timeout_final and not self._death
-            with db:
-                if job in self._spent:
-                    query(db, _FAIL, job.id, job.token, "retry", _UNSETTLED)
-                elif not self._death:  # A retry waits for its backoff. The job may have blocked its lease's renewals.
-                    query(db, _FAIL, job.id, job.token, "reject" if is_rejected else "retry", _timeout_error(job))
-                elif self._is_final[job]:  # MongoDB cannot see that the process has died.
-                    query(db, _FAIL, job.id, job.token, "retry", "max_attempts: the worker's process ended")
-                else:  # The job returns at once.
-                    query(db, "SELECT msg_extend(?, 1, ?)", job.id, job.token)
-            # The rejection may have come too late, and a lifetime may allow no further attempt.
-            if self._is_final[job] is False and (is_rejected or found[0][1] is not None):
-                self._is_final[job] = query(db, _ATTEMPT_STATE, job.id, job.attempts) == [("dead",)]
+            self._fail(db, job)
+
+    def _fail(self, db: sqlite3.Connection, job: Entry) -> None:
+        """Another worker may have settled the job first, and may even have made further attempts."""
+        [(state,)] = query(db, _ATTEMPT_STATE, job.id, job.attempts)
+        if state == "done":
+            self._done.add(job)
+        has_ended = state in ("done", "cancelled", None)
+        self._is_final[job] = None if has_ended else state == "dead" or (state == "claimed" and job.is_last_attempt)
+        with db:
+            if job in self._spent:
+                query(db, _FAIL, job.id, job.token, "retry", _UNSETTLED)
+            elif not self._death:  # A retry waits for its backoff. The job may have blocked its lease's renewals.
+                query(db, _FAIL, job.id, job.token, "reject" if job.is_timeout_final else "retry", _timeout_error(job))
+            elif job.is_last_attempt:  # MongoDB cannot see that the process has died.
+                query(db, _FAIL, job.id, job.token, "retry", "max_attempts: the worker's process ended")
+            else:  # The job returns at once.
+                query(db, "SELECT msg_extend(?, 1, ?)", job.id, job.token)
+        if self._is_final[job] is False:  # A rejection or the end of its lifetime may have made it a dead letter.
+            self._is_final[job] = query(db, _ATTEMPT_STATE, job.id, job.attempts) == [("dead",)]
 
     def _log_failure(self, job: Entry) -> None:
         is_final = self._is_final.get(job, False)

@@ -39,10 +39,9 @@ def exiting_on_signal() -> Iterator[None]:
 
 
 def reap_orphans(children: Iterable[Popen[bytes]] = ()) -> None:
-    """As PID 1, collect the processes that have ended. One of `children` keeps its exit status."""
+    """As PID 1, collect the processes that have ended, until the next of them is one of `children`."""
     if sys.platform != "win32" and os.getpid() == 1:
-        by_pid = {child.pid: child for child in children}
+        pids = {child.pid for child in children}
         with suppress(ChildProcessError):
-            while (ended := os.waitpid(-1, os.WNOHANG))[0]:
-                if child := by_pid.get(ended[0]):
-                    child.returncode = os.waitstatus_to_exitcode(ended[1])
+            while (end := os.waitid(os.P_ALL, 0, os.WEXITED | os.WNOWAIT | os.WNOHANG)) and end.si_pid not in pids:
+                os.waitpid(end.si_pid, 0)

@@ -3,6 +3,7 @@
 import logging
 import threading
 import time
+from collections.abc import Callable
 
 from .._work.signals import on_shutdown_signal
 from .board import Entry
@@ -40,7 +41,8 @@ def supervise(work: Work, connect: Connect, processes: int, limits: Limits) -> i
             while [slot for slot in slots if slot.step()]:
                 running = [slot.process for slot in slots if slot.process]
                 wait_for_reports([each.pipe for each in running if not each.pipe.closed], POLL_S)
-                reap_orphans(each.popen for each in running)
+                if not any(slot.is_settling() for slot in slots):
+                    reap_orphans(each.popen for each in running)
                 if signalled.is_set():
                     signalled.clear()
                     for slot in slots:
@@ -79,7 +81,7 @@ class _Slot:
         self.settlements = [each for each in self.settlements if each.is_alive()]
         if self.process:
             self._watch(self.process)
-        if self.process or self._is_settling():
+        if self.process or self.is_settling():
             return True
         if not self._stopping and time.monotonic() >= self._start_at:
             try:
@@ -96,14 +98,14 @@ class _Slot:
         if self.process:
             self.process.stop()
 
-    def _is_settling(self) -> bool:
+    def is_settling(self) -> bool:
         return any(each.is_writing for each in self.settlements)
 
     def _watch(self, process: Process) -> None:
         if process.has_ended():
             self._remove(process)
         elif process.halted_at is not None:
-            if not self._is_settling() or process.must_end():
+            if not self.is_settling() or process.must_end():
                 self._remove(process)
         elif process.is_hung() and process.drain():
             self._halt(process)
@@ -114,20 +116,21 @@ class _Slot:
         if overdue := [job for job in jobs if job.timed_out_before(now)]:
             process.halt()
             self._settled_at_halt = {(job.id, job.token) for job in jobs}
-            self._settle(jobs, overdue)
+            self._settle(jobs, overdue, lambda: None)
 
     def _remove(self, process: Process) -> None:
         self.process = None
-        death = f"{process.popen.pid} {process.close()}"
+        death = f"{process.popen.pid} {process.kill()}"
         jobs = process.jobs()
         if process.is_stable():
             self._failed_starts = 0
         if process.halted_at is not None:  # It may have claimed more jobs before it halted.
-            self._settle([job for job in jobs if (job.id, job.token) not in self._settled_at_halt], [])
+            self._settle([job for job in jobs if (job.id, job.token) not in self._settled_at_halt], [], process.reap)
             return
         # If no job's code was running, the commit of a job may have been the cause.
-        suspects = [job for job in jobs if job.is_running] or [job for job in jobs if job.has_started]
-        self._settle(jobs, suspects, death)
+        started = [job for job in jobs if job.has_started and not job.has_succeeded]
+        suspects = [job for job in started if job.is_running] or started
+        self._settle(jobs, suspects, process.reap, death)
         if process.ending == "finished" and (self._limits.burst or self._stopping):
             self._stopping = True
         elif process.ending == "damaged":
@@ -138,11 +141,14 @@ class _Slot:
             if not process.is_stable() and not self._stopping:
                 self._back_off()
 
-    def _settle(self, jobs: list[Entry], failed: list[Entry], death: str | None = None) -> None:
-        if jobs:
-            innocent = [job for job in jobs if job not in failed]
-            self.settlements.append(Settlement(self._connect, failed, innocent, death))
-            self.settlements[-1].start()
+    def _settle(
+        self, jobs: list[Entry], failed: list[Entry], reap: Callable[[], None], death: str | None = None
+    ) -> None:
+        if not jobs:
+            return reap()
+        innocent = [job for job in jobs if job not in failed]
+        self.settlements.append(Settlement(self._connect, failed, innocent, reap, death))
+        self.settlements[-1].start()
 
     def _back_off(self) -> None:
         self._failed_starts += 1
