@@ -247,6 +247,8 @@ int msg_node_claim(msg_node *node, msg_call *call, const char *pattern, size_t c
  *  the first that holds the claim is done. */
 int msg_node_settle(msg_node *node, msg_call *call, const msg_settle *how, msg_settle_item *items,
                     size_t n, msg_err *err);
+/** Tell whether the call's open transaction has buffered a settlement of the job for a server. */
+bool msg_call_has_buffered_settlement(const msg_call *call, const msg_oid *id);
 /** Fails with MSG_LOCKED, and names the job, if msg_node_settle has left an item undone. */
 int msg_settle_require_done(const msg_settle_item *items, size_t n, msg_err *err);
 /** Release claims whose transaction rolled back, on a store without MSG_CAP_HOST_TXN. A failure is

@@ -537,6 +537,7 @@ static int claim_from_heap(pattern_claim *c, source *tied, msg_err *err) {
     int rc = pop_tied(c, tied, &n, err);
     if (rc != MSG_OK || n == 0)
       return rc;
+    const size_t share = (t->goal - t->out->n) / n;
     int64_t max_priority = tied[0].priority;
     if (n == 1 && c->heap.n == 0)
       max_priority = INT64_MAX;
@@ -544,7 +545,7 @@ static int claim_from_heap(pattern_claim *c, source *tied, msg_err *err) {
       max_priority = c->heap.at[0].priority - 1;
     max_priority = max_priority < c->max_priority ? max_priority : c->max_priority;
     for (size_t i = 0; i < n && wants_more(c); i++) {
-      rc = claim_source(c, tied[i], (t->goal - t->out->n) / (n - i), max_priority, err);
+      rc = claim_source(c, tied[i], share, max_priority, err);
       if (rc != MSG_OK)
         return rc;
     }

@@ -1,7 +1,6 @@
 #include "engine/worker/sharing.h"
 
 #include "base/mem.h"
-#include "engine/outbox/channel.h"
 #include "engine/worker/claim_table.h"
 
 static bool admits_text(const char *wanted, const char *text) {
@@ -16,8 +15,7 @@ bool msg_job_scope_admits(msg_job_scope scope, const msg_message *job) {
 /* On a server, nothing keeps the call from overtaking another connection's acknowledgement. So the
  * call acknowledges that job too, and the other's next try learns here that it is done. */
 static bool may_overtake(const claim *c, const msg_call *call) {
-  return c->has_finished && call->channel &&
-         !msg_buffer_find_id(&call->channel->txn->buffer, c->owner->node->store, &c->key.id, true);
+  return c->has_finished && call->channel && !msg_call_has_buffered_settlement(call, &c->key.id);
 }
 
 /* A job that counts as released is included until the store has that release. */

@@ -25,6 +25,11 @@ static void count_settled(msg_node *node, enum msg_settle_verb verb, const msg_s
   msg_node_count(node, MSG_STAT_LATE, (int64_t)n - done);
 }
 
+bool msg_call_has_buffered_settlement(const msg_call *call, const msg_oid *id) {
+  const msg_channel *channel = call->channel;
+  return channel && msg_buffer_find_id(&channel->txn->buffer, channel->store, id, true);
+}
+
 static int check_settle(const msg_call *call, const msg_settle *how, msg_err *err) {
   if (how->verb == MSG_SETTLE_RELEASE && how->delay_ms < MSG_DELAY_REQUEUE)
     return msg_err_set(err, MSG_INVALID, "release: a delay of %lld ms is negative",
