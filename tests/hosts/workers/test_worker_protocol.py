@@ -592,7 +592,8 @@ class ForPrograms(Case):
             db.load_extension(support.MSG_SO)
 
             def state():
-                sql = "SELECT value FROM json_each(msg_connection_state()) LIMIT 2"
+                varying = "'serial', 'data_version', 'library'"
+                sql = f"SELECT value FROM json_each(msg_connection_state()) WHERE key NOT IN ({varying})"
                 return db.execute(sql).fetchall()
 
             self.assertEqual(state(), [(0,), (0,)])
