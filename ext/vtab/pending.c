@@ -22,10 +22,10 @@ static const char *operation_of(const msg_record *record) {
                                       [MSG_SETTLE_EXTEND] = "extend",
                                       [MSG_SETTLE_REJECT] = "reject",
                                       [MSG_SETTLE_FREE] = "free"};
-  if (record->settles)
+  if (msg_record_kind_settles(record->kind))
     return VERBS[record->how.verb];
-  if (record->is_edit || record->is_cancelled)
-    return record->is_edit && !record->edit.removes ? "update" : "delete";
+  if (record->kind == MSG_RECORD_EDIT || record->kind == MSG_RECORD_CANCELLED)
+    return record->kind == MSG_RECORD_EDIT && !record->edit.removes ? "update" : "delete";
   return record->message.exclusive ? "enqueue" : "send";
 }
 

@@ -236,15 +236,19 @@ enum row { SEND, MEMBER, RELEASE, ACK, STEP, SIGNAL, REMOVAL };
 
 /* Commits a row as another process would, so the channel has to load it. */
 static void commit(int file, enum row what, msg_oid id) {
-  msg_record record = {.message.topic = what == STEP ? NULL : (char *)"t"};
+  static const enum msg_record_kind KINDS_OF[] = {[RELEASE] = MSG_RECORD_SETTLE,
+                                                  [ACK] = MSG_RECORD_SETTLE,
+                                                  [STEP] = MSG_RECORD_STEP,
+                                                  [SIGNAL] = MSG_RECORD_SIGNAL,
+                                                  [REMOVAL] = MSG_RECORD_EDIT};
+  msg_record record = {KINDS_OF[what], .message.topic = what == STEP ? NULL : (char *)"t"};
   if (what == STEP || what == SIGNAL) {
     record.step = (msg_step){.id = id, .name = (char *)"s", .is_signal = what == SIGNAL};
   } else {
     record.message.id = id;
     record.message.sender = record.message.owner = (char *)"node";
     record.message.part_of = what == MEMBER ? (char *)"set" : NULL;
-    record.is_edit = record.edit.removes = what == REMOVAL;
-    record.settles = what == RELEASE || what == ACK;
+    record.edit.removes = what == REMOVAL;
     record.how.verb = what == RELEASE ? MSG_SETTLE_RELEASE : MSG_SETTLE_ACK;
   }
   last_row++;
@@ -252,7 +256,8 @@ static void commit(int file, enum row what, msg_oid id) {
                                                      .writer = msg_oid_new(),
                                                      .batch = last_row,
                                                      .created_ms = msg_clock_now_ms() - OLD_MS,
-                                                     .size = msg_record_encode(&record, NULL)});
+                                                     .size = msg_record_encode(&record, NULL)},
+                                   &record);
   msg_record_encode(&record, entry->body);
   entry->next = tables[file].rows.first;
   tables[file].rows.first = entry;
@@ -347,7 +352,7 @@ static void claims_include_those_that_the_transaction_has_settled(void **state) 
   commit(0, STEP, other_job);
   load();
   assert_int_equal(pass(MSG_BARRIER_CLAIMS, interrupt), MSG_OK);
-  msg_write ack = {.record = {.settles = true, .message.id = other_job}, .store = channel->store};
+  msg_write ack = {.record = {MSG_RECORD_SETTLE, .message.id = other_job}, .store = channel->store};
   assert_int_equal(msg_buffer_add(&txn.buffer, &ack, NULL), MSG_OK);
   assert_int_equal(pass(MSG_BARRIER_CLAIMS, interrupt), MSG_INTERRUPTED);
 }

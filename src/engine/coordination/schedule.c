@@ -159,7 +159,7 @@ int msg_schedule_decode(const char *body, msg_schedule *out, msg_err *err) {
   msg_record record;
   int rc = msg_record_decode(bytes, size, &record, err);
   msg_free(bytes);
-  if (rc != MSG_OK || msg_record_kind(&record) != MSG_RECORD_SEND || record.how.reason) {
+  if (rc != MSG_OK || record.kind != MSG_RECORD_SEND || record.how.reason) {
     msg_record_clear(&record);
     return rc == MSG_NOMEM ? rc : unreadable(err);
   }

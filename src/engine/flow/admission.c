@@ -110,7 +110,7 @@ static int64_t count_unstored(const msg_admission *a, size_t index) {
     const char *other = w->record.message.topic;
     if (w->store != channel->store || w->is_obsolete || !other || strcmp(other, topic) != 0)
       continue;
-    if (msg_record_kind(&w->record) == MSG_RECORD_SEND)
+    if (w->record.kind == MSG_RECORD_SEND)
       n += msg_oid_is_zero(&w->duplicate_of);
     else if (msg_record_ends_job(&w->record) ||
              (w->record.edit.removes && w->scanned->state != MSG_STATE_DEAD))

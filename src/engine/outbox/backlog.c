@@ -5,7 +5,6 @@
 
 #include "base/clock.h"
 #include "base/mem.h"
-#include "engine/outbox/record.h"
 
 #define SPARE_WRITERS  16
 #define BATCHES_PER_MS 1000
@@ -20,12 +19,24 @@ typedef struct msg_writer {
 
 /* --- lists --------------------------------------------------------------------------------- */
 
-msg_entry *msg_entry_new(const msg_outbox_row *row) {
-  msg_entry *entry = msg_alloc(sizeof *entry + row->size);
-  if (entry) {
-    entry->row = *row;
-    entry->row.body = entry->body;
-  }
+msg_entry *msg_entry_new(const msg_outbox_row *row, const msg_record *record) {
+  const msg_message *m = &record->message;
+  const size_t key_size = m->key ? strlen(m->key) + 1 : 0;
+  const bool has_set = m->part_of && msg_utf8_valid(m->part_of, strlen(m->part_of));
+  const size_t set_size = has_set ? strlen(m->part_of) + 1 : 0;
+  msg_entry *entry = msg_alloc(sizeof *entry + row->size + key_size + set_size);
+  if (!entry)
+    return NULL;
+  unsigned char *texts = entry->body + row->size;
+  entry->row = *row;
+  entry->row.body = entry->body;
+  entry->summary = (msg_summary){
+      .kind = record->kind,
+      .job = record->step.name ? record->step.id : m->id,
+      .key = m->key ? memcpy(texts, m->key, key_size) : NULL,
+      .set = has_set ? memcpy(texts + key_size, m->part_of, set_size) : NULL,
+      .waits_for_set = m->wait_for != NULL,
+      .acknowledges = record->kind == MSG_RECORD_SETTLE && record->how.verb == MSG_SETTLE_ACK};
   return entry;
 }
 
@@ -208,10 +219,9 @@ int64_t msg_backlog_next_batch(msg_backlog *b) {
 }
 
 static void count_entry_locked(msg_backlog *b, const msg_entry *entry) {
-  char set[MSG_KEY_MAX + 1];
-  if (entry->serial > b->member_serial && msg_record_part_of(entry->body, entry->row.size, set))
+  if (entry->serial > b->member_serial && entry->summary.set)
     b->member_serial = entry->serial;
-  if (entry->serial > b->complex_serial && !msg_record_is_plain(entry->body, entry->row.size))
+  if (entry->serial > b->complex_serial && !msg_summary_is_plain(&entry->summary))
     b->complex_serial = entry->serial;
   b->count++;
   b->bytes += entry->row.size;
@@ -391,7 +401,10 @@ static int load_row(void *arg, const msg_outbox_row *found) {
   int rc = s->backlog->ops->read_body(s->table, &row, s->err);
   if (rc != MSG_OK)
     return rc;
-  msg_entry *entry = msg_entry_new(&row);
+  msg_record header;
+  rc = msg_record_decode_header(row.body, row.size, &header);
+  msg_entry *entry = rc == MSG_OK ? msg_entry_new(&row, &header) : NULL;
+  msg_record_clear(&header);
   if (!entry)
     return msg_err_nomem(s->err);
   if (row.size > 0)

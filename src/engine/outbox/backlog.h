@@ -7,17 +7,38 @@
 #define MSG_ENGINE_OUTBOX_BACKLOG_H
 
 #include "base/thread.h"
+#include "engine/outbox/record.h"
 #include "store/outbox.h"
-#include "store/types.h"
 
 /* A live process delivers its own rows well within this time. */
 #define MSG_ABANDONED_MS 1000
+
+/* This is what the order of deliveries and calls needs to know of a record. */
+typedef struct msg_summary {
+  enum msg_record_kind kind;
+  msg_oid job;        /* The record sends or concerns this message. It is zero in a change. */
+  const char *key;    /* A send or an edit has this key, unless it is NULL. */
+  const char *set;    /* The record adds a member to this set or fails it, unless it is NULL. */
+  bool waits_for_set; /* The record sends a job that waits for a set. */
+  bool acknowledges;
+} msg_summary;
+
+/** Tells whether the record is a settlement, or a send without a set. */
+static inline bool msg_summary_is_plain(const msg_summary *s) {
+  return (s->kind == MSG_RECORD_SEND || msg_record_kind_settles(s->kind)) && !s->set &&
+         !s->waits_for_set;
+}
+
+static inline bool msg_summary_is_step(const msg_summary *s) {
+  return s->kind == MSG_RECORD_STEP || s->kind == MSG_RECORD_SIGNAL;
+}
 
 typedef struct msg_entry {
   struct msg_entry *next;
   uint64_t serial;     /* the order in which entries joined the backlog */
   int64_t set_back_ms; /* the backlog's value when the entry joined */
   msg_outbox_row row;  /* its body points to `body` */
+  msg_summary summary; /* Its texts follow the body. */
   unsigned char body[];
 } msg_entry;
 
@@ -57,7 +78,7 @@ typedef struct msg_backlog {
   size_t count, bytes; /* of both lists */
   uint64_t last_serial;
   uint64_t member_serial;  /* This is the serial of the last entry that adds to a set. */
-  uint64_t complex_serial; /* This is the serial of the last entry that is not plain (record.h). */
+  uint64_t complex_serial; /* This is the serial of the last entry that is not plain. */
   uint64_t synced_serial;  /* The rows of the entries up to this serial are on the disk. */
   uint64_t aliases;        /* The table's scope had this member at the last load. */
   bool is_undecided;       /* The relay has to ask the server for the queue's id. */
@@ -68,8 +89,8 @@ typedef struct msg_backlog {
   size_t writer_count, writer_cap;
 } msg_backlog;
 
-/** Allocates an entry with room for row->size bytes, which the caller fills. */
-msg_entry *msg_entry_new(const msg_outbox_row *row);
+/** Allocates an entry for the record, with room for row->size bytes, which the caller fills. */
+msg_entry *msg_entry_new(const msg_outbox_row *row, const msg_record *record);
 void msg_entries_push(msg_entries *list, msg_entry *entry);
 void msg_entries_clear(msg_entries *list);
 int msg_row_keys_add(msg_row_keys *keys, int64_t seq, int64_t batch, msg_err *err);

@@ -1,5 +1,7 @@
 #include "engine/outbox/barrier.h"
 
+#include <string.h>
+
 /* A row of another process may be delivered already, which the relay finds out within this time. */
 enum { RECEIPTS_MS = 100 };
 
@@ -52,35 +54,21 @@ static bool names_job(const msg_channel *channel, const msg_barrier *barrier, co
 }
 
 static bool names_row(const msg_channel *channel, const msg_barrier *barrier,
-                      const msg_outbox_row *row) {
-  const bool settles = msg_record_settles(row->body, row->size);
-  const bool edits = msg_record_is_edit(row->body, row->size);
+                      const msg_summary *row) {
+  const bool settles = msg_record_kind_settles(row->kind), edits = row->kind == MSG_RECORD_EDIT;
   if (barrier->keyed) /* A settlement does not name the key of the job that it finishes. */
     return (settles && barrier->keyed->keeps) ||
-           msg_record_has_key(row->body, row->size, barrier->keyed->key);
-  if (barrier->removes && msg_record_waits(row->body, row->size))
+           (row->key && strcmp(row->key, barrier->keyed->key) == 0);
+  if (barrier->removes && row->waits_for_set)
     return true;
-  msg_oid id;
   switch (barrier->kind) {
   case MSG_BARRIER_SETTLEMENTS: return settles || edits;
   case MSG_BARRIER_EDITS: return edits;
-  case MSG_BARRIER_JOB:
-    return msg_record_id(row->body, row->size, &id) && names_job(channel, barrier, &id);
+  case MSG_BARRIER_JOB: return !msg_summary_is_step(row) && names_job(channel, barrier, &row->job);
   case MSG_BARRIER_CLAIMS:
-    return (settles || edits ? msg_record_id : msg_record_step_id)(row->body, row->size, &id) &&
-           names_job(channel, barrier, &id);
+    return (settles || edits || msg_summary_is_step(row)) && names_job(channel, barrier, &row->job);
   default: return true; /* The scan selects the rows of the other kinds by their serials. */
   }
-}
-
-static bool is_acknowledgement(const msg_outbox_row *row) {
-  msg_record record;
-  if (!msg_record_settles(row->body, row->size) ||
-      msg_record_decode(row->body, row->size, &record, NULL) != MSG_OK)
-    return false;
-  const bool acknowledges = record.how.verb == MSG_SETTLE_ACK;
-  msg_record_clear(&record);
-  return acknowledges;
 }
 
 static enum finding scan(const msg_channel *channel, const msg_barrier *barrier,
@@ -92,7 +80,7 @@ static enum finding scan(const msg_channel *channel, const msg_barrier *barrier,
   msg_mutex_lock(b->mtx);
   /* An earlier version may have stored a step as refused, so such a step gets another attempt. */
   for (const msg_entry *e = b->refused.first; kind == MSG_BARRIER_CLAIMS && e; e = e->next)
-    if (!msg_record_settles(e->row.body, e->row.size) && names_row(channel, barrier, &e->row))
+    if (!msg_record_kind_settles(e->summary.kind) && names_row(channel, barrier, &e->summary))
       found = REFUSED_STEP;
   const uint64_t last_serial = kind == MSG_BARRIER_OWN_ROWS  ? f->last_serial
                                : kind == MSG_BARRIER_MEMBERS ? b->member_serial
@@ -100,8 +88,8 @@ static enum finding scan(const msg_channel *channel, const msg_barrier *barrier,
                                                              : b->last_serial;
   for (const msg_entry *e = b->waiting.first; found < enough && e && e->serial <= last_serial;
        e = e->next)
-    if (names_row(channel, barrier, &e->row))
-      found = enough == ACKNOWLEDGEMENT && is_acknowledgement(&e->row) ? enough : WAITING_ROW;
+    if (names_row(channel, barrier, &e->summary))
+      found = enough == ACKNOWLEDGEMENT && e->summary.acknowledges ? enough : WAITING_ROW;
   msg_mutex_unlock(b->mtx);
   return found;
 }

@@ -129,7 +129,8 @@ static msg_write *next_with_id(msg_write *w, const msg_store *store, const msg_o
 msg_write *msg_buffer_find_id(const msg_buffer *buffer, const msg_store *store, const msg_oid *id,
                               bool settles) {
   msg_write *w = next_with_id(buffer->cap ? *id_bucket(buffer, id) : NULL, store, id);
-  while (w && (settles ? !w->record.settles : msg_record_kind(&w->record) != MSG_RECORD_SEND))
+  while (w &&
+         (settles ? !msg_record_kind_settles(w->record.kind) : w->record.kind != MSG_RECORD_SEND))
     w = next_with_id(w->chain[MSG_BY_ID], store, id);
   return w;
 }
@@ -137,7 +138,7 @@ msg_write *msg_buffer_find_id(const msg_buffer *buffer, const msg_store *store, 
 msg_write *msg_buffer_find_unapplied(const msg_buffer *buffer, const msg_store *store,
                                      const msg_oid *id, enum msg_record_kind kind) {
   msg_write *w = next_with_id(buffer->cap ? *id_bucket(buffer, id) : NULL, store, id);
-  while (w && (w->applied || msg_record_kind(&w->record) != kind))
+  while (w && (w->applied || w->record.kind != kind))
     w = next_with_id(w->chain[MSG_BY_ID], store, id);
   return w;
 }
@@ -153,7 +154,7 @@ static msg_write *find_keyed(const msg_buffer *buffer, const msg_store *store, c
     return NULL;
   msg_write *w = before ? before->chain[MSG_BY_KEY] : *key_bucket(buffer, m->topic, m->key);
   while (w &&
-         (w->store != store || w->is_obsolete || msg_record_kind(&w->record) != kind ||
+         (w->store != store || w->is_obsolete || w->record.kind != kind ||
           !equals(w->record.message.key, m->key) || !equals(w->record.message.topic, m->topic)))
     w = w->chain[MSG_BY_KEY];
   return w;

@@ -49,7 +49,7 @@ static int ask_store(msg_channel *channel, const msg_call *call, msg_put **puts,
 static bool is_unresolved(const msg_store *store, const msg_write *w) {
   const msg_message *m = &w->record.message;
   return m->key && !w->knows_key && msg_write_belongs(w, store, false) &&
-         msg_record_kind(&w->record) == MSG_RECORD_SEND && !m->replaces && !m->copied;
+         w->record.kind == MSG_RECORD_SEND && !m->replaces && !m->copied;
 }
 
 static void note_answer(const msg_channel *channel, msg_write *w, const msg_put *answer) {

@@ -56,7 +56,7 @@ done:
 }
 
 static bool is_edit(const msg_channel *channel, const msg_write *w) {
-  return w->store == channel->store && w->record.is_edit && !w->applied;
+  return w->store == channel->store && w->record.kind == MSG_RECORD_EDIT && !w->applied;
 }
 
 static bool may_unblock_others(const msg_channel *channel, const msg_write *w) {

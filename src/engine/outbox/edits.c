@@ -17,7 +17,7 @@ static int add_edit(const msg_call *call, const msg_edit *edit, const msg_messag
 
 /* Such a record is delivered after the transaction's sends, and holds its set until then. */
 static int add_cancelled(msg_write w, const msg_message *job, msg_err *err) {
-  w.record.is_cancelled = true;
+  w.record.kind = MSG_RECORD_CANCELLED;
   w.store = w.channel->store;
   return msg_message_copy(&w.record.message, job) == MSG_OK
              ? msg_buffer_add(&w.channel->txn->buffer, &w, err)
@@ -164,7 +164,7 @@ static int make_record(const msg_edit *edit, const msg_message *scanned, const m
                                                                 : "",
                          .value = fields & MSG_FIELD_BIT(VALUE) ? given->value : (msg_value){0},
                          .map = fields & MSG_FIELD_BIT(MAP) ? given->map : NULL};
-  *out = (msg_record){.is_edit = true, .edit = *edit, .edited_ms = msg_clock_now_ms()};
+  *out = (msg_record){.kind = MSG_RECORD_EDIT, .edit = *edit, .edited_ms = msg_clock_now_ms()};
   msg_update *u = &out->edit.update;
   if (earlier && earlier->record.edit.update.content_fields & ~fields & MSG_FIELD_BIT(TOPIC))
     content.topic = earlier->record.message.topic;

@@ -13,8 +13,8 @@ static char *hold_name(const msg_oid *writer, int64_t batch) {
 }
 
 static int add_entry(msg_holds *holds, const msg_entry *entry) {
-  char set[MSG_KEY_MAX + 1];
-  if (!msg_record_part_of(entry->body, entry->row.size, set))
+  const char *set = entry->summary.set;
+  if (!set)
     return MSG_OK;
   if (holds->n == 0 || holds->at[holds->n - 1].batch != entry->row.batch) {
     if (msg_grow(&holds->at, &holds->cap, holds->n + 1, sizeof *holds->at) != MSG_OK)
@@ -57,7 +57,8 @@ int msg_holds_add_changes(const msg_holds *holds, msg_unit_builder *builder, msg
   for (size_t i = 0; rc == MSG_OK && i < holds->n; i++) {
     const struct msg_hold *hold = &holds->at[i];
     bool stored = hold->batch <= receipt->last && !receipt->refusal;
-    msg_record record = {.change = {MSG_HOLD_KIND, hold->name, stored ? NULL : hold->body.s, NULL}};
+    msg_record record = {MSG_RECORD_CHANGE,
+                         .change = {MSG_HOLD_KIND, hold->name, stored ? NULL : hold->body.s, NULL}};
     rc = msg_unit_builder_add(builder, &record, err);
   }
   return rc;
@@ -78,11 +79,10 @@ static bool ends_batch(const msg_entry *entry) {
 }
 
 static int add_discarded(const msg_entry *entry, const msg_row_keys *discarded, msg_texts *names) {
-  char set[MSG_KEY_MAX + 1];
   size_t members = 0, gone = 0;
   int rc = MSG_OK;
   for (; rc == MSG_OK && entry; entry = entry->next) {
-    if (msg_record_part_of(entry->body, entry->row.size, set)) {
+    if (entry->summary.set) {
       members++;
       gone += msg_row_keys_have(discarded, &entry->row);
     }
@@ -116,11 +116,9 @@ typedef struct discard {
 } discard;
 
 static int note_discard(discard *d, const msg_entry *entry) {
-  char set[MSG_KEY_MAX + 1];
+  const char *set = entry->summary.set;
   const bool is_gone = msg_row_keys_have(d->rows, &entry->row);
-  if (is_gone ? !msg_record_part_of(entry->body, entry->row.size, set) ||
-                    msg_texts_have(&d->failed, set)
-              : !msg_record_waits(entry->body, entry->row.size))
+  if (is_gone ? !set || msg_texts_have(&d->failed, set) : !entry->summary.waits_for_set)
     return MSG_OK;
   msg_record record;
   int rc = msg_record_decode(entry->body, entry->row.size, &record, NULL);

@@ -26,7 +26,7 @@ typedef struct overlay {
 /* --- the transaction's own rows -------------------------------------------------------------- */
 
 msg_message msg_overlay_view(const msg_write *w, int64_t now_ms) {
-  if (w->record.is_edit) {
+  if (w->record.kind == MSG_RECORD_EDIT) {
     const msg_edit edit = msg_record_edit(&w->record);
     msg_message m = msg_update_result(&edit.update, w->scanned, w->record.edited_ms);
     if (m.state == MSG_STATE_DELAYED && m.deliver_at_ms <= now_ms)
@@ -62,14 +62,15 @@ static int add_write(overlay *o, const msg_filter *filter, const msg_write *w, i
   if (!w || !msg_write_belongs(w, o->channel->store, false))
     return MSG_OK;
   const msg_record *r = &w->record;
-  const bool sends = msg_record_kind(r) == MSG_RECORD_SEND;
-  if (r->is_edit || (r->settles && r->how.verb == MSG_SETTLE_ACK)) {
+  const bool sends = r->kind == MSG_RECORD_SEND;
+  if (r->kind == MSG_RECORD_EDIT ||
+      (msg_record_kind_settles(r->kind) && r->how.verb == MSG_SETTLE_ACK)) {
     if (msg_grow(&o->hidden, &o->hidden_cap, o->hidden_count + 1, sizeof *o->hidden) != MSG_OK)
       return MSG_NOMEM;
     o->hidden[o->hidden_count++] = r->message.id;
   }
   o->replaces |= sends && r->message.replaces;
-  if (sends ? !msg_oid_is_zero(&w->duplicate_of) : !r->is_edit || r->edit.removes)
+  if (sends ? !msg_oid_is_zero(&w->duplicate_of) : r->kind != MSG_RECORD_EDIT || r->edit.removes)
     return MSG_OK;
   const msg_message view = msg_overlay_view(w, now_ms);
   if (!msg_filter_match(filter, &view) ||

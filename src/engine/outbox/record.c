@@ -8,24 +8,14 @@
 #define LENGTH_BYTES   4
 #define FIELD_HEADER   (1 + LENGTH_BYTES)
 
-enum {
-  SETTLES_TAG = 1,
-  ID_TAG = 2,
-  KEY_TAG = 26,
-  KIND_TAG = 80,
-  PART_OF_TAG = 100,
-  WAIT_FOR_TAG = 101,
-  STEP_TAG = 110,
-  STEP_ID_TAG = 111,
-  SIGNAL_TAG = 120,
-  EDIT_TAG = 140,
-  CANCELLED_TAG = 171
-};
-
-enum type { FLAG, NUMBER, BYTES, TEXT, PAYLOAD, RECIPIENTS };
+enum type { FLAG, NUMBER, BYTES, TEXT, PAYLOAD, RECIPIENTS, KIND };
 
 #define FIELD(tag, type, member)                                                                   \
   { tag, type, offsetof(msg_record, member), sizeof(((msg_record *)0)->member) }
+
+/* This flag is stored for the records of one kind, which takes the place of the offset. */
+#define KIND_FLAG(tag, kind)                                                                       \
+  { tag, KIND, kind, 1 }
 
 /* To store another member, add a line with a new tag. Never reuse a tag, and never renumber an enum
  * that is stored here. A member that is zero or NULL is left out. */
@@ -34,10 +24,10 @@ static const struct field {
   enum type type;
   size_t offset, size;
 } FIELDS[] = {
-    FIELD(SETTLES_TAG, FLAG, settles),
-    FIELD(SIGNAL_TAG, FLAG, step.is_signal),
-    FIELD(EDIT_TAG, FLAG, is_edit),
-    FIELD(ID_TAG, BYTES, message.id),
+    KIND_FLAG(1, MSG_RECORD_SETTLE),
+    FIELD(120, FLAG, step.is_signal),
+    KIND_FLAG(140, MSG_RECORD_EDIT),
+    FIELD(2, BYTES, message.id),
     FIELD(3, TEXT, message.topic),
     FIELD(4, TEXT, message.msg),
     FIELD(5, NUMBER, message.value.type),
@@ -61,7 +51,7 @@ static const struct field {
     FIELD(23, NUMBER, message.ttl_ms),
     FIELD(24, NUMBER, message.delete_at_ms),
     FIELD(25, NUMBER, message.deliver_at_ms),
-    FIELD(KEY_TAG, TEXT, message.key),
+    FIELD(26, TEXT, message.key),
     FIELD(27, TEXT, message.group),
     FIELD(28, NUMBER, message.state),
     FIELD(29, NUMBER, message.attempts),
@@ -83,7 +73,7 @@ static const struct field {
     FIELD(61, FLAG, message.keeps),
     FIELD(62, FLAG, message.delete_at_given),
     FIELD(63, TEXT, message.extra),
-    FIELD(KIND_TAG, TEXT, change.kind),
+    FIELD(80, TEXT, change.kind),
     FIELD(81, TEXT, change.name),
     FIELD(82, TEXT, change.body),
     FIELD(90, NUMBER, keep_ms),
@@ -96,11 +86,11 @@ static const struct field {
     FIELD(97, TEXT, how.detail),
     FIELD(98, NUMBER, message.since_ms),
     FIELD(99, NUMBER, settled_ms),
-    FIELD(PART_OF_TAG, TEXT, message.part_of),
-    FIELD(WAIT_FOR_TAG, TEXT, message.wait_for),
+    FIELD(100, TEXT, message.part_of),
+    FIELD(101, TEXT, message.wait_for),
     FIELD(102, FLAG, message.runs_on_failure),
-    FIELD(STEP_TAG, TEXT, step.name),
-    FIELD(STEP_ID_TAG, BYTES, step.id),
+    FIELD(110, TEXT, step.name),
+    FIELD(111, BYTES, step.id),
     FIELD(112, NUMBER, step.sent_ms),
     FIELD(113, BYTES, step.token),
     FIELD(114, NUMBER, step.recorded_ms),
@@ -134,7 +124,7 @@ static const struct field {
     FIELD(165, NUMBER, edit.update.expect.content.value),
     FIELD(166, NUMBER, edit.update.expect.content.map),
     FIELD(170, FLAG, reports_drop),
-    FIELD(CANCELLED_TAG, FLAG, is_cancelled),
+    KIND_FLAG(171, MSG_RECORD_CANCELLED),
 };
 #define FIELDS_END (FIELDS + sizeof FIELDS / sizeof FIELDS[0])
 
@@ -201,10 +191,15 @@ static bool is_zero(const uint8_t *bytes, size_t size) {
 
 size_t msg_record_encode(const msg_record *record, void *out) {
   const msg_message *m = &record->message;
+  const size_t kind = record->kind == MSG_RECORD_WAIT ? MSG_RECORD_SETTLE : record->kind;
   size_t at = 1;
   if (out)
     *(uint8_t *)out = FORMAT_VERSION;
   for (const struct field *f = FIELDS; f < FIELDS_END; f++) {
+    if (f->type == KIND) {
+      at = f->offset == kind ? append(out, at, f, &(uint8_t){1}, 1) : at;
+      continue;
+    }
     const void *member = (const char *)record + f->offset;
     if (is_zero(member, f->size))
       continue;
@@ -226,6 +221,12 @@ size_t msg_record_encode(const msg_record *record, void *out) {
 /* --- decoding ------------------------------------------------------------------------------ */
 
 static int read_field(msg_record *record, const struct field *f, const uint8_t *data, size_t size) {
+  if (f->type == KIND) {
+    if (size != 1 || data[0] != 1 || record->kind != MSG_RECORD_SEND)
+      return MSG_CORRUPT;
+    record->kind = (enum msg_record_kind)f->offset;
+    return MSG_OK;
+  }
   void *member = (char *)record + f->offset;
   if (f->type == FLAG || f->type == NUMBER || f->type == BYTES) {
     if (size != f->size || (f->type == FLAG && data[0] > 1))
@@ -264,18 +265,35 @@ static bool is_complete(const msg_record *record) {
   if (m->token[MSG_OID_HEX] || !is_value(&m->value) || !is_value(&record->result) ||
       (unsigned)m->state >= MSG_STATE_COUNT)
     return false;
-  if (record->is_edit)
-    return m->topic && !record->settles && !record->change.kind && !record->step.name;
-  if (record->step.name)
-    return !record->step.token[MSG_OID_HEX] && is_value(&record->step.result) && !record->settles &&
-           !record->change.kind && (m->topic || !record->step.is_signal);
-  if (record->change.kind)
-    return record->change.name && !record->settles;
-  return record->settles ? m->owner && (unsigned)record->how.verb <= MSG_SETTLE_FREE
-                         : m->topic && m->sender && m->timestamp_ms >= 0;
+  const enum msg_record_kind kind = record->kind;
+  if ((record->change.kind && kind != MSG_RECORD_CHANGE) ||
+      (record->step.name && kind != MSG_RECORD_STEP && kind != MSG_RECORD_SIGNAL))
+    return false;
+  switch (kind) {
+  case MSG_RECORD_EDIT: return m->topic;
+  case MSG_RECORD_STEP:
+  case MSG_RECORD_SIGNAL:
+    return !record->step.token[MSG_OID_HEX] && is_value(&record->step.result) &&
+           (m->topic || kind == MSG_RECORD_STEP);
+  case MSG_RECORD_CHANGE: return record->change.name;
+  case MSG_RECORD_SETTLE:
+  case MSG_RECORD_WAIT: return m->owner && (unsigned)record->how.verb <= MSG_SETTLE_FREE;
+  default: return m->topic && m->sender && m->timestamp_ms >= 0;
+  }
 }
 
-static int read_fields(const uint8_t *bytes, size_t size, msg_record *record) {
+/* The stored form has a flag for only three kinds, and tells the others by their fields. */
+static enum msg_record_kind stored_kind(const msg_record *record) {
+  if (record->kind == MSG_RECORD_SETTLE && (record->how.signal || record->how.sleep))
+    return MSG_RECORD_WAIT;
+  if (record->kind != MSG_RECORD_SEND)
+    return record->kind;
+  if (record->step.name)
+    return record->step.is_signal ? MSG_RECORD_SIGNAL : MSG_RECORD_STEP;
+  return record->change.kind ? MSG_RECORD_CHANGE : MSG_RECORD_SEND;
+}
+
+static int read_fields(const uint8_t *bytes, size_t size, bool is_header, msg_record *record) {
   if (size == 0 || bytes[0] != FORMAT_VERSION)
     return size == 0 ? MSG_CORRUPT : MSG_UNSUPPORTED;
   for (size_t at = 1; at < size;) {
@@ -289,102 +307,38 @@ static int read_fields(const uint8_t *bytes, size_t size, msg_record *record) {
     while (f < FIELDS_END && f->tag != bytes[at])
       f++;
     /* Skipping an unknown field would deliver something else than what was sent. */
-    int rc =
-        f < FIELDS_END ? read_field(record, f, bytes + at + FIELD_HEADER, length) : MSG_UNSUPPORTED;
+    int rc = is_header ? MSG_OK : MSG_UNSUPPORTED;
+    if (f < FIELDS_END && !(is_header && f->type == PAYLOAD))
+      rc = read_field(record, f, bytes + at + FIELD_HEADER, length);
     if (rc != MSG_OK)
       return rc;
     at += FIELD_HEADER + (size_t)length;
   }
-  return is_complete(record) ? MSG_OK : MSG_CORRUPT;
+  return MSG_OK;
+}
+
+int msg_record_decode_header(const void *body, size_t size, msg_record *out) {
+  *out = (msg_record){0};
+  const int rc = read_fields(body, size, true, out);
+  out->kind = stored_kind(out);
+  return rc == MSG_NOMEM ? rc : MSG_OK;
 }
 
 int msg_record_decode(const void *body, size_t size, msg_record *out, msg_err *err) {
   *out = (msg_record){0};
-  int rc = read_fields(body, size, out);
+  int rc = read_fields(body, size, false, out);
+  out->kind = stored_kind(out);
   out->message.delay_ms = out->how.delay_ms; /* They share a tag. */
-  if (rc == MSG_OK)
+  if (rc == MSG_OK && is_complete(out))
     return MSG_OK;
   msg_record_clear(out);
+  if (rc == MSG_NOMEM)
+    return msg_err_nomem(err);
   if (rc == MSG_UNSUPPORTED)
     return msg_err_set(
         err, rc,
         "outbox: a newer version of msg wrote this entry: call msg_flush() with that version");
-  if (rc == MSG_CORRUPT)
-    return msg_err_set(err, rc, "outbox: an entry is damaged: delete it from msg_pending");
-  return msg_err_nomem(err);
-}
-
-/* Returns the data of a field and sets its length. Returns NULL if the field is missing. */
-static const uint8_t *find_field(const uint8_t *bytes, size_t size, int tag, uint32_t *length) {
-  for (size_t at = 1; at + FIELD_HEADER <= size; at += FIELD_HEADER + (size_t)*length) {
-    *length = 0;
-    copy_number(length, bytes + at + 1, LENGTH_BYTES);
-    if (*length > size - at - FIELD_HEADER)
-      return NULL;
-    if (bytes[at] == tag)
-      return bytes + at + FIELD_HEADER;
-  }
-  return NULL;
-}
-
-static bool read_id(const void *body, size_t size, int tag, msg_oid *id) {
-  uint32_t length;
-  const uint8_t *found = find_field(body, size, tag, &length);
-  if (!found || length != sizeof *id)
-    return false;
-  memcpy(id, found, sizeof *id);
-  return true;
-}
-
-bool msg_record_id(const void *body, size_t size, msg_oid *id) {
-  return read_id(body, size, ID_TAG, id);
-}
-
-bool msg_record_step_id(const void *body, size_t size, msg_oid *id) {
-  /* A step begins with its name, and a signal with its flag. */
-  const uint8_t *bytes = body;
-  return size > 1 && (bytes[1] == STEP_TAG || bytes[1] == SIGNAL_TAG) &&
-         read_id(body, size, STEP_ID_TAG, id);
-}
-
-bool msg_record_settles(const void *body, size_t size) {
-  const uint8_t *bytes = body; /* The flag of a settlement is its first field. */
-  return size > 1 && bytes[0] == FORMAT_VERSION && bytes[1] == SETTLES_TAG;
-}
-
-bool msg_record_is_edit(const void *body, size_t size) {
-  return size > 1 && ((const uint8_t *)body)[1] == EDIT_TAG; /* This flag is the first field. */
-}
-
-bool msg_record_has_key(const void *body, size_t size, const char *key) {
-  uint32_t length;
-  const uint8_t *found = find_field(body, size, KEY_TAG, &length);
-  return found && length == strlen(key) && memcmp(found, key, length) == 0;
-}
-
-bool msg_record_part_of(const void *body, size_t size, char set[MSG_KEY_MAX + 1]) {
-  uint32_t length;
-  const uint8_t *name = find_field(body, size, PART_OF_TAG, &length);
-  if (!name || length > MSG_KEY_MAX)
-    return false;
-  memcpy(set, name, length);
-  set[length] = '\0';
-  return msg_utf8_valid(set, length);
-}
-
-bool msg_record_waits(const void *body, size_t size) {
-  uint32_t length;
-  return find_field(body, size, WAIT_FOR_TAG, &length) != NULL;
-}
-
-bool msg_record_is_plain(const void *body, size_t size) {
-  static const int TAGS[] = {KIND_TAG, PART_OF_TAG, WAIT_FOR_TAG,
-                             STEP_TAG, EDIT_TAG,    CANCELLED_TAG};
-  uint32_t length;
-  for (size_t i = 0; i < sizeof TAGS / sizeof *TAGS; i++)
-    if (find_field(body, size, TAGS[i], &length))
-      return false;
-  return true;
+  return msg_err_set(err, MSG_CORRUPT, "outbox: an entry is damaged: delete it from msg_pending");
 }
 
 /* --- units --------------------------------------------------------------------------------- */
@@ -415,40 +369,40 @@ static bool settles_alike(const struct msg_unit_settle *s, const msg_record *r) 
 int msg_unit_builder_add(msg_unit_builder *builder, const msg_record *record, msg_err *err) {
   msg_unit *u = &builder->unit;
   const msg_message *m = &record->message;
-  if (record->is_edit) {
+  if (record->kind == MSG_RECORD_EDIT) {
     if (msg_grow(&u->edits, &builder->edit_cap, u->edit_count + 1, sizeof *u->edits) != MSG_OK)
       return msg_err_nomem(err);
     u->edits[u->edit_count++] = msg_record_edit(record);
     return MSG_OK;
   }
-  if (record->is_cancelled) {
+  if (record->kind == MSG_RECORD_CANCELLED) {
     if (msg_grow(&u->cancelled, &builder->cancelled_cap, u->cancelled_count + 1,
                  sizeof(const msg_message *)) != MSG_OK)
       return msg_err_nomem(err);
     u->cancelled[u->cancelled_count++] = m;
     return MSG_OK;
   }
-  if (msg_record_kind(record) == MSG_RECORD_SIGNAL) {
+  if (record->kind == MSG_RECORD_SIGNAL) {
     if (msg_grow(&u->signals, &builder->signal_cap, u->signal_count + 1, sizeof *u->signals) !=
         MSG_OK)
       return msg_err_nomem(err);
     u->signals[u->signal_count++] = (msg_signal){record->step, m, record->committed_ms};
     return MSG_OK;
   }
-  if (record->step.name) {
+  if (record->kind == MSG_RECORD_STEP) {
     if (msg_grow(&u->steps, &builder->step_cap, u->step_count + 1, sizeof *u->steps) != MSG_OK)
       return msg_err_nomem(err);
     u->steps[u->step_count++] = record->step;
     return MSG_OK;
   }
-  if (record->change.kind) {
+  if (record->kind == MSG_RECORD_CHANGE) {
     if (msg_grow(&u->changes, &builder->change_cap, u->change_count + 1, sizeof *u->changes) !=
         MSG_OK)
       return msg_err_nomem(err);
     u->changes[u->change_count++] = record->change;
     return MSG_OK;
   }
-  if (!record->settles) {
+  if (record->kind == MSG_RECORD_SEND) {
     if (msg_grow(&u->puts, &builder->put_cap, u->put_count + 1, sizeof *u->puts) != MSG_OK)
       return msg_err_nomem(err);
     u->puts[u->put_count++] = (msg_put){.message = m,

@@ -9,10 +9,26 @@
 #define MSG_BATCH_RECORDS 1000
 #define MSG_BATCH_BYTES   ((size_t)4 * 1024 * 1024)
 
-/* A send, a settled claim, a step, a signal, an edit or a change of a named record. It owns its
- * texts. */
+enum msg_record_kind {
+  MSG_RECORD_SEND,
+  MSG_RECORD_STEP,
+  MSG_RECORD_SETTLE,
+  MSG_RECORD_WAIT, /* This settlement is a snooze that names a signal or a sleep. */
+  MSG_RECORD_CHANGE,
+  MSG_RECORD_EDIT,
+  MSG_RECORD_SIGNAL,
+  /* The transaction has removed this job. The record fails the job's set, if it has one, and stores
+   * its run, if it is `exclusive`. */
+  MSG_RECORD_CANCELLED
+};
+
+static inline bool msg_record_kind_settles(enum msg_record_kind kind) {
+  return kind == MSG_RECORD_SETTLE || kind == MSG_RECORD_WAIT;
+}
+
+/* One write of any kind. It owns its texts. */
 typedef struct msg_record {
-  bool settles;
+  enum msg_record_kind kind;
   /* A settle uses the claim's id, topic, token and timestamp_ms. Its owner is the settling node.
    * A signal uses its job's topic, recipients and `exclusive`, which tell where the job is.
    * If the store may drop the job's send as a duplicate, it also uses key, keeps and timestamp.
@@ -21,11 +37,7 @@ typedef struct msg_record {
   int64_t key_until_ms; /* of a send */
   /* The stored format marks an event that has a group. */
   bool is_grouped_event;
-  bool reports_drop; /* See msg_put. */
-  /* The transaction has removed this job. The record fails the job's set, if it has one, and stores
-   * its run, if it is `exclusive`. */
-  bool is_cancelled;
-  bool is_edit;
+  bool reports_drop;    /* See msg_put. */
   msg_edit edit;        /* This lacks the id and the content, which msg_record_edit adds. */
   bool is_checked;      /* COMMIT fails unless the edit can be made. This is not stored. */
   int64_t edited_ms;    /* Scans show the edit as of this time, which is not stored either. */
@@ -42,39 +54,14 @@ typedef struct msg_record {
   int64_t committed_ms;
 } msg_record;
 
-/* The kinds are in the order in which a transaction's records are delivered. */
-enum msg_record_kind {
-  MSG_RECORD_STEP,
-  MSG_RECORD_SETTLE,
-  MSG_RECORD_WAIT, /* This is a snooze that names a signal or a sleep. */
-  MSG_RECORD_CHANGE,
-  MSG_RECORD_EDIT,
-  MSG_RECORD_SEND,
-  MSG_RECORD_SIGNAL,
-  MSG_RECORD_CANCELLED,
-  MSG_RECORD_KINDS
-};
-
-static inline enum msg_record_kind msg_record_kind(const msg_record *record) {
-  if (record->is_edit || record->is_cancelled)
-    return record->is_edit ? MSG_RECORD_EDIT : MSG_RECORD_CANCELLED;
-  if (record->step.name)
-    return record->step.is_signal ? MSG_RECORD_SIGNAL : MSG_RECORD_STEP;
-  if (record->how.signal || record->how.sleep)
-    return MSG_RECORD_WAIT;
-  return record->settles       ? MSG_RECORD_SETTLE
-         : record->change.kind ? MSG_RECORD_CHANGE
-                               : MSG_RECORD_SEND;
-}
-
 /** Is the record an acknowledgement or a rejection? */
 static inline bool msg_record_ends_job(const msg_record *record) {
-  return record->settles &&
+  return record->kind == MSG_RECORD_SETTLE &&
          (record->how.verb == MSG_SETTLE_ACK || record->how.verb == MSG_SETTLE_REJECT);
 }
 
 static inline bool msg_record_only_fails_set(const msg_record *record) {
-  return record->is_cancelled && !record->message.exclusive;
+  return record->kind == MSG_RECORD_CANCELLED && !record->message.exclusive;
 }
 
 /** Returns the edit of a record, from which it borrows. */
@@ -85,21 +72,9 @@ void msg_record_clear(msg_record *record);
 size_t msg_record_encode(const msg_record *record, void *out);
 /** Errors: MSG_UNSUPPORTED for a newer format; MSG_CORRUPT; MSG_NOMEM. *out is empty after one. */
 int msg_record_decode(const void *body, size_t size, msg_record *out, msg_err *err);
-/** Reads only the id of a stored send, settlement or edit. Returns false if the record has none. */
-bool msg_record_id(const void *body, size_t size, msg_oid *id);
-/** Reads only the job's id of a stored step or signal. Returns false for any other record. */
-bool msg_record_step_id(const void *body, size_t size, msg_oid *id);
-/** Tells whether a stored record is a settlement, or an edit. */
-bool msg_record_settles(const void *body, size_t size);
-bool msg_record_is_edit(const void *body, size_t size);
-/** Tells whether a stored send or edit has this key, on any topic. */
-bool msg_record_has_key(const void *body, size_t size, const char *key);
-/** Reads only the set that a stored record adds to or fails. Returns false if it has none. */
-bool msg_record_part_of(const void *body, size_t size, char set[MSG_KEY_MAX + 1]);
-/** Tells whether a stored send waits for a set. */
-bool msg_record_waits(const void *body, size_t size);
-/** Tells whether a stored record is a settlement, or a send without a set. */
-bool msg_record_is_plain(const void *body, size_t size);
+/** Decodes what it can, also of a damaged or newer record, and leaves out the payloads.
+ *  The caller clears *out in any case. Returns MSG_OK or MSG_NOMEM. */
+int msg_record_decode_header(const void *body, size_t size, msg_record *out);
 
 /* In the layout multi, each topic has a collection and so takes commands of its own. A limit on the
  * topics keeps a transaction within a distant server's time limit. Start with zeroes. */

@@ -106,11 +106,11 @@ static msg_receipt *receipt_for(delivery *d, const msg_outbox_row *row) {
 
 /* The store would drop a signal whose job it has refused, so the signal is refused with the job. */
 static int check_signal_locked(const msg_relay *r, const msg_record *record, msg_err *err) {
-  if (msg_record_kind(record) != MSG_RECORD_SIGNAL || record->step.sent_ms != 0)
+  if (record->kind != MSG_RECORD_SIGNAL || record->step.sent_ms != 0)
     return MSG_OK;
   for (const msg_entry *entry = r->backlog.refused.first; entry; entry = entry->next) {
-    msg_oid id;
-    if (msg_record_id(entry->body, entry->row.size, &id) && msg_oid_cmp(&id, &record->step.id) == 0)
+    if (!msg_summary_is_step(&entry->summary) &&
+        msg_oid_cmp(&entry->summary.job, &record->step.id) == 0)
       return msg_err_set(err, MSG_INVALID,
                          "the job of the signal '%s' was refused: remove the cause of that, and "
                          "call msg_flush()",
@@ -120,10 +120,9 @@ static int check_signal_locked(const msg_relay *r, const msg_record *record, msg
 }
 
 /* Only the delivery of a send learns which job has its key, so it takes the next signals along. */
-static bool joins_sends(const delivery *d, const msg_outbox_row *last, const msg_outbox_row *row) {
-  msg_oid job;
-  return d->n > 0 && msg_record_kind(&d->records[d->n - 1]) == MSG_RECORD_SEND &&
-         row->created_ms == last->created_ms && msg_record_step_id(row->body, row->size, &job);
+static bool joins_sends(const delivery *d, const msg_entry *last, const msg_entry *next) {
+  return d->n > 0 && d->records[d->n - 1].kind == MSG_RECORD_SEND &&
+         next->row.created_ms == last->row.created_ms && msg_summary_is_step(&next->summary);
 }
 
 /* The rows of one transaction are adjacent, and have the same writer and time. A set's hold covers
@@ -132,7 +131,7 @@ static bool is_plain_transaction(const msg_entry *first) {
   for (const msg_entry *e = first; e && e->row.created_ms == first->row.created_ms &&
                                    msg_oid_cmp(&e->row.writer, &first->row.writer) == 0;
        e = e->next)
-    if (!msg_record_is_plain(e->body, e->row.size))
+    if (!msg_summary_is_plain(&e->summary))
       return false;
   return true;
 }
@@ -160,20 +159,20 @@ static void gather_locked(const msg_relay *r, const msg_entry *entry, delivery *
                   d->batches >= msg_retry_most_parts(&r->retry);
       bool mixes = d->writers > 1 || msg_oid_cmp(&row->writer, &receipt->writer) != 0;
       /* A set fails after all sends of its unit, which must not include later transactions. */
-      const bool may_fail_set = d->n > 0 && d->records[d->n - 1].is_cancelled;
+      const bool may_fail_set = d->n > 0 && d->records[d->n - 1].kind == MSG_RECORD_CANCELLED;
       /* The store makes a unit's edits first, and each of its messages can have only one. The holds
        * that precede the edits must all belong to their transaction, or some might never end. */
-      if (single || may_fail_set || msg_record_is_edit(row->body, row->size) ||
-          (d->n > 0 && d->records->is_edit && row->created_ms != d->first.created_ms) ||
-          (full && !joins_sends(d, &last->row, row)) ||
+      if (single || may_fail_set || entry->summary.kind == MSG_RECORD_EDIT ||
+          (d->n > 0 && d->records->kind == MSG_RECORD_EDIT &&
+           row->created_ms != d->first.created_ms) ||
+          (full && !joins_sends(d, last, entry)) ||
           (mixes && !(may_mix && is_plain_transaction(entry))) || !(receipt = receipt_for(d, row)))
         return;
       receipt->last = row->batch;
       d->batches++;
     }
     d->last_serial = entry->serial;
-    may_mix = may_mix && (entry->serial > r->backlog.complex_serial ||
-                          msg_record_is_plain(row->body, row->size));
+    may_mix = may_mix && msg_summary_is_plain(&entry->summary);
     if (msg_grow(&d->records, &d->cap, d->n + 1, sizeof *d->records) != MSG_OK) {
       msg_err_nomem(&d->error);
       return;
@@ -185,7 +184,7 @@ static void gather_locked(const msg_relay *r, const msg_entry *entry, delivery *
     bytes += row->size;
     msg_batch_topics_add(&topics, &r->settings, record);
     record->committed_ms = ahead_ms == 0 ? row->created_ms : 0;
-    if (msg_record_kind(record) != MSG_RECORD_SEND)
+    if (record->kind != MSG_RECORD_SEND)
       continue;
     record->key_until_ms -= msg_message_correct_times(&record->message, ahead_ms, now_ms);
     if (record->message.key && record->key_until_ms < keys_until_ms)
@@ -240,7 +239,7 @@ static int deliver(msg_relay *r, msg_session *session, delivery *d, bool left, m
   /* An edit could finish a set, and the store makes it before the other writes of its unit. The
    * holds therefore go first. Their receipt covers no batch, and only stops a late relay. */
   const msg_receipt empty = {receipt->writer, receipt->first, .last = receipt->first - 1};
-  if (d->error.rc == MSG_OK && d->records->is_edit && d->holds.n > 0)
+  if (d->error.rc == MSG_OK && d->records->kind == MSG_RECORD_EDIT && d->holds.n > 0)
     d->error.rc = apply(r, session, d, &empty, 0, &d->error);
   if (d->error.rc == MSG_OK)
     d->error.rc = apply(r, session, d, receipt, d->n, &d->error);
@@ -274,12 +273,11 @@ static int deliver(msg_relay *r, msg_session *session, delivery *d, bool left, m
 /* This process's nodes must see the broadcasts and edits at once, whichever relay has delivered
  * them. */
 static void notify_local_nodes(const msg_relay *r, const delivery *d) {
-  if (d->n > 0 && d->records->is_edit)
+  if (d->n > 0 && d->records->kind == MSG_RECORD_EDIT)
     msg_deliver_doubt(r->store);
   for (size_t i = 0; i < d->n; i++) {
     msg_put put = {.message = &d->records[i].message};
-    if (msg_record_kind(&d->records[i]) == MSG_RECORD_SEND && put.message->topic &&
-        !put.message->exclusive)
+    if (d->records[i].kind == MSG_RECORD_SEND && put.message->topic && !put.message->exclusive)
       msg_deliver_put(r->store, &(msg_unit){.puts = &put, .put_count = 1});
   }
 }

@@ -18,10 +18,9 @@ static int list_entries_locked(const msg_entry *entry, const msg_step_filter *fi
                                msg_step_fn fn, void *arg, msg_err *err) {
   int rc = MSG_OK;
   for (; rc == MSG_OK && entry; entry = entry->next) {
-    msg_oid id;
     msg_record record;
-    if (!msg_record_step_id(entry->body, entry->row.size, &id) ||
-        (filter->id && msg_oid_cmp(&id, filter->id) != 0))
+    if (!msg_summary_is_step(&entry->summary) ||
+        (filter->id && msg_oid_cmp(&entry->summary.job, filter->id) != 0))
       continue;
     rc = msg_record_decode(entry->body, entry->row.size, &record, err);
     if (rc == MSG_OK && is_selected(filter, &record.step))

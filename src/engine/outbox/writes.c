@@ -75,7 +75,8 @@ static int buffer_puts(msg_channel *channel, msg_put *puts, size_t n, msg_err *e
 int msg_channel_buffer_change(msg_channel *channel, const msg_change *c, msg_err *err) {
   const msg_change copy = {msg_strdup(c->kind), msg_strdup(c->name), msg_strdup(c->body),
                            msg_strdup(c->previous)};
-  msg_write w = {.record.change = copy, .channel = channel, .store = channel->store};
+  msg_write w = {
+      .record = {MSG_RECORD_CHANGE, .change = copy}, .channel = channel, .store = channel->store};
   if (copy.kind && copy.name && (copy.body || !c->body) && (copy.previous || !c->previous))
     return msg_buffer_add(&channel->txn->buffer, &w, err);
   msg_record_clear(&w.record);
@@ -95,7 +96,7 @@ static int buffer_signal(msg_channel *channel, const msg_signal *signal, msg_err
     address.keeps = signal->job->keeps;
     address.timestamp_ms = signal->job->timestamp_ms;
   }
-  msg_write w = {.channel = channel, .store = channel->store};
+  msg_write w = {.record.kind = MSG_RECORD_SIGNAL, .channel = channel, .store = channel->store};
   if (msg_step_copy(&w.record.step, &signal->step, err) == MSG_OK &&
       msg_message_copy(&w.record.message, &address) == MSG_OK)
     return msg_buffer_add(buffer, &w, err);
@@ -185,12 +186,13 @@ static bool needs_check(const msg_channel *channel, bool is_worker) {
 
 static int buffer_settle(msg_channel *channel, const msg_actor *actor, const msg_settle *how,
                          const msg_settle_item *item, const msg_message *claim, msg_err *err) {
-  msg_write w = {
-      .record = {.settles = true, .how = *how, .max_attempts = actor->settings->max_attempts},
-      .channel = channel,
-      .store = channel->store,
-      .settles_member = claim->part_of != NULL,
-      .needs_check = needs_check(channel, how->is_worker)};
+  msg_write w = {.record = {.kind = how->signal || how->sleep ? MSG_RECORD_WAIT : MSG_RECORD_SETTLE,
+                            .how = *how,
+                            .max_attempts = actor->settings->max_attempts},
+                 .channel = channel,
+                 .store = channel->store,
+                 .settles_member = claim->part_of != NULL,
+                 .needs_check = needs_check(channel, how->is_worker)};
   msg_message *m = &w.record.message;
   m->id = claim->id;
   m->timestamp_ms = claim->timestamp_ms;
@@ -250,7 +252,8 @@ int msg_channel_write(msg_channel *channel, const msg_actor *actor, msg_unit *un
   size_t first = channel->txn->buffer.n;
   int rc = MSG_OK;
   for (size_t i = 0; rc == MSG_OK && i < unit->step_count; i++) {
-    msg_write w = {.channel = channel,
+    msg_write w = {.record.kind = MSG_RECORD_STEP,
+                   .channel = channel,
                    .store = channel->store,
                    .needs_check = needs_check(channel, unit->steps[i].is_worker)};
     rc = msg_step_copy(&w.record.step, &unit->steps[i], err);

@@ -81,11 +81,11 @@ static int note_unstored(void *arg, const msg_message *job) {
 static int note_record(search *s, const msg_record *record) {
   if (record->change.kind || record->step.name || msg_oid_cmp(&record->message.id, s->id) != 0)
     return MSG_OK;
-  if (record->is_edit || record->is_cancelled) {
+  if (record->kind == MSG_RECORD_EDIT || record->kind == MSG_RECORD_CANCELLED) {
     s->is_edited = true;
     return MSG_OK;
   }
-  if (!record->settles)
+  if (!msg_record_kind_settles(record->kind))
     return note_unstored(s, &record->message);
   if (record->how.verb != MSG_SETTLE_ACK)
     return MSG_OK;
@@ -98,7 +98,7 @@ static int note_record(search *s, const msg_record *record) {
 }
 
 static int note_entry(void *arg, const msg_pending *entry) {
-  if (!entry->record || (entry->refused && entry->record->settles))
+  if (!entry->record || (entry->refused && msg_record_kind_settles(entry->record->kind)))
     return MSG_OK;
   return note_record(arg, entry->record);
 }
@@ -128,7 +128,8 @@ static int look_at_own_removal(msg_channel *channel, search *s) {
   if (!w)
     return MSG_OK;
   const msg_message *job = w->scanned ? w->scanned : &w->record.message;
-  const bool has_run = job->exclusive && (w->record.is_cancelled || w->record.edit.records);
+  const bool has_run =
+      job->exclusive && (w->record.kind == MSG_RECORD_CANCELLED || w->record.edit.records);
   const char *error = w->record.edit.is_replaced ? MSG_RUN_REPLACED : w->record.message.reason;
   const int rc =
       has_run ? note_cancelled(channel->session, job, error, msg_clock_now_ms(), s) : MSG_OK;
@@ -163,7 +164,7 @@ static int look_at_channel(msg_channel *channel, search *s) {
   int rc = buffer->replacing > 0 ? look_at_replacement(channel, s) : MSG_OK;
   if (rc == MSG_OK && own && !s->found) {
     rc = note_record(s, &own->record);
-    s->out->final = s->found && own->record.settles;
+    s->out->final = s->found && msg_record_kind_settles(own->record.kind);
   }
   if (rc == MSG_OK && !s->found)
     rc = look_at_own_removal(channel, s);

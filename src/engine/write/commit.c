@@ -160,12 +160,12 @@ static int add_row(const msg_commit_plan *p, batch *open, const msg_record *reco
     open->count = open->bytes = open->topics.n = 0;
   }
   /* Sends become visible together, whatever their topics. Edits have their own transactions. */
-  if (msg_record_kind(record) != MSG_RECORD_SEND && !record->is_edit)
+  if (record->kind != MSG_RECORD_SEND && record->kind != MSG_RECORD_EDIT)
     msg_batch_topics_add(&open->topics, &p->channel->settings, record);
   open->count++;
   open->bytes += size;
   open->row.size = size;
-  msg_entry *entry = msg_entry_new(&open->row);
+  msg_entry *entry = msg_entry_new(&open->row, record);
   if (!entry)
     return msg_err_nomem(err);
   msg_record_encode(record, entry->body);
@@ -213,13 +213,17 @@ static int record(const msg_commit_plan *p, msg_err *err) {
    * kind gets batches of its own, so that a refused send cannot hold back an ack and make its
    * finished job run again. Edits precede the sends, which may use the keys and ids that they
    * free. Signals follow the sends, because their jobs may be among those. */
-  for (unsigned kind = 0; rc == MSG_OK && kind < MSG_RECORD_KINDS; kind++) {
+  static const enum msg_record_kind ORDER[] = {
+      MSG_RECORD_STEP, MSG_RECORD_SETTLE, MSG_RECORD_WAIT,   MSG_RECORD_CHANGE,
+      MSG_RECORD_EDIT, MSG_RECORD_SEND,   MSG_RECORD_SIGNAL, MSG_RECORD_CANCELLED};
+  for (size_t k = 0; rc == MSG_OK && k < sizeof ORDER / sizeof *ORDER; k++) {
+    const enum msg_record_kind kind = ORDER[k];
     open.count = 0;
     if (kind == MSG_RECORD_EDIT)
       rc = add_edit_rows(p, &open, err);
     for (size_t i = 0; rc == MSG_OK && kind != MSG_RECORD_EDIT && i < txn->buffer.n; i++) {
       const msg_write *w = txn->buffer.at[i];
-      if (msg_write_belongs(w, p->channel->store, false) && msg_record_kind(&w->record) == kind)
+      if (msg_write_belongs(w, p->channel->store, false) && w->record.kind == kind)
         rc = add_row(p, &open, &w->record, w->size, err);
     }
   }
@@ -399,7 +403,7 @@ void msg_txn_commit(msg_txn *txn) {
   /* The commit cannot fail any more. What these steps leave undone, later calls make up for. */
   for (size_t i = 0; i < txn->buffer.n; i++) {
     const msg_write *w = txn->buffer.at[i];
-    if (w->record.is_edit && w->record.edit.removes)
+    if (w->record.kind == MSG_RECORD_EDIT && w->record.edit.removes)
       msg_revision_note_removal(&w->record.message.id);
     if (delivered && w->record.change.kind)
       delivered = msg_route_changed(w->channel->node, w->channel->session, &w->record.change,

@@ -142,9 +142,9 @@ static bool endings_stand(msg_txn *txn, const msg_store *failed) {
     const msg_write *w = txn->buffer.at[i];
     if (w->is_obsolete)
       continue;
-    if (!w->record.settles && !w->applied)
+    if (!msg_record_kind_settles(w->record.kind) && !w->applied)
       return false;
-    if (!w->record.settles) {
+    if (!msg_record_kind_settles(w->record.kind)) {
       sends_in_doubt = sends_in_doubt || w->store == failed;
     } else if (w->applied && msg_record_ends_job(&w->record)) {
       ends = true;
@@ -195,11 +195,11 @@ void msg_commit_undo_direct(msg_txn *txn, size_t from) {
   for (size_t i = from; !txn->stands && i < txn->buffer.n; i++) {
     const msg_write *w = txn->buffer.at[i];
     msg_err cause, warning;
-    if (w->applied && w->record.is_edit && !has_warned) {
+    if (w->applied && w->record.kind == MSG_RECORD_EDIT && !has_warned) {
       txn->warn("rolled back, but jobs were edited without the outbox, and may stay so");
       has_warned = true;
     }
-    if (w->applied && !w->record.is_edit && undo(w->channel, i, &cause) != MSG_OK) {
+    if (w->applied && w->record.kind != MSG_RECORD_EDIT && undo(w->channel, i, &cause) != MSG_OK) {
       msg_err_set(&warning, cause.rc, "rolled back, but what was sent may stay: %s", cause.text);
       txn->warn(warning.text);
     }

@@ -7,28 +7,29 @@ static void add_write(msg_commit_plan *p, const msg_write *w) {
   const msg_settings *settings = &w->channel->settings;
   const msg_record *r = &w->record;
   const msg_message *m = &r->message;
-  const bool sends = msg_record_kind(r) == MSG_RECORD_SEND;
+  const bool sends = r->kind == MSG_RECORD_SEND;
   if (!p->channel->settings.outbox || (p->offline && !settings->offline && settings->outbox))
     p->channel = w->channel;
   p->count++;
   p->bytes += w->size;
-  p->ordered |= msg_route_is_ordered(m) || w->settles_member || r->step.is_signal ||
+  p->ordered |= msg_route_is_ordered(m) || w->settles_member || r->kind == MSG_RECORD_SIGNAL ||
                 (settings->offline && sends);
   p->sends |= sends;
   p->only_sends &= sends && !m->id_given;
   p->follows_own_rows |= sends && msg_route_follows_own_rows(m);
   p->keys |= sends && m->key;
   p->given_ids |= m->id_given;
-  p->settles |= r->settles;
-  p->edits += r->is_edit;
+  p->settles |= msg_record_kind_settles(r->kind);
+  p->edits += r->kind == MSG_RECORD_EDIT;
   p->removes |= r->edit.removes;
   p->checks_edits |= r->is_checked;
-  p->lone_edit = r->is_edit ? r : NULL;
-  p->needs_server |=
-      r->settles || r->is_checked || m->id_given || msg_record_kind(r) == MSG_RECORD_STEP;
+  p->lone_edit = r->kind == MSG_RECORD_EDIT ? r : NULL;
+  p->needs_server |= msg_record_kind_settles(r->kind) || r->is_checked || m->id_given ||
+                     r->kind == MSG_RECORD_STEP;
   /* A discard also has to work during an outage. */
   if (!msg_record_ends_hold(r) && !w->follows_discard)
-    p->offline &= settings->offline && !r->change.kind && !w->needs_check && !r->is_checked;
+    p->offline &=
+        settings->offline && r->kind != MSG_RECORD_CHANGE && !w->needs_check && !r->is_checked;
 }
 
 int msg_commit_make_plans(const msg_buffer *buffer, msg_commit_plan *plans, size_t *n,
@@ -60,7 +61,8 @@ int msg_commit_build_unit(const msg_channel *channel, size_t from, bool applied,
   const msg_buffer *buffer = &channel->txn->buffer;
   int rc = MSG_OK;
   for (size_t i = from; rc == MSG_OK && i < buffer->n; i++)
-    if (msg_write_belongs(buffer->at[i], channel->store, applied) && !buffer->at[i]->record.is_edit)
+    if (msg_write_belongs(buffer->at[i], channel->store, applied) &&
+        buffer->at[i]->record.kind != MSG_RECORD_EDIT)
       rc = msg_unit_builder_add(out, &buffer->at[i]->record, err);
   return rc;
 }

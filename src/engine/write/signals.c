@@ -130,7 +130,7 @@ typedef struct search {
 
 static int fail_if_refused(void *arg, const msg_pending *entry) {
   const search *s = arg;
-  if (!entry->refused || !entry->record || msg_record_kind(entry->record) != MSG_RECORD_SEND ||
+  if (!entry->refused || !entry->record || entry->record->kind != MSG_RECORD_SEND ||
       msg_oid_cmp(&entry->record->message.id, s->id) != 0)
     return MSG_OK;
   return msg_err_set(s->err, MSG_UNAVAILABLE,
