@@ -185,7 +185,7 @@ class Settler {
 
   /**
    * A group that times out may be too large for the link to the server, so the next ones are half its size.
-   * The limit shrinks and grows like that of the outbox's deliveries (src/engine/outbox/retry.c).
+   * The limit shrinks and grows like that of the outbox's deliveries (src/engine/outbox/backoff.c).
    * @param {Finished[]} group
    */
   async #sendGroup(group) {

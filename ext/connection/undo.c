@@ -3,6 +3,7 @@
 #include <string.h>
 
 #include "base/mem.h"
+#include "engine/write/commit.h"
 #include "ext/connection/nested.h"
 #include "ext/connection/state.h"
 

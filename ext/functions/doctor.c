@@ -8,6 +8,7 @@
 #include "base/str.h"
 #include "engine/monitor/monitor.h"
 #include "engine/node/cursors.h"
+#include "engine/outbox/pending.h"
 #include "ext/connection/destinations.h"
 #include "ext/connection/intake.h"
 #include "ext/connection/nested.h"

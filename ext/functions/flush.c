@@ -1,6 +1,6 @@
 /* flush.c - msg_flush and msg_ping, which wait for the server without writing anything new. */
 #include "engine/dispatch/producer.h"
-#include "engine/outbox/channel.h"
+#include "engine/outbox/pending.h"
 #include "ext/functions/functions.h"
 
 int msg_run_flush(msg_invocation *in, msg_err *err) {

@@ -4,6 +4,7 @@
 
 #include "base/mem.h"
 #include "base/sort.h"
+#include "engine/outbox/writes.h"
 #include "engine/receive/seen.h"
 #include "engine/write/extend.h"
 #include "ext/connection/state.h"

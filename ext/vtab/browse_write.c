@@ -1,6 +1,7 @@
 #include "ext/vtab/browse_write.h"
 
 #include "engine/outbox/overlay.h"
+#include "engine/write/commit.h"
 #include "ext/connection/state.h"
 
 /* Through the node that the rows being written were read by; the current one where none was. */

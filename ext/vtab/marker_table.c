@@ -1,6 +1,7 @@
 /* The two virtual tables by which SQLite tells of its transactions and of its end: msg_outbox,
  * which has no rows, and msg_owner, which nobody reads. */
 #include "base/mem.h"
+#include "engine/write/commit.h"
 #include "ext/connection/files.h"
 #include "ext/connection/state.h"
 #include "ext/vtab/empty_scan.h"

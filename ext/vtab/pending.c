@@ -3,7 +3,8 @@
 #include <stdio.h>
 #include <stdlib.h>
 
-#include "engine/outbox/channel.h"
+#include "engine/outbox/pending.h"
+#include "engine/outbox/writes.h"
 #include "ext/vtab/snapshot.h"
 
 #define ENTRY_MAX 64

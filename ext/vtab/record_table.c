@@ -5,7 +5,7 @@
 #include "base/mem.h"
 #include "base/thread.h"
 #include "engine/node/policies.h"
-#include "engine/outbox/channel.h"
+#include "engine/outbox/pending.h"
 #include "engine/write/records.h"
 #include "ext/host/values.h"
 

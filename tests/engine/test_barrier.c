@@ -2,6 +2,7 @@
  * that takes a row only when the test allows it. */
 #include "base/mem.h"
 #include "engine/outbox/barrier.h"
+#include "engine/outbox/files.h"
 #include "support/cmocka_compat.h"
 #include "support/planned_clock.h"
 #include "support/timing.h"

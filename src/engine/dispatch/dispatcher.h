@@ -5,7 +5,7 @@
 
 #include "engine/dispatch/producer.h"
 #include "engine/node/node_int.h"
-#include "engine/outbox/retry.h"
+#include "engine/outbox/backoff.h"
 #include "model/tally.h"
 
 /* A batch holds at most this many entries. Consumers see no more than that either, which bounds
@@ -50,7 +50,7 @@ typedef struct msg_dispatcher {
   int64_t urgent;  /* Somebody waits for the entries up to this serial. */
   int64_t wake_ms; /* The idle writer sleeps until this monotonic time. */
   bool writing, exiting, stop;
-  msg_retry retry;
+  msg_backoff retry;
   msg_tally tally; /* The events that the store has not seen and cannot count. */
 } msg_dispatcher;
 

@@ -55,7 +55,7 @@ static int append(const msg_call *call, const msg_settings *settings, msg_deferr
       msg_dispatch_changes++;
     producer->bypassed = false;
     if (!d->first)
-      msg_retry_note(&d->retry, &(msg_err)MSG_ERR_INIT);
+      msg_backoff_note(&d->retry, &(msg_err)MSG_ERR_INIT);
     producer->waiting++;
     producer->last = entry->serial = ++d->serial;
     entry->prev = d->last;

@@ -150,14 +150,14 @@ static int join_transaction(msg_session *s, void *arg, msg_err *err) {
 /* Asks how many of the first messages a failed write has stored all the same. */
 static int count_arrived(msg_dispatcher *d, size_t *n, msg_err *err) {
   msg_session *s;
-  int rc = msg_retry_open_probe(&d->retry, d->store, &d->settings, &s, err);
+  int rc = msg_backoff_open_probe(&d->retry, d->store, &d->settings, &s, err);
   if (rc != MSG_OK)
     return rc;
   msg_receipt_state state = {0};
   d->receipt.last = d->receipt.first + MSG_DISPATCH_WINDOW - 1;
   rc = s->ops->transaction.receipt(s, &d->receipt, &state, err);
   s->ops->session_close(s);
-  msg_retry_note_probe(&d->retry, rc);
+  msg_backoff_note_probe(&d->retry, rc);
   *n = state.delivered < d->receipt.first ? 0 : (size_t)(state.delivered - d->receipt.first + 1);
   return rc;
 }
@@ -165,11 +165,11 @@ static int count_arrived(msg_dispatcher *d, size_t *n, msg_err *err) {
 static int apply(const batch *b, msg_unit *unit, msg_err *err) {
   msg_dispatcher *d = b->d;
   msg_session *s;
-  int rc = msg_retry_open(&d->retry, d->store, &d->settings, &s, err);
+  int rc = msg_backoff_open(&d->retry, d->store, &d->settings, &s, err);
   if (rc != MSG_OK)
     return rc;
   msg_actor actor = actor_of(b);
-  rc = msg_retry_apply(&d->retry, s, &actor, unit, b->n, err);
+  rc = msg_backoff_apply(&d->retry, s, &actor, unit, b->n, err);
   s->ops->session_close(s);
   if (rc == MSG_LOCKED)
     return msg_err_set(err, MSG_UNAVAILABLE, "a majority has not confirmed the last write yet");
@@ -184,7 +184,7 @@ static int write_remote(batch *b, int64_t failures, msg_err *err) {
   int rc = failures > 0 ? count_arrived(d, &arrived, err) : MSG_OK;
   if (rc != MSG_OK)
     return rc;
-  size_t most = msg_retry_most_parts(&d->retry);
+  size_t most = msg_backoff_most_parts(&d->retry);
   most = most < MSG_DISPATCH_WINDOW ? most : MSG_DISPATCH_WINDOW;
   if (arrived > 0) {
     b->upto = INT64_MAX;
@@ -232,12 +232,12 @@ static void write_next_locked(msg_dispatcher *d, batch *b) {
   enum msg_verdict verdict = MSG_VERDICT_REPEAT;
   if (outcome.rc != MSG_OK && b->last > 0 && b->n > 0)
     verdict =
-        msg_retry_judge(&d->retry, &outcome, d->first->serial != b->last, MSG_REFUSED_DROPPED);
+        msg_backoff_judge(&d->retry, &outcome, d->first->serial != b->last, MSG_REFUSED_DROPPED);
   if (verdict == MSG_VERDICT_REFUSE) {
     blame_locked(d->first, &outcome);
     outcome.rc = MSG_OK;
   }
-  msg_retry_note(&d->retry, &outcome);
+  msg_backoff_note(&d->retry, &outcome);
   if (outcome.rc == MSG_OK) {
     msg_dispatch_changes++;
     while (holds_locked(d, b->last))
@@ -340,7 +340,7 @@ int msg_writer_wait(msg_dispatcher *d, const msg_call *call, int64_t serial, int
       msg_cond_broadcast(d->work);
     }
     int64_t until_ms =
-        follows ? msg_retry_wait_until_ms(&d->retry, deadline_ms, timeout_ms) : deadline_ms;
+        follows ? msg_backoff_wait_until_ms(&d->retry, deadline_ms, timeout_ms) : deadline_ms;
     if (now_ms >= until_ms || d->stop) {
       rc = timed_out_locked(d, err);
       break;

@@ -7,6 +7,7 @@
 #include "engine/flow/level.h"
 #include "engine/node/node_int.h"
 #include "engine/outbox/barrier.h"
+#include "engine/outbox/files.h"
 #include "model/rpc.h"
 
 enum {

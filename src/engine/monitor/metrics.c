@@ -6,6 +6,7 @@
 #include "engine/coordination/schedule.h"
 #include "engine/flow/level.h"
 #include "engine/monitor/history.h"
+#include "engine/outbox/pending.h"
 
 /* The histogram shows one bucket per fourfold increase, from 4 ms to about 70 minutes. */
 enum { FIRST_BUCKET = 4, BUCKET_STEP = 8, LAST_BUCKET = 84 };

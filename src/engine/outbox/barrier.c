@@ -1,4 +1,7 @@
 #include "engine/outbox/barrier.h"
+#include "engine/outbox/files.h"
+#include "engine/outbox/lookup.h"
+#include "engine/outbox/relays.h"
 
 #include <string.h>
 
@@ -130,8 +133,8 @@ static int wait_if_member(msg_channel *channel, const msg_call *call, const msg_
 int msg_barrier_await_deferred(const msg_channel *channel, const msg_call *call,
                                const msg_channel_file *except, msg_err *err) {
   msg_err own = MSG_ERR_INIT;
-  const int rc = msg_relay_await_deferred(channel->store, except ? except->relay : NULL,
-                                          call ? call : &channel->own_call, &own);
+  const int rc = msg_relays_await_deferred(channel->store, except ? except->relay : NULL,
+                                           call ? call : &channel->own_call, &own);
   if (rc == MSG_INTERRUPTED)
     return msg_err_set(err, rc, "%s", own.text);
   if (rc != MSG_OK)

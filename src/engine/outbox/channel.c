@@ -3,6 +3,8 @@
 
 #include "base/mem.h"
 #include "engine/outbox/barrier.h"
+#include "engine/outbox/files.h"
+#include "engine/outbox/relays.h"
 
 bool msg_channel_offline(const msg_channel *channel) {
   return channel->settings.offline || msg_health_get(channel->store) == MSG_HEALTH_DOWN;

@@ -1,4 +1,5 @@
-/* duplicates.c - which sends of the open transaction the store will drop for their keys. */
+#include "engine/outbox/duplicates.h"
+
 #include "base/mem.h"
 #include "engine/outbox/barrier.h"
 

@@ -3,7 +3,9 @@
 #include "base/clock.h"
 #include "engine/node/policies.h"
 #include "engine/outbox/barrier.h"
+#include "engine/outbox/duplicates.h"
 #include "engine/outbox/overlay.h"
+#include "engine/outbox/writes.h"
 
 enum {
   IDS_PER_QUERY = 1000,

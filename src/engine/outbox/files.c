@@ -1,8 +1,9 @@
-/* files.c - following the host's files, and their write locks. */
+#include "engine/outbox/files.h"
+
 #include <string.h>
 
 #include "base/mem.h"
-#include "engine/outbox/channel.h"
+#include "engine/outbox/relays.h"
 
 /* Stops the relays of detached files, once they have delivered everything. */
 static void release_detached(msg_channel *channel) {

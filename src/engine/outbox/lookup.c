@@ -1,8 +1,8 @@
-/* lookup.c - asking the store for the state of the jobs that a call settles or has claimed. */
+#include "engine/outbox/lookup.h"
+
 #include <stdlib.h>
 
 #include "base/sort.h"
-#include "engine/outbox/channel.h"
 
 static int compare_ids(const void *a, const void *b) {
   return msg_oid_cmp(&((const msg_message *)a)->id, &((const msg_message *)b)->id);

@@ -5,6 +5,7 @@
 #include "base/clock.h"
 #include "base/mem.h"
 #include "base/sort.h"
+#include "engine/outbox/duplicates.h"
 
 enum { IDS_PER_QUERY = 1000 };
 

@@ -1,7 +1,8 @@
-/* pending.c - showing and flushing what waits in the outbox. */
+#include "engine/outbox/pending.h"
+
 #include <stdio.h>
 
-#include "engine/outbox/channel.h"
+#include "engine/outbox/files.h"
 #include "engine/outbox/holds.h"
 
 #define FACT_MAX    1024

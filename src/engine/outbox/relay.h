@@ -17,6 +17,9 @@
 #include "engine/outbox/backlog.h"
 #include "store/health.h"
 
+/* Another process gets this long to deliver its own batch. */
+enum { MSG_RELAY_TURN_MS = 250 };
+
 typedef struct msg_relay msg_relay;
 
 typedef struct msg_relay_status {
@@ -25,16 +28,6 @@ typedef struct msg_relay_status {
   int64_t attempts;    /* failures since the last progress */
   msg_err error;       /* the last of them */
 } msg_relay_status;
-
-/** Finds or starts the relay and takes a reference. The first caller's settings stay in force. */
-int msg_relay_acquire(msg_store *store, const msg_settings *settings, const msg_outbox_ops *ops,
-                      const msg_outbox_file *file, const msg_address *address, msg_relay **out,
-                      msg_err *err);
-/** The last reference waits for the deferred commits, and stops the thread. One that waits for the
- *  network is joined later. */
-void msg_relay_release(msg_relay *relay);
-/** Before the file is closed: gives the last user's backlog a moment to drain, then cleans up. */
-void msg_relay_finish(msg_relay *relay);
 
 msg_backlog *msg_relay_backlog(msg_relay *relay);
 msg_relay_status msg_relay_get_status(msg_relay *relay);
@@ -61,10 +54,8 @@ int msg_relay_wait(msg_relay *relay, enum msg_relay_wait how, int64_t timeout_ms
 void msg_relay_defer(msg_relay *relay, uint64_t serial);
 /** Counts all present entries as deferred. Returns false if no commit has been deferred yet. */
 bool msg_relay_extend_deferral(msg_relay *relay);
-/** Waits for this process's deferred commits to the store, in all files but that of `except`, which
- *  may be NULL. Nobody waits in an outage, or again for a relay that has delivered nothing since
- *  such a wait failed. Errors: those of msg_relay_wait. */
-int msg_relay_await_deferred(const msg_store *store, const msg_relay *except, const msg_call *call,
-                             msg_err *err);
+/** Tells whether deferred commits wait for their delivery, and whether to wait for them. */
+bool msg_relay_has_deferred(msg_relay *relay);
+int msg_relay_await_deferred(msg_relay *relay, const msg_call *call, msg_err *err);
 
 #endif

@@ -1,8 +1,11 @@
-/* steps.c - the steps that have not reached the server yet, and their check before a commit. */
+#include "engine/outbox/steps.h"
+
 #include <string.h>
 
 #include "base/clock.h"
 #include "engine/outbox/barrier.h"
+#include "engine/outbox/files.h"
+#include "engine/outbox/writes.h"
 
 static bool is_selected(const msg_step_filter *filter, const msg_step *step) {
   if (!step->name || step->is_signal != filter->signals)

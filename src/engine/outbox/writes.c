@@ -1,10 +1,14 @@
-/* writes.c - buffering units of writes, and asking the store whose a claim is. */
+#include "engine/outbox/writes.h"
+
 #include <string.h>
 
 #include "base/mem.h"
 #include "base/process.h"
 #include "base/str.h"
 #include "engine/outbox/barrier.h"
+#include "engine/outbox/duplicates.h"
+#include "engine/outbox/files.h"
+#include "engine/outbox/lookup.h"
 #include "model/subscription.h"
 
 #define LEASE_EXTENSION_MS 5000

@@ -6,6 +6,7 @@
 #include "engine/dispatch/handoff.h"
 #include "engine/outbox/barrier.h"
 #include "engine/outbox/overlay.h"
+#include "engine/outbox/pending.h"
 #include "model/unknown_task.h"
 
 /* No watch reports the end of a job, so a wait polls after a tenth of the time that it has lasted.

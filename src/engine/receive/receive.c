@@ -7,7 +7,7 @@
 #include "engine/coordination/scheduler.h"
 #include "engine/dispatch/handoff.h"
 #include "engine/node/offer.h"
-#include "engine/outbox/channel.h"
+#include "engine/outbox/writes.h"
 #include "engine/receive/throttle.h"
 #include "engine/write/retry.h"
 

@@ -1,10 +1,14 @@
-/* commit.c - what happens to the buffered writes when the host's transaction ends. */
+#include "engine/write/commit.h"
+
 #include "base/mem.h"
 #include "base/platform/library.h"
 #include "engine/flow/admission.h"
 #include "engine/outbox/barrier.h"
 #include "engine/outbox/edits.h"
+#include "engine/outbox/files.h"
 #include "engine/outbox/holds.h"
+#include "engine/outbox/steps.h"
+#include "engine/outbox/writes.h"
 #include "engine/write/commit_plan.h"
 #include "engine/write/route.h"
 #include "store/hold.h"

@@ -4,6 +4,7 @@
 #include "engine/dispatch/handoff.h"
 #include "engine/outbox/barrier.h"
 #include "engine/outbox/edits.h"
+#include "engine/outbox/files.h"
 #include "engine/outbox/overlay.h"
 
 enum { MAJORITY_PAUSE_MS = 10 };

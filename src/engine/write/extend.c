@@ -4,6 +4,7 @@
 #include <string.h>
 
 #include "base/mem.h"
+#include "engine/outbox/writes.h"
 #include "engine/write/route.h"
 
 struct lease {

@@ -2,7 +2,7 @@
 
 #include "base/mem.h"
 #include "engine/node/policies.h"
-#include "engine/outbox/channel.h"
+#include "engine/outbox/pending.h"
 #include "engine/write/records.h"
 
 typedef struct pause_request {

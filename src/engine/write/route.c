@@ -7,6 +7,8 @@
 #include "engine/flow/admission.h"
 #include "engine/flow/level.h"
 #include "engine/outbox/barrier.h"
+#include "engine/outbox/files.h"
+#include "engine/outbox/writes.h"
 #include "engine/write/answer_batch.h"
 #include "engine/write/take_back.h"
 

@@ -4,6 +4,7 @@
 #include "base/mem.h"
 #include "base/process.h"
 #include "base/str.h"
+#include "engine/outbox/duplicates.h"
 #include "engine/write/keep.h"
 #include "engine/write/route.h"
 #include "model/extra.h"

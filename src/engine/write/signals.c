@@ -5,6 +5,9 @@
 
 #include "engine/dispatch/handoff.h"
 #include "engine/outbox/barrier.h"
+#include "engine/outbox/duplicates.h"
+#include "engine/outbox/pending.h"
+#include "engine/outbox/steps.h"
 #include "engine/write/route.h"
 #include "store/in_transit.h"
 

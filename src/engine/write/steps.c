@@ -7,6 +7,8 @@
 #include "base/sort.h"
 #include "engine/dispatch/handoff.h"
 #include "engine/outbox/barrier.h"
+#include "engine/outbox/steps.h"
+#include "engine/outbox/writes.h"
 #include "engine/write/route.h"
 
 enum { STATES_WITH_STEPS = ((1U << MSG_STATE_COUNT) - 1) & ~(1U << MSG_STATE_PROCESSED) };

@@ -77,7 +77,7 @@ class Settler:
     def _acknowledge_in_groups(self, attempts: list[Attempt]) -> None:
         """A group that times out may be too large for the link to the server, so the next ones are half its size.
 
-        The limit shrinks and grows like that of the outbox's deliveries (src/engine/outbox/retry.c).
+        The limit shrinks and grows like that of the outbox's deliveries (src/engine/outbox/backoff.c).
         """
         while attempts:
             group, attempts = attempts[: self._group_limit], attempts[self._group_limit :]

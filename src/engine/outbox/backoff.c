@@ -1,4 +1,4 @@
-#include "engine/outbox/retry.h"
+#include "engine/outbox/backoff.h"
 
 #include "base/clock.h"
 #include "store/health.h"
@@ -12,8 +12,8 @@
 #define UNCLEAR_REJECTIONS 10 /* An unknown error gets about 7 s to pass. */
 #define CONSTRAINT_FAILED  19 /* This is SQLITE_CONSTRAINT, which a trigger's RAISE gives too. */
 
-enum msg_verdict msg_retry_judge(msg_retry *retry, const msg_err *error, bool divisible,
-                                 enum msg_refused fate) {
+enum msg_verdict msg_backoff_judge(msg_backoff *retry, const msg_err *error, bool divisible,
+                                   enum msg_refused fate) {
   int rc = error->rc;
   bool certain =
       rc == MSG_INVALID || rc == MSG_TOOBIG || rc == MSG_EXISTS ||
@@ -29,7 +29,7 @@ enum msg_verdict msg_retry_judge(msg_retry *retry, const msg_err *error, bool di
   return rejected && divisible ? MSG_VERDICT_SPLIT : MSG_VERDICT_REPEAT;
 }
 
-void msg_retry_note(msg_retry *retry, const msg_err *outcome) {
+void msg_backoff_note(msg_backoff *retry, const msg_err *outcome) {
   if (outcome->rc == MSG_OK) {
     retry->failures = retry->pause_ms = retry->due_ms = retry->rejections = 0;
     retry->error.rc = MSG_OK;
@@ -59,15 +59,15 @@ static int open_session(msg_store *store, const msg_settings *settings, int64_t 
 }
 
 /* The first probe, and those during an outage, must fail as quickly as any call. */
-int msg_retry_open_probe(msg_retry *retry, msg_store *store, const msg_settings *settings,
-                         msg_session **out, msg_err *err) {
+int msg_backoff_open_probe(msg_backoff *retry, msg_store *store, const msg_settings *settings,
+                           msg_session **out, msg_err *err) {
   retry->follows_outage = msg_health_get(store) == MSG_HEALTH_DOWN;
   const bool is_quick = retry->follows_outage || retry->failures == 0;
   return open_session(store, settings, is_quick ? 0 : retry->failures - 1, out, err);
 }
 
-int msg_retry_open(const msg_retry *retry, msg_store *store, const msg_settings *settings,
-                   msg_session **out, msg_err *err) {
+int msg_backoff_open(const msg_backoff *retry, msg_store *store, const msg_settings *settings,
+                     msg_session **out, msg_err *err) {
   const bool counts_failures = !retry->follows_outage && retry->failures > retry->doublings;
   int rc =
       open_session(store, settings, counts_failures ? retry->failures : retry->doublings, out, err);
@@ -76,7 +76,7 @@ int msg_retry_open(const msg_retry *retry, msg_store *store, const msg_settings 
   return rc;
 }
 
-static void note_success(msg_retry *retry, size_t parts, int64_t took_ms) {
+static void note_success(msg_backoff *retry, size_t parts, int64_t took_ms) {
   if (retry->window_parts > 0 && parts >= retry->window_parts)
     retry->window_parts = 2 * (retry->window_parts + 1);
   if (msg_clock_mono_ms() - retry->timeout.at_ms >= REMEMBER_MS) {
@@ -98,13 +98,13 @@ static int add_remedy(msg_err *err, const char *condition) {
   return MSG_UNAVAILABLE;
 }
 
-int msg_retry_apply(msg_retry *retry, msg_session *session, const msg_actor *actor, msg_unit *unit,
-                    size_t parts, msg_err *err) {
+int msg_backoff_apply(msg_backoff *retry, msg_session *session, const msg_actor *actor,
+                      msg_unit *unit, size_t parts, msg_err *err) {
   const int64_t began_ms = msg_clock_mono_ms();
   /* Each repeat can make the same progress again, so that prolongs no wait. */
   unit->progress_ms = retry->failures == 0 ? &retry->progress_ms : NULL;
   /* At the limit of one part, a second one holds signals, which must stay with their sends. */
-  unit->is_divisible = parts > 1 && msg_retry_most_parts(retry) != 1;
+  unit->is_divisible = parts > 1 && msg_backoff_most_parts(retry) != 1;
   int rc = session->ops->transaction.apply(session, actor, unit, err);
   if (rc == MSG_TOOBIG && unit->is_divisible)
     retry->max_parts = parts / 2;
@@ -125,7 +125,7 @@ int msg_retry_apply(msg_retry *retry, msg_session *session, const msg_actor *act
   return add_remedy(err, "if the server is up");
 }
 
-void msg_retry_note_probe(msg_retry *retry, int rc) {
+void msg_backoff_note_probe(msg_backoff *retry, int rc) {
   if (retry->timeout.awaits_probe && rc == MSG_OK) {
     retry->doublings++;
     retry->max_parts = (retry->timeout.parts + 1) / 2;
@@ -133,12 +133,13 @@ void msg_retry_note_probe(msg_retry *retry, int rc) {
   retry->timeout.awaits_probe = false;
 }
 
-int64_t msg_retry_wait_until_ms(const msg_retry *retry, int64_t deadline_ms, int64_t timeout_ms) {
+int64_t msg_backoff_wait_until_ms(const msg_backoff *retry, int64_t deadline_ms,
+                                  int64_t timeout_ms) {
   const int64_t until_ms = msg_clock_add(retry->progress_ms, timeout_ms);
   return until_ms > deadline_ms ? until_ms : deadline_ms;
 }
 
-size_t msg_retry_most_parts(const msg_retry *retry) {
+size_t msg_backoff_most_parts(const msg_backoff *retry) {
   const size_t most = retry->max_parts > 0 ? retry->max_parts : SIZE_MAX;
   return retry->window_parts > 0 && retry->window_parts < most ? retry->window_parts : most;
 }

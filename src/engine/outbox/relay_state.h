@@ -1,0 +1,52 @@
+/* relay_state.h - what the files of the relay share. Others use relay.h and relays.h. */
+#ifndef MSG_ENGINE_OUTBOX_RELAY_STATE_H
+#define MSG_ENGINE_OUTBOX_RELAY_STATE_H
+
+#include "engine/outbox/backoff.h"
+#include "engine/outbox/relay.h"
+
+struct msg_relay {
+  /* immutable after the start */
+  msg_store *store; /* a reference */
+  msg_settings settings;
+  int generation; /* msg_fork_generation() */
+  msg_thread *thread;
+  msg_backlog backlog;
+  /* guarded by the global lock */
+  msg_relay *next;
+  int refs; /* 0: the thread was asked to stop and has not been joined yet */
+  /* guarded by backlog.mtx */
+  bool stop, stopped;
+  bool delivering;    /* the thread may be waiting for the network */
+  bool hurry;         /* somebody waits, so the current pause is cut short */
+  bool retry_refused; /* msg_flush was called */
+  bool is_stalled;    /* A wait for the deferred commits has failed since the last delivery. */
+  uint64_t rounds, deliveries;
+  uint64_t deferred_serial; /* The last deferred commit ends with this entry. */
+  msg_backoff retry;        /* only the thread changes its counters */
+  /* the thread's own */
+  int64_t queue_id;        /* The store had this id when the file was last read. */
+  bool in_doubt;           /* the next batch may have a receipt already */
+  uint64_t single_until;   /* entries up to this serial are delivered one batch at a time */
+  uint64_t held_serial;    /* The members up to this serial are stored or have their holds. */
+  uint64_t separate_until; /* The entries up to this serial are delivered one writer at a time. */
+  uint64_t left_serial;    /* This entry was the last one to be left to its writer. */
+  int64_t left_since_ms;   /* This is the monotonic time at which that began. */
+  bool waited;             /* The relay has waited for another process since it last delivered. */
+};
+
+static inline bool msg_relay_is_writer(const msg_relay *r, const msg_oid *writer) {
+  return msg_oid_cmp(writer, &r->backlog.writer) == 0;
+}
+
+/* Tells whether all waiting batches may share a transaction with other writers. Only settlements
+ * and sends without a set may. Other writes rely on what their process knows about the queue. */
+static inline bool msg_relay_can_combine_locked(const msg_relay *r) {
+  return msg_store_has(r->store, MSG_CAP_WHOLE) &&
+         r->backlog.waiting.first->serial > r->backlog.complex_serial;
+}
+
+/** This is the relay's thread. */
+void msg_relay_run(void *relay);
+
+#endif

@@ -1,0 +1,28 @@
+/* relays.h - the relays of this process, from their start to its exit. */
+#ifndef MSG_ENGINE_OUTBOX_RELAYS_H
+#define MSG_ENGINE_OUTBOX_RELAYS_H
+
+#include "engine/outbox/relay.h"
+
+/** Finds or starts the relay and takes a reference. The first caller's settings stay in force. */
+int msg_relay_acquire(msg_store *store, const msg_settings *settings, const msg_outbox_ops *ops,
+                      const msg_outbox_file *file, const msg_address *address, msg_relay **out,
+                      msg_err *err);
+/** The last reference waits for the deferred commits, and stops the thread. One that waits for the
+ *  network is joined later. */
+void msg_relay_release(msg_relay *relay);
+/** Before the file is closed: gives the last user's backlog a moment to drain, then cleans up. */
+void msg_relay_finish(msg_relay *relay);
+
+/** Waits for this process's deferred commits to the store, in all files but that of `except`, which
+ *  may be NULL. Nobody waits in an outage, or again for a relay that has delivered nothing since
+ *  such a wait failed. Errors: those of msg_relay_wait. */
+int msg_relays_await_deferred(const msg_store *store, const msg_relay *except, const msg_call *call,
+                              msg_err *err);
+
+typedef void (*msg_relays_fn)(void *arg, const char *path, size_t entries);
+/** Waits as an exit does, and then reports each file of which this process has committed entries
+ *  that remain. */
+void msg_relays_drain(msg_relays_fn fn, void *arg);
+
+#endif
