@@ -12,30 +12,56 @@
 
 static msg_relay *relays; /* guarded by the global lock */
 
-/* Takes a reference to the next relay to wait for. That reference keeps it in the list. */
-static msg_relay *take_next(const msg_relay *after, const msg_store *store,
-                            const msg_relay *except) {
+/* Takes a reference to the next relay for the store, or for any if that is NULL, and gives up the
+ * reference to `previous`, which has kept that one in the list. */
+static msg_relay *advance(msg_relay *previous, const msg_store *store) {
   const int generation = msg_fork_generation();
   msg_global_lock();
-  msg_relay *r = after ? after->next : relays;
-  while (r && (r->refs == 0 || r->generation != generation || r->store != store || r == except ||
-               !msg_relay_has_deferred(r)))
+  msg_relay *r = previous ? previous->next : relays;
+  while (r && (r->refs == 0 || r->generation != generation || (store && r->store != store)))
     r = r->next;
   if (r)
     r->refs++;
   msg_global_unlock();
+  if (previous)
+    msg_relay_release(previous);
   return r;
 }
 
 int msg_relays_await_deferred(const msg_store *store, const msg_relay *except, const msg_call *call,
                               msg_err *err) {
   int rc = MSG_OK;
-  for (msg_relay *r = take_next(NULL, store, except), *next; r; r = next) {
-    rc = msg_relay_await_deferred(r, call, err);
-    next = rc == MSG_OK ? take_next(r, store, except) : NULL;
-    msg_relay_release(r);
-  }
+  for (msg_relay *r = NULL; (r = advance(r, store));)
+    if (rc == MSG_OK && r != except && msg_relay_has_deferred(r))
+      rc = msg_relay_await_deferred(r, call, err);
   return rc;
+}
+
+static void await_at_exit(msg_relay *r, int64_t deadline_ms) {
+  if (msg_relay_has_deferred(r))
+    msg_relay_await_deferred(r, NULL, NULL);
+  const int64_t left_ms = deadline_ms - msg_clock_mono_ms();
+  msg_relay_wait(r, MSG_RELAY_BRIEFLY, left_ms > 0 ? left_ms : 0, NULL, NULL);
+}
+
+static size_t count_own(const msg_relay *r, const msg_entry *entry) {
+  size_t n = 0;
+  for (; entry; entry = entry->next)
+    n += msg_relay_is_writer(r, &entry->row.writer);
+  return n;
+}
+
+void msg_relays_drain(msg_relays_fn fn, void *arg) {
+  const int64_t deadline_ms = msg_clock_mono_ms() + CLOSE_MS;
+  for (msg_relay *r = NULL; (r = advance(r, NULL));) {
+    const msg_backlog *b = &r->backlog;
+    await_at_exit(r, deadline_ms);
+    msg_mutex_lock(b->mtx);
+    const size_t n = count_own(r, b->waiting.first) + count_own(r, b->refused.first);
+    msg_mutex_unlock(b->mtx);
+    if (n > 0)
+      fn(arg, b->file.path, n);
+  }
 }
 
 /* --- starting and stopping ----------------------------------------------------------------- */
@@ -103,10 +129,7 @@ static void stop_at_exit(void) {
       continue;
     r->refs++; /* This keeps the relay in the list. */
     msg_global_unlock();
-    if (msg_relay_has_deferred(r))
-      msg_relay_await_deferred(r, NULL, NULL);
-    int64_t left_ms = deadline_ms - msg_clock_mono_ms();
-    msg_relay_wait(r, MSG_RELAY_BRIEFLY, left_ms > 0 ? left_ms : 0, NULL, NULL);
+    await_at_exit(r, deadline_ms);
     stop_thread(r, STOP_MS);
     msg_thread_detach(r->thread); /* The reference stays, so nobody will join it. */
     msg_global_lock();
