@@ -4,6 +4,7 @@ enum { WRITING = MSG_DO_CONNECT | MSG_DO_ANNOUNCE, RECEIVING = WRITING | MSG_DO_
 
 static const unsigned ACTIONS[] = {
     [MSG_CALL_READ] = MSG_DO_CONNECT,
+    [MSG_CALL_SCAN] = MSG_DO_CONNECT,
     [MSG_CALL_WRITE] = WRITING,
     [MSG_CALL_SEND] = WRITING,
     [MSG_CALL_OPEN] = WRITING,
@@ -66,7 +67,8 @@ msg_call_plan msg_call_decide(enum msg_call_kind kind, const msg_call_facts *fac
       plan.actions |= MSG_DO_BUFFER;
     return plan;
   }
-  if (kind == MSG_CALL_READ || kind == MSG_CALL_OUTBOX || (kind == MSG_CALL_PEEK && !facts->begun))
+  if (msg_call_kind_queries(kind) || kind == MSG_CALL_OUTBOX ||
+      (kind == MSG_CALL_PEEK && !facts->begun))
     return plan;
   if (!facts->begun)
     plan.actions |= MSG_DO_RETRY_ON_SIDE;

@@ -4,6 +4,7 @@
 
 enum msg_call_kind {
   MSG_CALL_READ,
+  MSG_CALL_SCAN, /* This read may be repeated in a join, so its cursor waits for the outbox. */
   MSG_CALL_PEEK, /* This read connects to the server itself, if it needs to. */
   MSG_CALL_POLL, /* This is a PEEK that is repeated to see what others commit. */
   MSG_CALL_WRITE,
@@ -16,6 +17,10 @@ enum msg_call_kind {
   MSG_CALL_WAIT,     /* This await, claim or lock may wait. */
   MSG_CALL_REQUEST   /* This call sends, and then waits for the answer. */
 };
+
+static inline bool msg_call_kind_queries(enum msg_call_kind kind) {
+  return kind == MSG_CALL_READ || kind == MSG_CALL_SCAN;
+}
 
 typedef struct msg_call_facts {
   bool remote;     /* The messages are not in a database of the host. */

@@ -202,7 +202,7 @@ static int admit(msg_connection *c, msg_opened *o, enum msg_call_kind kind, msg_
   int rc = msg_connection_rights(c, o, err);
   if (rc != MSG_OK || kind == MSG_CALL_PEEK || kind == MSG_CALL_POLL)
     return rc;
-  if (kind != MSG_CALL_READ && (rc = msg_read_only_check(c, o, err)) != MSG_OK)
+  if (!msg_call_kind_queries(kind) && (rc = msg_read_only_check(c, o, err)) != MSG_OK)
     return rc;
   msg_unfinished_resume(c, o);
   /* A claim on a server writes no file. A worker whose commits are refused would therefore go on
@@ -219,11 +219,33 @@ static int choose_sessions(msg_connection *c, msg_opened *o, enum msg_call_kind 
   return rc == MSG_OK ? fill_call(c, o, plan, call, err) : rc;
 }
 
+/* A send waits here before it gets its time. What a call writes passes the barrier again. */
+static int follow_outbox(const msg_opened *o, enum msg_call_kind kind, const msg_call *call,
+                         msg_err *err) {
+  msg_operation operation = {};
+  switch (kind) {
+  case MSG_CALL_OPEN:
+  case MSG_CALL_SETTLE: return MSG_OK; /* The call may be a renewal. */
+  case MSG_CALL_READ:
+  case MSG_CALL_PEEK: operation.kind = MSG_OPERATION_QUERY; break;
+  case MSG_CALL_SCAN:
+  case MSG_CALL_POLL:
+  case MSG_CALL_WRITE:
+  case MSG_CALL_SEND:
+  case MSG_CALL_COMPLETE:
+  case MSG_CALL_LOOK:
+  case MSG_CALL_WAIT:
+  case MSG_CALL_REQUEST: operation.kind = MSG_OPERATION_CALL; break;
+  default: break;
+  }
+  return msg_barrier_wait(o->channel, call, operation, err);
+}
+
 int msg_connection_call(msg_connection *c, msg_opened *o, enum msg_call_kind kind, msg_call *out,
                         msg_err *err) {
   msg_call_plan plan;
   int rc;
-  c->changes += kind != MSG_CALL_READ && kind != MSG_CALL_PEEK && kind != MSG_CALL_POLL;
+  c->changes += !msg_call_kind_queries(kind) && kind != MSG_CALL_PEEK && kind != MSG_CALL_POLL;
   if ((rc = admit(c, o, kind, err)) != MSG_OK ||
       (rc = make_plan(c, o, kind, &plan, err)) != MSG_OK ||
       (rc = follow_plan(c, o, plan, out, err)) != MSG_OK)
@@ -238,9 +260,7 @@ int msg_connection_call(msg_connection *c, msg_opened *o, enum msg_call_kind kin
   }
   out->buffered = o->channel && (plan.actions & MSG_DO_BUFFER);
   out->offline = out->buffered && msg_channel_offline(o->channel);
-  /* A send waits before it gets its time. The write path decides for settlements and commits. */
-  if (o->channel && !out->buffered && kind != MSG_CALL_OPEN && kind != MSG_CALL_SETTLE &&
-      (rc = msg_barrier_await_deferred(o->channel, out, NULL, err)) != MSG_OK)
+  if (o->channel && !out->buffered && (rc = follow_outbox(o, kind, out, err)) != MSG_OK)
     return rc;
   if (o->intake && (plan.actions & MSG_DO_MOVE_INTAKE)) {
     out->move_intake = o->intake->move;

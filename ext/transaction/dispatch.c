@@ -83,6 +83,7 @@ int msg_dispatch_prepare(msg_connection *c, msg_opened *o, enum msg_call_kind ki
   case MSG_CALL_WAIT: return call->autocommit ? MSG_OK : msg_producer_sync(call, err);
   case MSG_CALL_PEEK:
   case MSG_CALL_POLL:
+  case MSG_CALL_SCAN:
   case MSG_CALL_READ: return sync_for_read(c, o, call, err);
   default: return msg_producer_sync(call, err);
   }

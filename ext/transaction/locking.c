@@ -13,7 +13,7 @@
 static void end_tenure(const msg_opened *o, const msg_lock_tenure *tenure) {
   msg_err err = MSG_ERR_INIT;
   if (o) /* The lock's next holder must find what this one has sent. */
-    msg_barrier_await_deferred(o->channel, NULL, NULL, NULL);
+    msg_barrier_wait(o->channel, NULL, (msg_operation){.kind = MSG_OPERATION_CALL}, NULL);
   if (o && msg_named_lock_end(o->node, o->session, tenure, &err) != MSG_OK)
     sqlite3_log(SQLITE_WARNING, "msg: lock '%s' may stay taken until its lease ends: %s",
                 msg_show(tenure->name).s, err.text);

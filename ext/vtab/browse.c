@@ -137,16 +137,16 @@ static void remember(msg_browse_table *t, msg_opened *o) {
   t->through = o;
 }
 
-/* A scan must show what its connection has committed. An edit must not miss any job that was
- * committed to the file, or act on an outdated state. */
+/* A statement that changes jobs must not miss one, or act on an outdated state. */
 static int await_outbox(msg_browse *b, const msg_opened *o, const msg_call *call, msg_err *err) {
-  const bool edits = b->is_writer && !o->read_only && !b->has_waited;
-  b->has_waited = true;
-  if (!o->channel)
+  if (!o->channel || b->awaited == o)
     return MSG_OK;
-  const msg_barrier barrier = {.kind = edits ? MSG_BARRIER_ALL : MSG_BARRIER_OWN_ROWS,
-                               .is_patient = true};
-  return msg_barrier_wait(o->channel, call, barrier, err);
+  b->awaited = o;
+  bool edits = b->is_writer;
+  const int rc = edits ? MSG_OK : msg_browse_is_cancelling(b, &edits, err);
+  const msg_operation scan = {.kind = edits && !o->read_only ? MSG_OPERATION_UNLISTED
+                                                             : MSG_OPERATION_SCAN};
+  return rc == MSG_OK ? msg_barrier_wait(o->channel, call, scan, err) : rc;
 }
 
 static int start(msg_browse *b, msg_opened *o, msg_call *call, msg_filter *f, msg_err *err) {
@@ -192,7 +192,7 @@ int msg_browse_filter(sqlite3_vtab_cursor *cursor, int number, const char *plan,
   f.jobs = t->jobs;
   int rc = msg_plan_filter(t->table.c, number, plan, argv, &f, &b->plan, &err);
   if (rc == MSG_OK)
-    rc = msg_table_call(&t->table, b->plan.node, MSG_CALL_READ, &o, &call, &err);
+    rc = msg_table_call(&t->table, b->plan.node, MSG_CALL_SCAN, &o, &call, &err);
   if (rc == MSG_OK)
     rc = start(b, o, &call, &f, &err);
   msg_term_clear(&b->plan.rowids);

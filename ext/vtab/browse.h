@@ -39,10 +39,10 @@ typedef struct msg_browse {
   msg_opened *opened;      /* Unless `eof` is set, this is the node of the current row. */
   msg_message m;           /* The cache lends the current row. */
   bool eof, has_scanned;
-  bool is_writer;          /* It has joined a writing statement. */
-  bool has_waited;         /* It has waited for the outbox. */
-  unsigned states, unused; /* These are from the filter of its scan. */
-  msg_plan_facts plan;     /* Only the flags outlast xFilter. */
+  bool is_writer;            /* It has joined a writing statement. */
+  const msg_opened *awaited; /* It has waited for the outbox of this node. */
+  unsigned states, unused;   /* These are from the filter of its scan. */
+  msg_plan_facts plan;       /* Only the flags outlast xFilter. */
 } msg_browse;
 
 /** xDisconnect and xDestroy. */

@@ -23,7 +23,8 @@ static int find_cancel(void *found, const msg_instruction *in) {
 
 /* SQLite does not say which statement has opened a cursor, so this looks at all that are running.
  * One whose program cannot be read counts as a query. */
-static int is_cancelling(msg_table *table, bool *out, msg_err *err) {
+int msg_browse_is_cancelling(const msg_browse *b, bool *out, msg_err *err) {
+  msg_table *table = (msg_table *)b->base.pVtab;
   sqlite3 *db = table->c->db;
   int rc = MSG_OK;
   for (sqlite3_stmt *s = NULL; rc == MSG_OK && !*out && (s = sqlite3_next_stmt(db, s));) {
@@ -50,7 +51,7 @@ int msg_browse_unshare(const msg_browse *b, const msg_call *call, const msg_filt
     return msg_call_unshare(call, o->node, scope, err);
   bool cancels = false;
   msg_call write;
-  int rc = is_cancelling(table, &cancels, err);
+  int rc = msg_browse_is_cancelling(b, &cancels, err);
   if (rc != MSG_OK || !cancels ||
       (rc = msg_connection_call(table->c, o, MSG_CALL_WRITE, &write, err)) != MSG_OK)
     return rc;

@@ -8,5 +8,7 @@
  *  msg_cancel, because a query must not change the queue. */
 int msg_browse_unshare(const msg_browse *b, const msg_call *call, const msg_filter *f,
                        msg_err *err);
+/** Sets *out if a query that calls msg_cancel is running. Errors: MSG_NOMEM. */
+int msg_browse_is_cancelling(const msg_browse *b, bool *out, msg_err *err);
 
 #endif

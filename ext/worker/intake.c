@@ -317,7 +317,9 @@ static int move_batch(mover *m, bool *more, msg_err *err) {
   }
   /* The caller looks for these jobs next. */
   if (rc == MSG_OK && (rc = execute(m, "COMMIT", err)) == MSG_OK)
-    return sender->channel ? msg_barrier_await_deferred(sender->channel, NULL, NULL, err) : MSG_OK;
+    return sender->channel ? msg_barrier_wait(sender->channel, NULL,
+                                              (msg_operation){.kind = MSG_OPERATION_CALL}, err)
+                           : MSG_OK;
 
   restart(&m->intake->scan);
   execute(m, "ROLLBACK", NULL);

@@ -82,6 +82,7 @@ struct msg_store {
   _Atomic int64_t queue_id;
   /* The engine sets these two when it reads policies, and never clears them. */
   atomic_bool has_read_policies, has_seen_fair_groups;
+  atomic_bool has_claimed_members; /* A claim of this process has returned a member of a set. */
 };
 
 /** Tell whether an adapter has to read the policies before it promotes a job in its group. A worker

@@ -100,6 +100,7 @@ static void each_kind_has_its_actions(void **state) {
       /* clang-format off */
       /*                    local        in BEGIN   remote     in BEGIN   in a write offline */
       [MSG_CALL_READ] =    {C,           C,         C,         C,         C,         C},
+      [MSG_CALL_SCAN] =    {C,           C,         C,         C,         C,         C},
       [MSG_CALL_PEEK] =    {0,           0,         0,         0,         0,         0},
       [MSG_CALL_POLL] =    {R,           0,         0,         0,         0,         0},
       [MSG_CALL_WRITE] =   {C|A|R,       C|A,       C|A|W,     C|A|W|B,   C|A|W|B,   C|A|W},

@@ -146,8 +146,8 @@ static int admit(msg_admission *a, msg_session *session, size_t index, msg_err *
   estimate e = {.key = msg_hash_bytes(msg_hash_text(MSG_HASH_INIT, m->topic), p, sizeof *p)};
   bool counts = exact || !reuse_count(&t, &e);
   if (counts) {
-    const msg_channel *channel = a->call->channel;
-    int rc = channel ? msg_barrier_await_deferred(channel, a->call, NULL, err) : MSG_OK;
+    int rc = msg_barrier_wait(a->call->channel, a->call,
+                              (msg_operation){.kind = MSG_OPERATION_QUERY}, err);
     if (rc == MSG_OK)
       rc = msg_level_read(&t, &e.level, err);
     e.unstored = count_unstored(a, index);

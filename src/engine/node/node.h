@@ -74,6 +74,9 @@ typedef struct msg_call {
   bool buffered;
   /* A buffered call must not wait for the store: see msg_channel_offline. */
   bool offline;
+  /* Unless this is 0, the call settles jobs whose handlers had ended by this wall-clock time, and
+   * must not wait for the outbox, because its thread also renews leases: see outbox/barrier.h. */
+  int64_t finished_ms;
   /* The connection's handle for concurrent dispatch, or NULL: see dispatch/producer.h. */
   struct msg_producer *producer;
   /* No transaction can undo the call, so it may act on messages that are only in memory. */

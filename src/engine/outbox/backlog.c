@@ -223,6 +223,8 @@ static void count_entry_locked(msg_backlog *b, const msg_entry *entry) {
     b->member_serial = entry->serial;
   if (entry->serial > b->complex_serial && !msg_summary_is_plain(&entry->summary))
     b->complex_serial = entry->serial;
+  if (entry->serial > b->change_serial && entry->summary.kind != MSG_RECORD_SEND)
+    b->change_serial = entry->serial;
   b->count++;
   b->bytes += entry->row.size;
 }

@@ -77,11 +77,13 @@ typedef struct msg_backlog {
   msg_entries waiting, refused;
   size_t count, bytes; /* of both lists */
   uint64_t last_serial;
-  uint64_t member_serial;  /* This is the serial of the last entry that adds to a set. */
-  uint64_t complex_serial; /* This is the serial of the last entry that is not plain. */
-  uint64_t synced_serial;  /* The rows of the entries up to this serial are on the disk. */
-  uint64_t aliases;        /* The table's scope had this member at the last load. */
-  bool is_undecided;       /* The relay has to ask the server for the queue's id. */
+  uint64_t member_serial;   /* This is the serial of the last entry that adds to a set. */
+  uint64_t complex_serial;  /* This is the serial of the last entry that is not plain. */
+  uint64_t change_serial;   /* This is the serial of the last entry that is not a send. */
+  uint64_t deferred_serial; /* The last deferred commit (relay.h) ends with this entry. */
+  uint64_t synced_serial;   /* The rows of the entries up to this serial are on the disk. */
+  uint64_t aliases;         /* The table's scope had this member at the last load. */
+  bool is_undecided;        /* The relay has to ask the server for the queue's id. */
   int64_t last_batch;
   int64_t last_created_ms;
   int64_t set_back_ms; /* the sum of the steps by which the clock went back from row to row */

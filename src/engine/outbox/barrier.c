@@ -1,189 +1,192 @@
 #include "engine/outbox/barrier.h"
+
+#include <string.h>
+
 #include "engine/outbox/files.h"
 #include "engine/outbox/lookup.h"
 #include "engine/outbox/relays.h"
 
-#include <string.h>
-
 /* A row of another process may be delivered already, which the relay finds out within this time. */
 enum { RECEIPTS_MS = 100 };
 
-/* These are sets of the results of msg_channel_refresh. */
-enum {
-  NO_LOAD = 0,
-  BUSY = 1U << MSG_BUSY,
-  NO_TABLE = 1U << MSG_NOTFOUND,
-  ABORTED = 1U << MSG_NOMEM | 1U << MSG_INTERRUPTED
-};
+typedef struct barrier {
+  msg_channel *channel; /* This may be NULL. */
+  const msg_call *call;
+  msg_operation operation;
+  msg_outbox_order order;
+} barrier;
 
-/* This says what a call does at each file. */
-enum action {
-  WAIT,         /* It waits without scanning the backlog. */
-  SCAN,         /* It waits if a scan finds one of the barrier's rows. */
-  ASK_RECEIPTS, /* It does the same, but a wait of RECEIPTS_MS comes first. */
-  ASK_STORE     /* If a scan finds a row, the store tells whether the call has to wait. */
-};
+/* --- finding the rows ---------------------------------------------------------------------- */
 
-static const struct rule {
-  /* Loading the rows of other processes ends the call with these results. It ignores the others,
-   * because a file that this node can never read must not stop it. */
-  unsigned load_stops;
-  enum action action;
-  enum msg_relay_wait wait;
-} RULES[] = {
-    [MSG_BARRIER_ALL] = {ABORTED, WAIT, MSG_RELAY_PROGRESS},
-    [MSG_BARRIER_OPEN] = {ABORTED, WAIT, MSG_RELAY_BRIEFLY},
-    [MSG_BARRIER_REDELIVERY] = {BUSY | NO_TABLE, WAIT, MSG_RELAY_PROGRESS},
-    [MSG_BARRIER_JOB] = {BUSY | ABORTED, ASK_RECEIPTS, MSG_RELAY_PROGRESS},
-    [MSG_BARRIER_SETTLEMENTS] = {BUSY | ABORTED, ASK_RECEIPTS, MSG_RELAY_PROGRESS},
-    [MSG_BARRIER_EDITS] = {ABORTED, SCAN, MSG_RELAY_PROGRESS},
-    [MSG_BARRIER_CLAIMS] = {NO_LOAD, SCAN, MSG_RELAY_PROGRESS},
-    [MSG_BARRIER_MEMBERS] = {NO_LOAD, ASK_STORE, MSG_RELAY_PROGRESS},
-    [MSG_BARRIER_OWN_ROWS] = {NO_LOAD, SCAN, MSG_RELAY_BRIEFLY},
-};
+/* The entries up to a serial are delivered first, so these numbers say what to wait for. */
+typedef struct finding {
+  uint64_t required, awaited;
+  bool has_acknowledgement, has_refused_step, has_member;
+} finding;
 
-/* --- scanning a backlog -------------------------------------------------------------------- */
-
-/* A scan returns the last of these values that applies to one of the barrier's rows. */
-enum finding { NOTHING, WAITING_ROW, ACKNOWLEDGEMENT, REFUSED_STEP };
-
-static bool names_job(const msg_channel *channel, const msg_barrier *barrier, const msg_oid *id) {
-  if (barrier->kind == MSG_BARRIER_JOB)
-    return msg_oid_cmp(id, barrier->job) == 0;
-  for (size_t i = 0; i < barrier->n; i++)
-    if (msg_oid_cmp(id, &barrier->items[i].id) == 0)
-      return true;
-  return msg_buffer_find_id(&channel->txn->buffer, channel->store, id, true) != NULL;
-}
-
-static bool names_row(const msg_channel *channel, const msg_barrier *barrier,
-                      const msg_summary *row) {
-  const bool settles = msg_record_kind_settles(row->kind), edits = row->kind == MSG_RECORD_EDIT;
-  if (barrier->keyed) /* A settlement does not name the key of the job that it finishes. */
-    return (settles && barrier->keyed->keeps) ||
-           (row->key && strcmp(row->key, barrier->keyed->key) == 0);
-  if (barrier->removes && row->waits_for_set)
+static bool names_job(const barrier *b, const msg_oid *id) {
+  const msg_operation *op = &b->operation;
+  if (op->job && msg_oid_cmp(id, op->job) == 0)
     return true;
-  switch (barrier->kind) {
-  case MSG_BARRIER_SETTLEMENTS: return settles || edits;
-  case MSG_BARRIER_EDITS: return edits;
-  case MSG_BARRIER_JOB: return !msg_summary_is_step(row) && names_job(channel, barrier, &row->job);
-  case MSG_BARRIER_CLAIMS:
-    return (settles || edits || msg_summary_is_step(row)) && names_job(channel, barrier, &row->job);
-  default: return true; /* The scan selects the rows of the other kinds by their serials. */
-  }
+  for (size_t i = 0; op->unit && i < op->unit->settle_count; i++)
+    for (size_t k = 0; k < op->unit->settles[i].n; k++)
+      if (msg_oid_cmp(id, &op->unit->settles[i].items[k].id) == 0)
+        return true;
+  return op->kind != MSG_OPERATION_JOB && b->channel &&
+         msg_buffer_find_id(&b->channel->txn->buffer, b->channel->store, id, true);
 }
 
-static enum finding scan(const msg_channel *channel, const msg_barrier *barrier,
-                         const msg_channel_file *f) {
-  const msg_backlog *b = msg_relay_backlog(f->relay);
-  const enum msg_barrier_kind kind = barrier->kind;
-  const enum finding enough = kind == MSG_BARRIER_JOB ? ACKNOWLEDGEMENT : WAITING_ROW;
-  enum finding found = NOTHING;
-  msg_mutex_lock(b->mtx);
+static bool is_about_job(const barrier *b, const msg_summary *row) {
+  return (b->order.job_kinds & 1U << row->kind) && names_job(b, &row->job);
+}
+
+static void scan_locked(const barrier *b, const msg_backlog *backlog, finding *found) {
+  const msg_outbox_order *order = &b->order;
+  const msg_entry *first = backlog->waiting.first;
+  found->has_member = order->asks_for_members && first && first->serial <= backlog->member_serial;
+  if (order->kinds == MSG_ALL_RECORDS) {
+    found->required = backlog->last_serial;
+    return;
+  }
+  /* A long backlog of sends must not slow down the calls that cannot depend on them. */
+  const bool selects_sends = order->key || (order->job_kinds & 1U << MSG_RECORD_SEND);
+  const uint64_t last = selects_sends                     ? backlog->last_serial
+                        : order->kinds | order->job_kinds ? backlog->change_serial
+                                                          : 0;
+  for (const msg_entry *e = first; e && e->serial <= last; e = e->next) {
+    const msg_summary *row = &e->summary;
+    const bool has_job = is_about_job(b, row);
+    if (has_job || (order->kinds & 1U << row->kind) ||
+        (order->waiting_jobs && row->waits_for_set) ||
+        (order->key && row->key && strcmp(row->key, order->key) == 0))
+      found->required = e->serial;
+    found->has_acknowledgement |= has_job && row->acknowledges;
+  }
   /* An earlier version may have stored a step as refused, so such a step gets another attempt. */
-  for (const msg_entry *e = b->refused.first; kind == MSG_BARRIER_CLAIMS && e; e = e->next)
-    if (!msg_record_kind_settles(e->summary.kind) && names_row(channel, barrier, &e->summary))
-      found = REFUSED_STEP;
-  const uint64_t last_serial = kind == MSG_BARRIER_OWN_ROWS  ? f->last_serial
-                               : kind == MSG_BARRIER_MEMBERS ? b->member_serial
-                               : kind == MSG_BARRIER_EDITS   ? b->complex_serial
-                                                             : b->last_serial;
-  for (const msg_entry *e = b->waiting.first; found < enough && e && e->serial <= last_serial;
-       e = e->next)
-    if (names_row(channel, barrier, &e->summary))
-      found = enough == ACKNOWLEDGEMENT && e->summary.acknowledges ? enough : WAITING_ROW;
-  msg_mutex_unlock(b->mtx);
+  const bool follows_steps = order->job_kinds & 1U << MSG_RECORD_STEP;
+  for (const msg_entry *e = backlog->refused.first; follows_steps && e; e = e->next)
+    if (!msg_record_kind_settles(e->summary.kind) && is_about_job(b, &e->summary))
+      found->has_refused_step = true;
+}
+
+static const msg_channel_file *file_of(const msg_channel *channel, const msg_relay *relay) {
+  const msg_channel_file *f = channel->files;
+  while (f && f->relay != relay)
+    f = f->next;
+  return f;
+}
+
+static finding find(const barrier *b, msg_relay *relay) {
+  const msg_channel *channel = b->channel;
+  const msg_backlog *backlog = msg_relay_backlog(relay);
+  const bool is_followed =
+      channel ? channel->settings.outbox && file_of(channel, relay) : !backlog->file.read_only;
+  const bool is_own_file = b->operation.file
+                               ? relay == b->operation.file
+                               : is_followed && channel && relay == channel->files->relay;
+  finding found = {};
+  msg_mutex_lock(backlog->mtx);
+  if (is_followed)
+    scan_locked(b, backlog, &found);
+  /* A connection's own rows may be in any of its channels to the store. */
+  for (const msg_channel *c = channel && b->order.own_rows ? channel->txn->channels : NULL; c;
+       c = c->next) {
+    const msg_channel_file *f = file_of(c, relay);
+    if (f && f->last_serial > found.required)
+      found.required = f->last_serial;
+  }
+  if (b->order.awaits == MSG_AWAITS_FILE && is_followed)
+    found.awaited = backlog->last_serial;
+  else if (b->order.awaits > (is_own_file ? MSG_AWAITS_OTHER_FILES : MSG_AWAITS_NOTHING))
+    found.awaited = backlog->deferred_serial;
+  const msg_entry *first = backlog->waiting.first;
+  if (!first || first->serial > found.required)
+    found.required = 0;
+  if (!first || first->serial > found.awaited ||
+      (b->call->finished_ms && first->row.created_ms > b->call->finished_ms))
+    found.awaited = 0;
+  msg_mutex_unlock(backlog->mtx);
   return found;
 }
 
 /* --- waiting ------------------------------------------------------------------------------- */
 
-static int wait_for_file(const msg_channel *channel, const msg_call *call,
-                         const msg_barrier *barrier, const msg_channel_file *f,
-                         enum msg_relay_wait how, int64_t timeout_ms, msg_err *err) {
-  const msg_call *own_call = &channel->own_call;
-  if (RULES[barrier->kind].action == ASK_RECEIPTS) {
-    if (msg_relay_wait(f->relay, MSG_RELAY_BRIEFLY, RECEIPTS_MS, own_call, NULL) == MSG_OK)
-      return MSG_OK;
-    if (scan(channel, barrier, f) == ACKNOWLEDGEMENT)
-      return MSG_NOTFOUND;
-  }
-  int rc = msg_relay_wait(f->relay, how, timeout_ms, call ? call : own_call, err);
-  if (barrier->kind != MSG_BARRIER_OWN_ROWS || rc == MSG_OK || rc == MSG_INTERRUPTED)
-    return rc;
-  /* The relay's wait also covers the later rows of other connections, which may stay behind. */
-  return scan(channel, barrier, f) == NOTHING ? MSG_OK : rc;
+/* A file that this node can never read must not stop it, so most errors are ignored. */
+static int load(const barrier *b, msg_err *err) {
+  const enum msg_load how = b->order.load;
+  if (how == MSG_LOAD_NOTHING || !b->channel || !b->channel->settings.outbox)
+    return MSG_OK;
+  const int rc = how == MSG_LOAD_RECENT ? msg_channel_load_edits(b->channel, err)
+                                        : msg_channel_refresh(b->channel, MSG_REFRESH_ADDED, err);
+  const bool stops = rc == MSG_NOMEM || rc == MSG_INTERRUPTED ||
+                     (rc == MSG_BUSY && how == MSG_LOAD_REQUIRED) ||
+                     (rc == MSG_NOTFOUND && b->operation.kind == MSG_OPERATION_REDELIVERY);
+  return stops ? rc : MSG_OK;
 }
 
-static int wait_if_member(msg_channel *channel, const msg_call *call, const msg_barrier *barrier,
-                          msg_err *err) {
-  msg_list claims = MSG_LIST_INIT;
-  bool is_member = false;
-  int rc = msg_channel_read_messages(channel, barrier->items, barrier->n, 1U << MSG_STATE_CLAIMED,
-                                     true, &claims, err);
-  for (size_t i = 0; i < claims.n; i++)
-    is_member = is_member || claims.at[i].part_of;
-  msg_list_clear(&claims);
-  if (rc != MSG_OK || !is_member)
+static int wait_for_relay(const barrier *b, msg_relay *relay, bool *has_member, msg_err *err) {
+  const msg_channel *channel = b->channel;
+  if (!channel && b->order.load >= MSG_LOAD_NOW)
+    msg_backlog_refresh(msg_relay_backlog(relay), NULL, MSG_REFRESH_ADDED, 0, NULL);
+  const finding found = find(b, relay);
+  const bool awaits = found.awaited > found.required && msg_relay_is_moving(relay);
+  *has_member |= found.has_member;
+  if (b->call->finished_ms)
+    return found.required || awaits ? msg_err_set(err, MSG_BUSY, "the outbox comes first") : MSG_OK;
+  /* An acknowledgement always takes effect, so only its receipt is worth waiting for. */
+  if (found.has_acknowledgement && b->operation.kind == MSG_OPERATION_JOB &&
+      msg_relay_wait(relay, found.required, MSG_RELAY_BRIEFLY, RECEIPTS_MS, b->call, NULL) !=
+          MSG_OK &&
+      find(b, relay).has_acknowledgement)
+    return MSG_NOTFOUND;
+  const int64_t timeout_ms =
+      (channel ? &channel->settings : msg_relay_settings(relay))->write_timeout_ms;
+  int rc = MSG_OK;
+  if (found.has_refused_step)
+    rc = msg_relay_wait(relay, MSG_ALL_ENTRIES, MSG_RELAY_FLUSH, timeout_ms, b->call, err);
+  else if (found.required)
+    rc = msg_relay_wait(relay, found.required, MSG_RELAY_PROGRESS, timeout_ms, b->call, err);
+  if (rc != MSG_OK || !awaits)
     return rc;
-  return msg_barrier_wait(channel, call, (msg_barrier){.kind = MSG_BARRIER_ALL}, err);
-}
-
-int msg_barrier_await_deferred(const msg_channel *channel, const msg_call *call,
-                               const msg_channel_file *except, msg_err *err) {
-  msg_err own = MSG_ERR_INIT;
-  const int rc = msg_relays_await_deferred(channel->store, except ? except->relay : NULL,
-                                           call ? call : &channel->own_call, &own);
-  if (rc == MSG_INTERRUPTED)
-    return msg_err_set(err, rc, "%s", own.text);
-  if (rc != MSG_OK)
-    channel->txn->warn(own.text);
+  msg_err why = MSG_ERR_INIT;
+  if ((rc = msg_relay_await(relay, found.awaited, timeout_ms, b->call, &why)) == MSG_INTERRUPTED)
+    return msg_err_set(err, rc, "%s", why.text);
+  if (rc != MSG_OK && channel)
+    channel->txn->warn(why.text);
   return MSG_OK;
 }
 
-int msg_barrier_wait(msg_channel *channel, const msg_call *call, msg_barrier barrier,
+static int ask_for_members(const barrier *b, bool *settles_member, msg_err *err) {
+  const msg_unit *unit = b->operation.unit;
+  int rc = MSG_OK;
+  for (size_t i = 0; rc == MSG_OK && i < unit->settle_count; i++) {
+    msg_list claims = MSG_LIST_INIT;
+    rc = msg_lookup_messages(b->call->session, unit->settles[i].items, unit->settles[i].n,
+                             1U << MSG_STATE_CLAIMED, true, &claims, err);
+    for (size_t k = 0; k < claims.n; k++)
+      *settles_member |= claims.at[k].part_of != NULL;
+    msg_list_clear(&claims);
+  }
+  return rc;
+}
+
+int msg_barrier_wait(msg_channel *channel, const msg_call *call, msg_operation operation,
                      msg_err *err) {
-  const struct rule *rule = &RULES[barrier.kind];
-  /* A key or a job may come from a deferred commit to a file that this channel does not follow. */
-  const msg_channel_file *followed = channel->settings.outbox ? channel->files : NULL;
-  if ((barrier.kind == MSG_BARRIER_ALL || barrier.kind == MSG_BARRIER_JOB) &&
-      msg_barrier_await_deferred(channel, call, followed, err) != MSG_OK)
-    return MSG_INTERRUPTED;
-  if (rule->load_stops != NO_LOAD) {
-    if (!channel->settings.outbox)
-      return MSG_OK;
-    int rc = barrier.kind == MSG_BARRIER_EDITS
-                 ? msg_channel_load_edits(channel, err)
-                 : msg_channel_refresh(channel, MSG_REFRESH_ADDED, err);
-    if (rule->load_stops & 1U << rc)
-      return rc;
-  }
-  /* A connection's own rows may be in any of its channels to the store, and share one timeout. */
-  const bool own_rows = barrier.kind == MSG_BARRIER_OWN_ROWS;
-  const int64_t timeout_ms = barrier.no_wait ? 0 : channel->settings.write_timeout_ms;
-  const int64_t began_ms = msg_clock_mono_ms();
-  for (const msg_channel *c = channel->txn->channels; c; c = c->next) {
-    if (own_rows ? c->store != channel->store : c != channel)
-      continue;
-    for (const msg_channel_file *f = c->files; f; f = f->next) {
-      if (barrier.kind == MSG_BARRIER_OPEN && !barrier.no_wait &&
-          msg_relay_extend_deferral(f->relay))
-        continue;
-      const enum finding found =
-          rule->action == WAIT && !barrier.keyed ? WAITING_ROW : scan(channel, &barrier, f);
-      if (found == NOTHING)
-        continue;
-      if (rule->action == ASK_STORE)
-        return wait_if_member(channel, call, &barrier, err);
-      const enum msg_relay_wait how = found == REFUSED_STEP ? MSG_RELAY_FLUSH
-                                      : barrier.is_patient  ? MSG_RELAY_PROGRESS
-                                                            : rule->wait;
-      const int64_t left_ms = timeout_ms - (own_rows ? msg_clock_mono_ms() - began_ms : 0);
-      int rc = wait_for_file(channel, call, &barrier, f, how, left_ms > 0 ? left_ms : 0, err);
-      if (rc != MSG_OK)
-        return rc;
-    }
-  }
-  return MSG_OK;
+  call = call ? call : &channel->own_call;
+  const msg_store *store = call->session->store;
+  if (!channel && !msg_store_has(store, MSG_CAP_SERVER))
+    return MSG_OK;
+  operation.is_offline = channel && channel->settings.offline;
+  operation.has_claimed_members = store->has_claimed_members;
+  const barrier b = {channel, call, operation, msg_outbox_order_of(&operation)};
+  bool has_member = false;
+  int rc = load(&b, err);
+  for (msg_relay *relay = NULL; (relay = msg_relays_next(relay, store));)
+    if (rc == MSG_OK)
+      rc = wait_for_relay(&b, relay, &has_member, err);
+  if (rc == MSG_OK && has_member)
+    rc = ask_for_members(&b, &operation.settles_member, err);
+  return rc == MSG_OK && has_member && operation.settles_member
+             ? msg_barrier_wait(channel, call, operation, err)
+             : rc;
 }

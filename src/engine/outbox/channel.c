@@ -38,11 +38,17 @@ static int start(msg_channel *channel, const char *cluster, msg_err *err) {
                        "setting offline keeps messages in the outbox of the main database file: %s",
                        settings->outbox ? "open a file, not a database in memory"
                                         : "leave setting outbox on");
-  /* Under the write lock, each new connection would hold up all others for the previous commit. */
-  const bool no_wait = settings->offline || msg_channel_holds_write_lock(channel);
-  int rc =
-      msg_barrier_wait(channel, NULL, (msg_barrier){MSG_BARRIER_OPEN, .no_wait = no_wait}, err);
-  return rc == MSG_OK || rc == MSG_UNAVAILABLE ? record_destination(channel, &main_file, err) : rc;
+  const int rc = msg_barrier_wait(channel, NULL, (msg_operation){.kind = MSG_OPERATION_OPEN}, err);
+  if (rc != MSG_OK)
+    return rc;
+  /* What other processes have left gets a head start. In a file that has had a deferred commit, the
+   * next call waits instead. Under the write lock, this wait would hold up all other writers. */
+  const bool waits = !settings->offline && !msg_channel_holds_write_lock(channel);
+  for (const msg_channel_file *f = channel->files; waits && f; f = f->next)
+    if (!msg_relay_extend_deferral(f->relay))
+      msg_relay_wait(f->relay, MSG_ALL_ENTRIES, MSG_RELAY_BRIEFLY, settings->write_timeout_ms, NULL,
+                     NULL);
+  return record_destination(channel, &main_file, err);
 }
 
 int msg_channel_open(msg_txn *txn, msg_node *node, msg_session *session, const char *cluster,

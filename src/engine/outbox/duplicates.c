@@ -38,8 +38,8 @@ static void count_own_writes(const msg_channel *channel, msg_put *put) {
 
 static int ask_store(msg_channel *channel, const msg_call *call, msg_put **puts, size_t n,
                      msg_err *err) {
-  const msg_barrier barrier = {MSG_BARRIER_ALL, .keyed = n == 1 ? puts[0]->message : NULL};
-  int rc = msg_barrier_wait(channel, call, barrier, err);
+  const msg_operation one = {.kind = MSG_OPERATION_KEY, .keyed = puts[0]->message};
+  int rc = msg_barrier_wait(channel, call, n == 1 ? one : (msg_operation){}, err);
   if (rc == MSG_OK)
     rc = channel->session->ops->transaction.find_duplicates(channel->session, puts, n, err);
   for (size_t i = 0; rc == MSG_OK && i < n; i++)

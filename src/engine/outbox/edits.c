@@ -302,7 +302,7 @@ static int check_messages(msg_channel *channel, const msg_filter *filter, msg_er
 
 int msg_channel_check_edits(msg_channel *channel, msg_err *err) {
   const msg_buffer *buffer = &channel->txn->buffer;
-  int rc = msg_barrier_wait(channel, NULL, (msg_barrier){.kind = MSG_BARRIER_ALL}, err);
+  int rc = msg_barrier_wait(channel, NULL, (msg_operation){}, err);
   for (size_t next = 0; rc == MSG_OK && next < buffer->n;) {
     msg_oid ids[IDS_PER_QUERY];
     msg_filter filter;

@@ -8,8 +8,8 @@ static int compare_ids(const void *a, const void *b) {
   return msg_oid_cmp(&((const msg_message *)a)->id, &((const msg_message *)b)->id);
 }
 
-int msg_channel_read_messages(msg_channel *channel, const msg_settle_item *items, size_t n,
-                              unsigned states, bool locks, msg_list *out, msg_err *err) {
+int msg_lookup_messages(msg_session *session, const msg_settle_item *items, size_t n,
+                        unsigned states, bool locks, msg_list *out, msg_err *err) {
   msg_filter filter;
   msg_find *find = NULL;
   msg_filter_init(&filter);
@@ -20,8 +20,7 @@ int msg_channel_read_messages(msg_channel *channel, const msg_settle_item *items
   int rc = MSG_OK;
   for (size_t i = 0; rc == MSG_OK && i < n; i++)
     rc = msg_filter_add_id(&filter, &items[i].id);
-  rc = rc == MSG_OK ? channel->session->ops->admin.find(channel->session, &filter, &find, err)
-                    : msg_err_nomem(err);
+  rc = rc == MSG_OK ? session->ops->admin.find(session, &filter, &find, err) : msg_err_nomem(err);
   msg_filter_clear(&filter);
   if (!find)
     return rc;
@@ -41,7 +40,7 @@ int msg_channel_read_messages(msg_channel *channel, const msg_settle_item *items
   return rc == MSG_NOTFOUND ? MSG_OK : rc;
 }
 
-const msg_message *msg_channel_find_message(const msg_list *sorted, const msg_oid *id) {
+const msg_message *msg_lookup_find(const msg_list *sorted, const msg_oid *id) {
   msg_message key = {.id = *id};
   return sorted->n ? bsearch(&key, sorted->at, sorted->n, sizeof key, compare_ids) : NULL;
 }

@@ -46,7 +46,8 @@ int msg_channel_pending(msg_channel *channel, msg_pending_fn fn, void *arg, msg_
   for (const msg_channel_file *f = channel->files; rc == MSG_OK && f; f = f->next) {
     const msg_backlog *b = msg_relay_backlog(f->relay);
     /* Rows of another process may be delivered already, which only their receipts can tell. */
-    msg_relay_wait(f->relay, MSG_RELAY_BRIEFLY, RECEIPTS_MS, &channel->own_call, NULL);
+    msg_relay_wait(f->relay, MSG_ALL_ENTRIES, MSG_RELAY_BRIEFLY, RECEIPTS_MS, &channel->own_call,
+                   NULL);
     msg_relay_status status = msg_relay_get_status(f->relay);
     msg_pending common = {.file = number++,
                           .attempts = status.attempts,
@@ -66,8 +67,8 @@ static int flush_until(msg_channel *channel, const msg_call *call, int64_t deadl
   *remaining = 0;
   for (const msg_channel_file *f = channel->files; rc == MSG_OK && f; f = f->next) {
     int64_t left_ms = deadline_ms - msg_clock_mono_ms();
-    if (msg_relay_wait(f->relay, MSG_RELAY_FLUSH, left_ms > 0 ? left_ms : 0, call, err) ==
-        MSG_INTERRUPTED)
+    if (msg_relay_wait(f->relay, MSG_ALL_ENTRIES, MSG_RELAY_FLUSH, left_ms > 0 ? left_ms : 0, call,
+                       err) == MSG_INTERRUPTED)
       return MSG_INTERRUPTED;
     const msg_relay_status status = msg_relay_get_status(f->relay);
     *remaining += (int64_t)status.count + status.is_undecided;

@@ -256,6 +256,10 @@ msg_backlog *msg_relay_backlog(msg_relay *relay) {
   return &relay->backlog;
 }
 
+const msg_settings *msg_relay_settings(const msg_relay *relay) {
+  return &relay->settings;
+}
+
 msg_relay_status msg_relay_get_status(msg_relay *relay) {
   const msg_backlog *b = &relay->backlog;
   msg_mutex_lock(b->mtx);

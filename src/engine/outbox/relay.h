@@ -30,6 +30,7 @@ typedef struct msg_relay_status {
 } msg_relay_status;
 
 msg_backlog *msg_relay_backlog(msg_relay *relay);
+const msg_settings *msg_relay_settings(const msg_relay *relay);
 msg_relay_status msg_relay_get_status(msg_relay *relay);
 
 /** Waits briefly until the batches of other processes are delivered, unless one transaction can
@@ -44,18 +45,24 @@ enum msg_relay_wait {
   MSG_RELAY_BRIEFLY, /* the timeout is fixed; lasting failures end the wait */
   MSG_RELAY_FLUSH    /* the timeout is fixed, and refused batches are tried again */
 };
-/** Waits until everything that is in the backlog now has been delivered or refused. `call` supplies
+constexpr uint64_t MSG_ALL_ENTRIES = UINT64_MAX;
+/** Waits until the present entries up to `serial` have been delivered or refused. `call` supplies
  *  the interrupt probe and the session for msg_health_check, and may be NULL.
  *  Errors: MSG_UNAVAILABLE, MSG_INTERRUPTED. */
-int msg_relay_wait(msg_relay *relay, enum msg_relay_wait how, int64_t timeout_ms,
+int msg_relay_wait(msg_relay *relay, uint64_t serial, enum msg_relay_wait how, int64_t timeout_ms,
                    const msg_call *call, msg_err *err);
+/** Does the same for a caller that goes on after a failure, because a batch that is stuck must not
+ *  stop the process's workers. Such a caller first asks msg_relay_is_moving. */
+int msg_relay_await(msg_relay *relay, uint64_t serial, int64_t timeout_ms, const msg_call *call,
+                    msg_err *err);
+/** Returns false in an outage, or if nothing has been delivered since msg_relay_await failed. */
+bool msg_relay_is_moving(msg_relay *relay);
 
 /** Notes that the entries up to `serial` belong to deferred commits. */
 void msg_relay_defer(msg_relay *relay, uint64_t serial);
 /** Counts all present entries as deferred. Returns false if no commit has been deferred yet. */
 bool msg_relay_extend_deferral(msg_relay *relay);
-/** Tells whether deferred commits wait for their delivery, and whether to wait for them. */
-bool msg_relay_has_deferred(msg_relay *relay);
-int msg_relay_await_deferred(msg_relay *relay, const msg_call *call, msg_err *err);
+/** Waits for the deferred commits while the relay is moving. Returns false if there are none. */
+bool msg_relay_await_deferred(msg_relay *relay);
 
 #endif

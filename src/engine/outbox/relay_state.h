@@ -20,10 +20,9 @@ struct msg_relay {
   bool delivering;    /* the thread may be waiting for the network */
   bool hurry;         /* somebody waits, so the current pause is cut short */
   bool retry_refused; /* msg_flush was called */
-  bool is_stalled;    /* A wait for the deferred commits has failed since the last delivery. */
+  bool is_stalled;    /* msg_relay_await has failed since the last delivery. */
   uint64_t rounds, deliveries;
-  uint64_t deferred_serial; /* The last deferred commit ends with this entry. */
-  msg_backoff retry;        /* only the thread changes its counters */
+  msg_backoff retry; /* only the thread changes its counters */
   /* the thread's own */
   int64_t queue_id;        /* The store had this id when the file was last read. */
   bool in_doubt;           /* the next batch may have a receipt already */

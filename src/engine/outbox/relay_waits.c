@@ -5,7 +5,7 @@
 #define INTERRUPT_MS     50 /* between probes for an interrupt */
 #define LASTING_FAILURES 5
 
-int msg_relay_wait(msg_relay *relay, enum msg_relay_wait how, int64_t timeout_ms,
+int msg_relay_wait(msg_relay *relay, uint64_t serial, enum msg_relay_wait how, int64_t timeout_ms,
                    const msg_call *call, msg_err *err) {
   const msg_backlog *b = &relay->backlog;
   int64_t deadline_ms = msg_clock_add(msg_clock_mono_ms(), timeout_ms);
@@ -14,7 +14,8 @@ int msg_relay_wait(msg_relay *relay, enum msg_relay_wait how, int64_t timeout_ms
   const int64_t turn_ms = msg_health_forbids_wait(caller) ? 1 : INTERRUPT_MS;
   const bool follows = how == MSG_RELAY_PROGRESS && !msg_session_holds_write_lock(caller);
   msg_mutex_lock(b->mtx);
-  uint64_t serial = b->last_serial, rounds = relay->rounds, deliveries = relay->deliveries;
+  serial = serial < b->last_serial ? serial : b->last_serial;
+  uint64_t rounds = relay->rounds, deliveries = relay->deliveries;
   if (how == MSG_RELAY_FLUSH && b->refused.first)
     relay->retry_refused = true;
   if (relay->retry_refused || relay->retry.failures > 0) {
@@ -56,40 +57,52 @@ void msg_relay_await_others(msg_relay *relay) {
                 !msg_relay_can_combine_locked(relay);
   msg_mutex_unlock(b->mtx);
   if (others)
-    msg_relay_wait(relay, MSG_RELAY_BRIEFLY, MSG_RELAY_TURN_MS, NULL, NULL);
+    msg_relay_wait(relay, MSG_ALL_ENTRIES, MSG_RELAY_BRIEFLY, MSG_RELAY_TURN_MS, NULL, NULL);
+}
+
+int msg_relay_await(msg_relay *r, uint64_t serial, int64_t timeout_ms, const msg_call *call,
+                    msg_err *err) {
+  const int rc = msg_relay_wait(r, serial, MSG_RELAY_PROGRESS, timeout_ms, call, err);
+  msg_mutex_lock(r->backlog.mtx);
+  r->is_stalled = r->is_stalled || (rc == MSG_UNAVAILABLE && r->backlog.waiting.first);
+  msg_mutex_unlock(r->backlog.mtx);
+  return rc;
+}
+
+bool msg_relay_is_moving(msg_relay *r) {
+  msg_mutex_lock(r->backlog.mtx);
+  const bool is_stalled = r->is_stalled;
+  msg_mutex_unlock(r->backlog.mtx);
+  return !is_stalled && msg_health_get(r->store) != MSG_HEALTH_DOWN;
 }
 
 /* --- deferred commits ---------------------------------------------------------------------- */
 
 void msg_relay_defer(msg_relay *relay, uint64_t serial) {
-  msg_mutex_lock(relay->backlog.mtx);
-  if (serial > relay->deferred_serial)
-    relay->deferred_serial = serial;
-  msg_mutex_unlock(relay->backlog.mtx);
+  msg_backlog *b = &relay->backlog;
+  msg_mutex_lock(b->mtx);
+  if (serial > b->deferred_serial)
+    b->deferred_serial = serial;
+  msg_mutex_unlock(b->mtx);
 }
 
 bool msg_relay_extend_deferral(msg_relay *relay) {
-  msg_mutex_lock(relay->backlog.mtx);
-  const bool extends = relay->deferred_serial > 0;
+  msg_backlog *b = &relay->backlog;
+  msg_mutex_lock(b->mtx);
+  const bool extends = b->deferred_serial > 0;
   if (extends)
-    relay->deferred_serial = relay->backlog.last_serial;
-  msg_mutex_unlock(relay->backlog.mtx);
+    b->deferred_serial = b->last_serial;
+  msg_mutex_unlock(b->mtx);
   return extends;
 }
 
-bool msg_relay_has_deferred(msg_relay *r) {
+bool msg_relay_await_deferred(msg_relay *r) {
   const msg_backlog *b = &r->backlog;
   msg_mutex_lock(b->mtx);
-  const bool needs = b->waiting.first && b->waiting.first->serial <= r->deferred_serial &&
-                     !r->is_stalled && msg_health_get(r->store) != MSG_HEALTH_DOWN;
+  const uint64_t serial = b->deferred_serial;
+  const bool has_deferred = b->waiting.first && b->waiting.first->serial <= serial;
   msg_mutex_unlock(b->mtx);
-  return needs;
-}
-
-int msg_relay_await_deferred(msg_relay *r, const msg_call *call, msg_err *err) {
-  const int rc = msg_relay_wait(r, MSG_RELAY_PROGRESS, r->settings.write_timeout_ms, call, err);
-  msg_mutex_lock(r->backlog.mtx);
-  r->is_stalled = r->is_stalled || (rc == MSG_UNAVAILABLE && r->backlog.waiting.first);
-  msg_mutex_unlock(r->backlog.mtx);
-  return rc;
+  if (has_deferred && msg_relay_is_moving(r))
+    msg_relay_await(r, serial, r->settings.write_timeout_ms, NULL, NULL);
+  return has_deferred;
 }

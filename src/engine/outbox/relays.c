@@ -12,9 +12,7 @@
 
 static msg_relay *relays; /* guarded by the global lock */
 
-/* Takes a reference to the next relay for the store, or for any if that is NULL, and gives up the
- * reference to `previous`, which has kept that one in the list. */
-static msg_relay *advance(msg_relay *previous, const msg_store *store) {
+msg_relay *msg_relays_next(msg_relay *previous, const msg_store *store) {
   const int generation = msg_fork_generation();
   msg_global_lock();
   msg_relay *r = previous ? previous->next : relays;
@@ -28,20 +26,10 @@ static msg_relay *advance(msg_relay *previous, const msg_store *store) {
   return r;
 }
 
-int msg_relays_await_deferred(const msg_store *store, const msg_relay *except, const msg_call *call,
-                              msg_err *err) {
-  int rc = MSG_OK;
-  for (msg_relay *r = NULL; (r = advance(r, store));)
-    if (rc == MSG_OK && r != except && msg_relay_has_deferred(r))
-      rc = msg_relay_await_deferred(r, call, err);
-  return rc;
-}
-
 static void await_at_exit(msg_relay *r, int64_t deadline_ms) {
-  if (msg_relay_has_deferred(r))
-    msg_relay_await_deferred(r, NULL, NULL);
+  msg_relay_await_deferred(r);
   const int64_t left_ms = deadline_ms - msg_clock_mono_ms();
-  msg_relay_wait(r, MSG_RELAY_BRIEFLY, left_ms > 0 ? left_ms : 0, NULL, NULL);
+  msg_relay_wait(r, MSG_ALL_ENTRIES, MSG_RELAY_BRIEFLY, left_ms > 0 ? left_ms : 0, NULL, NULL);
 }
 
 static size_t count_own(const msg_relay *r, const msg_entry *entry) {
@@ -53,7 +41,7 @@ static size_t count_own(const msg_relay *r, const msg_entry *entry) {
 
 void msg_relays_drain(msg_relays_fn fn, void *arg) {
   const int64_t deadline_ms = msg_clock_mono_ms() + CLOSE_MS;
-  for (msg_relay *r = NULL; (r = advance(r, NULL));) {
+  for (msg_relay *r = NULL; (r = msg_relays_next(r, NULL));) {
     const msg_backlog *b = &r->backlog;
     await_at_exit(r, deadline_ms);
     msg_mutex_lock(b->mtx);
@@ -200,10 +188,8 @@ void msg_relay_finish(msg_relay *relay) {
   msg_global_unlock();
   if (!last)
     return;
-  if (msg_relay_has_deferred(relay))
-    msg_relay_await_deferred(relay, NULL, NULL);
-  else if (msg_health_require(relay->store, NULL) == MSG_OK)
-    msg_relay_wait(relay, MSG_RELAY_BRIEFLY, CLOSE_MS, NULL, NULL);
+  if (!msg_relay_await_deferred(relay) && msg_health_require(relay->store, NULL) == MSG_OK)
+    msg_relay_wait(relay, MSG_ALL_ENTRIES, MSG_RELAY_BRIEFLY, CLOSE_MS, NULL, NULL);
   msg_mutex_lock(b->mtx);
   bool delivered = relay->deliveries > 0;
   msg_mutex_unlock(b->mtx);
@@ -218,9 +204,9 @@ void msg_relay_finish(msg_relay *relay) {
 void msg_relay_release(msg_relay *relay) {
   msg_global_lock();
   /* If two connections close at once, msg_relay_finish takes neither for the last. */
-  while (relay->refs == 1 && msg_relay_has_deferred(relay)) {
+  if (relay->refs == 1) {
     msg_global_unlock();
-    msg_relay_await_deferred(relay, NULL, NULL);
+    msg_relay_await_deferred(relay);
     msg_global_lock();
   }
   bool last = --relay->refs == 0;

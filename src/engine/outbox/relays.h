@@ -14,11 +14,9 @@ void msg_relay_release(msg_relay *relay);
 /** Before the file is closed: gives the last user's backlog a moment to drain, then cleans up. */
 void msg_relay_finish(msg_relay *relay);
 
-/** Waits for this process's deferred commits to the store, in all files but that of `except`, which
- *  may be NULL. Nobody waits in an outage, or again for a relay that has delivered nothing since
- *  such a wait failed. Errors: those of msg_relay_wait. */
-int msg_relays_await_deferred(const msg_store *store, const msg_relay *except, const msg_call *call,
-                              msg_err *err);
+/** Takes a reference to the relay after `previous`, and releases that one. Begin with NULL, and go
+ *  on until the result is NULL. Unless `store` is NULL, this skips the relays of other stores. */
+msg_relay *msg_relays_next(msg_relay *previous, const msg_store *store);
 
 typedef void (*msg_relays_fn)(void *arg, const char *path, size_t entries);
 /** Waits as an exit does, and then reports each file of which this process has committed entries

@@ -89,8 +89,8 @@ int msg_channel_check_steps(msg_channel *channel, const msg_unit *unit, msg_err 
     msg_settle_item item = {.id = step->id, .token = step->token};
     const struct msg_unit_settle claim = {
         .items = &item, .n = 1, .node = msg_node_id(channel->node)};
-    const msg_barrier barrier = {MSG_BARRIER_CLAIMS, .items = &item, .n = 1};
-    if ((rc = msg_barrier_wait(channel, NULL, barrier, err)) != MSG_OK)
+    const msg_operation check = {.kind = MSG_OPERATION_CLAIM, .job = &step->id};
+    if ((rc = msg_barrier_wait(channel, NULL, check, err)) != MSG_OK)
       return rc;
     int64_t soon_ms = msg_clock_now_ms() + MSG_LEASE_MARGIN_MS, sent_ms;
     if ((rc = msg_channel_confirm_step(channel, step, soon_ms, &sent_ms, err)) == MSG_OK)

@@ -37,7 +37,7 @@ int msg_channel_check_room(msg_channel *channel, int64_t limit, const char *reme
     return MSG_OK;
   msg_channel_refresh(channel, MSG_REFRESH_ALL, NULL); /* Another process may have made room. */
   if (!channel->settings.offline && own <= (uint64_t)limit)
-    msg_barrier_wait(channel, NULL, (msg_barrier){.kind = MSG_BARRIER_ALL}, NULL);
+    msg_barrier_wait(channel, NULL, (msg_operation){}, NULL);
   size_t waiting = backlog_bytes(channel);
   if (own + waiting <= (uint64_t)limit)
     return MSG_OK;
@@ -129,14 +129,14 @@ enum { CLAIMED = 1U << MSG_STATE_CLAIMED };
 
 int msg_channel_read_claims(msg_channel *channel, const msg_settle_item *items, size_t n,
                             msg_list *out, msg_err *err) {
-  return msg_channel_read_messages(channel, items, n, CLAIMED, false, out, err);
+  return msg_lookup_messages(channel->session, items, n, CLAIMED, false, out, err);
 }
 
 /* Returns the claim that `node` may settle with the item, or NULL. A claim without a token is the
  * lock of a Java node, which only an operator may free. */
 static const msg_message *find_claim(const msg_list *claims, const msg_settle_item *item,
                                      enum msg_settle_verb verb, const char *node) {
-  const msg_message *m = msg_channel_find_message(claims, &item->id);
+  const msg_message *m = msg_lookup_find(claims, &item->id);
   if (!m || (verb == MSG_SETTLE_FREE && (!item->token || strcmp(item->token, m->token) == 0)))
     return m;
   bool matches =
@@ -230,17 +230,16 @@ static int buffer_settles(msg_channel *channel, const msg_actor *actor, const ms
   if (how->verb == MSG_SETTLE_EXTEND)
     return extend_now(channel, actor, how, items, n, err);
   msg_list claims = MSG_LIST_INIT;
-  /* The COMMIT of an offline node checks nothing, so other processes' settles are loaded here. */
-  if (channel->settings.offline)
-    msg_channel_refresh(channel, MSG_REFRESH_ADDED, NULL);
   bool reads = !commit_checks_claims(channel);
   for (size_t i = 0; i < n; i++)
     reads = reads || !items[i].claim;
-  const msg_barrier barrier = {MSG_BARRIER_CLAIMS, .items = items, .n = n};
-  int rc = msg_barrier_wait(channel, NULL, barrier, err);
+  const msg_unit unit = {.settles = &(struct msg_unit_settle){.items = items, .n = n},
+                         .settle_count = 1};
+  int rc = msg_barrier_wait(channel, NULL,
+                            (msg_operation){.kind = MSG_OPERATION_CLAIM, .unit = &unit}, err);
   if (rc == MSG_OK && reads)
-    rc = msg_channel_read_messages(channel, items, n, CLAIMED, how->verb == MSG_SETTLE_FREE,
-                                   &claims, err);
+    rc = msg_lookup_messages(channel->session, items, n, CLAIMED, how->verb == MSG_SETTLE_FREE,
+                             &claims, err);
   for (size_t i = 0; rc == MSG_OK && i < n; i++) {
     const msg_message *claim =
         reads ? find_claim(&claims, &items[i], how->verb, actor->node) : items[i].claim;
@@ -360,7 +359,7 @@ static bool is_deliverable(void *arg, size_t i, const msg_message *m) {
   const struct redelivery *r = arg;
   if (i < r->from || m->attempts <= 1)
     return true;
-  const msg_message *now = msg_channel_find_message(&r->stored, &m->id);
+  const msg_message *now = msg_lookup_find(&r->stored, &m->id);
   if (!now && r->undoes)
     r->undoes->ops->transaction.undo_claim(r->undoes, m);
   return now && (now->state != MSG_STATE_CLAIMED || strcmp(now->token, m->token) == 0);
@@ -370,12 +369,15 @@ static bool is_deliverable(void *arg, size_t i, const msg_message *m) {
  * A relayed ack ends any claim of its job: after draining, the store knows the answer. */
 int msg_channel_drop_acked(msg_channel *channel, const msg_call *call, msg_list *claimed,
                            size_t from, msg_err *err) {
+  for (size_t i = from; i < claimed->n; i++)
+    if (claimed->at[i].part_of)
+      channel->store->has_claimed_members = true;
   size_t first = from;
   while (first < claimed->n && claimed->at[first].attempts <= 1)
     first++;
   if (first == claimed->n || !channel->settings.outbox)
     return MSG_OK;
-  int rc = msg_barrier_wait(channel, call, (msg_barrier){.kind = MSG_BARRIER_REDELIVERY}, err);
+  int rc = msg_barrier_wait(channel, call, (msg_operation){.kind = MSG_OPERATION_REDELIVERY}, err);
   if (rc == MSG_NOTFOUND)
     return MSG_OK;
 
@@ -387,7 +389,7 @@ int msg_channel_drop_acked(msg_channel *channel, const msg_call *call, msg_list 
   for (size_t i = 0; items && i < n; i++)
     items[i].id = claimed->at[first + i].id;
   if (rc == MSG_OK)
-    rc = msg_channel_read_messages(channel, items, n, UNACKED, true, &r.stored, err);
+    rc = msg_lookup_messages(channel->session, items, n, UNACKED, true, &r.stored, err);
   r.undoes = rc == MSG_OK ? NULL : channel->session;
   msg_list_keep(claimed, is_deliverable, &r);
   msg_list_clear(&r.stored);

@@ -174,7 +174,7 @@ static int look_at_channel(msg_channel *channel, search *s) {
   rc = msg_channel_pending(channel, note_entry, s, s->err);
   if (rc != MSG_OK || s->found || !s->is_edited)
     return rc;
-  return msg_barrier_wait(channel, s->call, (msg_barrier){.kind = MSG_BARRIER_ALL}, s->err);
+  return msg_barrier_wait(channel, s->call, (msg_operation){}, s->err);
 }
 
 /* --- in the store -------------------------------------------------------------------------- */

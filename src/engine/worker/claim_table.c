@@ -260,6 +260,7 @@ bool msg_renewal_finish(const msg_claim_key *key, const msg_value *result) {
     c->has_finished = true;
     c->start_by_ms = MSG_NEVER;
     c->ack_at_ms = now_ms + c->wait_ms;
+    c->finished_ms = msg_clock_now_ms();
     msg_claim_schedule_locked(c, now_ms);
   }
   msg_global_unlock();

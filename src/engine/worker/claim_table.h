@@ -36,6 +36,7 @@ typedef struct claim {
   int64_t started_us;  /* The job has been running since this time. Otherwise it is 0. */
   int64_t ack_at_ms;   /* The thread then acknowledges a finished job, with this result. */
   msg_value result;
+  int64_t finished_ms; /* Its handler has ended at this time, which is not monotonic. */
   bool is_ahead, has_started, has_finished;
   bool checks_revision; /* See msg_renewal_options. */
   msg_revision revision;

@@ -30,7 +30,7 @@ msg_claim_key msg_claim_key_of(const msg_oid *id, const char *token) {
 
 typedef struct task {
   msg_claim_key key;
-  int64_t lease_ms, timeout_ms;
+  int64_t lease_ms, timeout_ms, finished_ms;
   bool renews, checks, gives_up, releases, acks, reports;
   msg_value result; /* While the task acknowledges the job, it has the claim's result. */
   int rc;           /* This is the result of the write, and MSG_LOCKED if the claim was gone. */
@@ -98,7 +98,8 @@ static void plan_locked(round_state *r, claim *c) {
   task t = {.key = c->key, .lease_ms = c->lease_ms, .timeout_ms = c->timeout_ms};
   bool timed_out = r->now_ms >= c->deadline_ms;
   if (r->renewer && !c->uncommitted && r->now_ms >= c->ack_at_ms) {
-    r->tasks[r->n++] = (task){.key = c->key, .acks = true, .result = c->result};
+    r->tasks[r->n++] =
+        (task){.key = c->key, .finished_ms = c->finished_ms, .acks = true, .result = c->result};
     c->result = (msg_value){0};
     c->ack = ACK_WRITING;
     c->ack_at_ms = MSG_NEVER;
@@ -217,11 +218,14 @@ static void write_tasks(round_state *r) {
           .verb = MSG_SETTLE_RELEASE, .backoff = true, .failed = true, .reason = reason};
       n = 1;
     }
-    for (size_t k = 0; k < n; k++)
+    msg_call call = {.session = r->session, .finished_ms = 1};
+    for (size_t k = 0; k < n; k++) {
       items[k] = (msg_settle_item){.id = first[k].key.id,
                                    .token = first[k].key.token,
                                    .result = first->acks ? &first[k].result : NULL};
-    msg_call call = {.session = r->session};
+      if (first[k].finished_ms > call.finished_ms)
+        call.finished_ms = first[k].finished_ms;
+    }
     msg_err err = MSG_ERR_INIT;
     if (n > 0 && rc == MSG_OK) {
       const int64_t earlier_ms = note_write(r, MSG_NEVER);
@@ -233,6 +237,8 @@ static void write_tasks(round_state *r) {
       first[k].rc = rc == MSG_OK && !items[k].done ? MSG_LOCKED : rc;
       first[k].checks |= first[k].rc == MSG_LOCKED; /* The read tells a cancellation from a loss. */
     }
+    if (rc == MSG_BUSY && !msg_session_is_local(r->session))
+      rc = MSG_OK; /* These jobs have to follow the outbox, which must not hold up a renewal. */
   }
 }
 
@@ -299,7 +305,7 @@ static void apply_locked(const round_state *r, task *t) {
       ((t->gives_up || t->releases) && t->rc == MSG_OK)) {
     msg_claim_finish_locked(c, t->absent && in_lease ? MSG_CLAIM_CANCELLED : MSG_CLAIM_LOST,
                             r->now_ms);
-  } else if (t->rc != MSG_OK) {
+  } else if (t->rc != MSG_OK && !t->acks) {
     int64_t pause_ms = t->rc == MSG_BUSY ? LOCKED_RETRY_MS : CHECK_MS;
     c->renew_at_ms = earlier(c->renew_at_ms, msg_clock_mono_ms() + pause_ms);
   } else if (t->doubted || t->absent) {

@@ -37,23 +37,20 @@ static int check(const msg_commit_plan *p, msg_err *err) {
   int rc = msg_health_require(channel->store, err);
   if (rc == MSG_OK)
     msg_relay_await_others(p->file->relay);
-  /* The store can only tell that an id is taken once the earlier commits have reached it. */
-  if (rc == MSG_OK && p->given_ids)
-    rc = msg_barrier_wait(channel, NULL, (msg_barrier){.kind = MSG_BARRIER_ALL}, err);
   if (rc == MSG_OK)
-    rc = msg_barrier_wait(channel, NULL, (msg_barrier){.kind = MSG_BARRIER_CLAIMS}, err);
-  if (rc != MSG_OK)
-    return rc;
+    rc = msg_commit_build_unit(channel, 0, false, &builder, err);
+  const msg_operation commit = {
+      .kind = MSG_OPERATION_COMMIT, .unit = &builder.unit, .file = p->file->relay};
+  if (rc != MSG_OK || (rc = msg_barrier_wait(channel, NULL, commit, err)) != MSG_OK)
+    goto done;
   msg_node_count(channel->node, MSG_STAT_STORE_CALLS, 1);
-  rc = msg_commit_build_unit(channel, 0, false, &builder, err);
   /* If the server has withdrawn a right, the application learns of it from its next commit. */
   builder.unit.skips_probe =
       p->is_deferred && msg_relay_get_status(p->file->relay).error.rc != MSG_AUTH;
   for (size_t i = 0; p->removes && i < builder.unit.put_count; i++)
     builder.unit.puts[i].reuses_id =
         msg_buffer_removes(&channel->txn->buffer, channel->store, &builder.unit.puts[i].id);
-  if (rc == MSG_OK)
-    rc = channel->session->ops->transaction.check(channel->session, &builder.unit, err);
+  rc = channel->session->ops->transaction.check(channel->session, &builder.unit, err);
   /* A statement's read of a claim may outlast write_timeout_ms, so that the driver can repeat it
    * on the next primary and the handler's writes survive. The checks of COMMIT may not. */
   channel->session->checks_commit = true;
@@ -69,6 +66,7 @@ static int check(const msg_commit_plan *p, msg_err *err) {
   /* The next commit would otherwise hold the write lock until the same check times out again. */
   if (rc == MSG_UNAVAILABLE)
     msg_health_report(channel->store, MSG_HEALTH_DOWN, err);
+done:
   msg_unit_builder_clear(&builder);
   return rc;
 }
@@ -135,10 +133,7 @@ static int begin_recording(msg_commit_plan *p, bool edits, msg_err *err) {
   if ((rc = fall_back(p, rc, err)) != MSG_OK || p->offline)
     return rc;
   p->is_deferred = can_defer(p);
-  /* The relays of different files keep no common order. */
-  rc = msg_barrier_await_deferred(p->channel, NULL, p->file, err);
-  if (rc == MSG_OK)
-    rc = check(p, err);
+  rc = check(p, err);
   /* The messages are as durable as the rows that commit with them. Without rows, the file may be
    * a scratch file that nobody opens again. */
   p->is_in_outage =
@@ -397,8 +392,8 @@ void msg_txn_commit(msg_txn *txn) {
       }
       if (adds && f->is_deferred) {
         msg_relay_defer(f->relay, serial);
-      } else if (waits && msg_relay_wait(f->relay, MSG_RELAY_PROGRESS, c->settings.write_timeout_ms,
-                                         NULL, &err) != MSG_OK) {
+      } else if (waits && msg_relay_wait(f->relay, MSG_ALL_ENTRIES, MSG_RELAY_PROGRESS,
+                                         c->settings.write_timeout_ms, NULL, &err) != MSG_OK) {
         txn->warn(err.text);
         delivered = false;
       }
@@ -416,7 +411,7 @@ void msg_txn_commit(msg_txn *txn) {
   reset(txn);
   for (msg_channel *c = txn->channels; c; c = c->next) {
     if (c->filled.n > 0)
-      msg_barrier_await_deferred(c, NULL, NULL, NULL);
+      msg_barrier_wait(c, NULL, (msg_operation){.kind = MSG_OPERATION_CALL}, NULL);
     msg_admission_enforce(c->node, c->session, &c->filled, &err);
     msg_texts_clear(&c->filled);
   }

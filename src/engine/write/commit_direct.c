@@ -111,19 +111,13 @@ static int retry_lapsed(msg_channel *channel, msg_err *err) {
 }
 
 static int send_directly(const msg_commit_plan *p, msg_err *err) {
+  msg_unit_builder builder = {0};
+  const msg_operation write = {
+      .kind = MSG_OPERATION_WRITE, .unit = &builder.unit, .settles_member = p->settles_member};
   int rc = msg_health_check(p->channel->session, err);
-  if (rc == MSG_OK)
-    rc = msg_barrier_await_deferred(p->channel, NULL, NULL, err);
-  if (rc == MSG_OK && p->ordered)
-    rc = msg_barrier_wait(p->channel, NULL, (msg_barrier){.kind = MSG_BARRIER_ALL}, err);
-  else if (rc == MSG_OK && p->follows_own_rows)
-    rc = msg_barrier_wait(p->channel, NULL, (msg_barrier){.kind = MSG_BARRIER_OWN_ROWS}, err);
-  if (rc == MSG_OK && (p->keys || p->given_ids))
-    rc = msg_barrier_wait(p->channel, NULL, (msg_barrier){.kind = MSG_BARRIER_EDITS}, err);
-  if (rc == MSG_OK && p->settles && p->channel->settings.outbox) {
-    msg_channel_load_edits(p->channel, NULL);
-    rc = msg_barrier_wait(p->channel, NULL, (msg_barrier){.kind = MSG_BARRIER_CLAIMS}, err);
-  }
+  if (rc == MSG_OK && (rc = msg_commit_build_unit(p->channel, 0, false, &builder, err)) == MSG_OK)
+    rc = msg_barrier_wait(p->channel, NULL, write, err);
+  msg_unit_builder_clear(&builder);
   if (rc == MSG_OK && p->lone_edit) {
     if ((rc = msg_edit_commit(p->channel, p->lone_edit, err)) == MSG_OK)
       mark_applied(p->channel, 0, true);

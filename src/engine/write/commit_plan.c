@@ -1,7 +1,6 @@
 #include "engine/write/commit_plan.h"
 
 #include "engine/outbox/holds.h"
-#include "engine/write/route.h"
 
 static void add_write(msg_commit_plan *p, const msg_write *w) {
   const msg_settings *settings = &w->channel->settings;
@@ -12,13 +11,9 @@ static void add_write(msg_commit_plan *p, const msg_write *w) {
     p->channel = w->channel;
   p->count++;
   p->bytes += w->size;
-  p->ordered |= msg_route_is_ordered(m) || w->settles_member || r->kind == MSG_RECORD_SIGNAL ||
-                (settings->offline && sends);
+  p->settles_member |= w->settles_member;
   p->sends |= sends;
   p->only_sends &= sends && !m->id_given;
-  p->follows_own_rows |= sends && msg_route_follows_own_rows(m);
-  p->keys |= sends && m->key;
-  p->given_ids |= m->id_given;
   p->settles |= msg_record_kind_settles(r->kind);
   p->edits += r->kind == MSG_RECORD_EDIT;
   p->removes |= r->edit.removes;

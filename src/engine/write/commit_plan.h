@@ -8,8 +8,7 @@
 typedef struct msg_commit_plan {
   msg_channel *channel; /* of those that wrote, the one with the strictest settings */
   size_t count, bytes;  /* of the writes that have not been sent directly yet */
-  bool ordered;         /* A write must not overtake the outbox. */
-  bool follows_own_rows, given_ids, keys, settles;
+  bool settles, settles_member;
   size_t edits;
   bool sends, removes, checks_edits;
   /* The transaction does nothing but this edit. That is atomic by itself, and only the server can

@@ -85,16 +85,16 @@ static int call_store(msg_use *u, const msg_call *call, const edit *e, msg_err *
 static int await_outbox(const msg_call *call, const edit *e, msg_err *err) {
   msg_channel *channel = call->channel;
   const msg_oid *id = e->id;
-  const msg_barrier barrier = {id ? MSG_BARRIER_JOB : MSG_BARRIER_SETTLEMENTS, .job = id,
-                               .removes =
-                                   e->kind != UPDATE && e->kind != REDRIVE && !call->buffered};
+  const msg_operation op = {.kind = id ? MSG_OPERATION_JOB : MSG_OPERATION_UNLISTED,
+                            .job = id,
+                            .removes = e->kind != UPDATE && !call->buffered};
   if (!channel)
     return MSG_OK;
   const msg_write *own =
       id ? msg_buffer_find_id(&channel->txn->buffer, channel->store, id, true) : NULL;
   if (own && msg_record_ends_job(&own->record))
     return MSG_NOTFOUND;
-  return msg_barrier_wait(channel, call, barrier, err);
+  return msg_barrier_wait(channel, call, op, err);
 }
 
 static int store_in_order(msg_use *u, const msg_call *call, const edit *e, msg_err *err) {

@@ -98,7 +98,7 @@ static int defer_send(msg_use *u, const msg_call *call, const msg_unit *unit, bo
     return MSG_OK;
   const msg_message *m = unit->puts[0].message;
   if (!msg_settings_concurrent(&u->policy->settings, m->exclusive) || m->key ||
-      msg_route_is_ordered(m) || m->id_given || !msg_oid_is_zero(&m->in_answer_to))
+      msg_send_is_ordered(m) || m->id_given || !msg_oid_is_zero(&m->in_answer_to))
     return MSG_OK;
   bool limited;
   int rc = has_high_water(u, call, m, &limited, err);
@@ -107,65 +107,28 @@ static int defer_send(msg_use *u, const msg_call *call, const msg_unit *unit, bo
   return msg_producer_defer(u, call, m, deferred, err);
 }
 
-/* A release or rejection could kill a job whose acknowledgement waits in the outbox, or hand it to
- * another machine before its steps. No settlement may overtake the removal of its job. */
-static int await_outbox(const msg_call *call, const struct msg_unit_settle *s, msg_err *err) {
-  if (s->how.verb == MSG_SETTLE_EXTEND)
-    return MSG_OK;
-  const msg_barrier claims = {MSG_BARRIER_CLAIMS, .items = s->items, .n = s->n};
-  const msg_barrier members = {MSG_BARRIER_MEMBERS, .items = s->items, .n = s->n};
-  if (call->channel->settings.outbox) {
-    if (s->how.verb == MSG_SETTLE_RELEASE || s->how.verb == MSG_SETTLE_REJECT)
-      msg_channel_refresh(call->channel, MSG_REFRESH_ADDED, NULL);
-    else
-      msg_channel_load_edits(call->channel, NULL);
-    int rc = msg_barrier_wait(call->channel, NULL, claims, err);
-    if (rc != MSG_OK)
-      return rc;
-  }
-  return msg_barrier_wait(call->channel, call, members, err);
-}
-
 static bool awaits_own_rows(const msg_call *call, const msg_unit *unit) {
   return call->channel && !call->buffered && unit->put_count == 1 &&
-         msg_route_follows_own_rows(unit->puts->message);
-}
-
-/* An extension protects a lease, so it must not wait. */
-static bool awaits_deferred(const msg_call *call, const msg_unit *unit) {
-  return call->channel && !call->buffered &&
-         (unit->settle_count == 0 || unit->settles->how.verb != MSG_SETTLE_EXTEND);
+         msg_send_follows_own_rows(unit->puts->message);
 }
 
 /* Sets *taken if the dispatch buffer has taken the unit. Otherwise this stores what waits there or
  * in the outbox and must not be overtaken. */
 static int dispatch_or_drain(msg_use *u, const msg_call *call, const msg_unit *unit, bool *taken,
                              msg_err *err) {
-  int rc = awaits_deferred(call, unit) ? msg_barrier_await_deferred(call->channel, call, NULL, err)
-                                       : MSG_OK;
+  int rc = MSG_OK;
   for (size_t i = 0; rc == MSG_OK && i < unit->settle_count; i++) {
     const struct msg_unit_settle *s = &unit->settles[i];
     bool may_elide = s->how.verb == MSG_SETTLE_ACK && call->autocommit && unit->settle_count == 1 &&
                      !msg_unit_is_compound(unit);
     rc = msg_handoff_settle(u, call, s->items, s->n, may_elide ? taken : NULL, err);
-    if (rc == MSG_OK && !*taken && call->channel && !call->buffered)
-      rc = await_outbox(call, s, err);
   }
-  if (rc == MSG_OK && awaits_own_rows(call, unit))
-    rc = msg_barrier_wait(call->channel, call, (msg_barrier){.kind = MSG_BARRIER_OWN_ROWS}, err);
+  if (rc == MSG_OK && !*taken && !call->buffered)
+    rc = msg_barrier_wait(call->channel, call,
+                          (msg_operation){.kind = MSG_OPERATION_WRITE, .unit = unit}, err);
   if (rc == MSG_OK && !call->holds_file)
     rc = defer_send(u, call, unit, taken, err);
-  if (rc != MSG_OK || *taken || unit->put_count == 0)
-    return rc;
-  rc = msg_producer_bypass(call, err);
-  for (size_t i = 0; rc == MSG_OK && call->channel && !call->buffered && i < unit->put_count; i++) {
-    const msg_message *m = unit->puts[i].message;
-    if (msg_route_is_ordered(m))
-      return msg_barrier_wait(call->channel, call, (msg_barrier){.kind = MSG_BARRIER_ALL}, err);
-    if (m->key || m->id_given)
-      rc = msg_barrier_wait(call->channel, call, (msg_barrier){.kind = MSG_BARRIER_EDITS}, err);
-  }
-  return rc;
+  return rc != MSG_OK || *taken || unit->put_count == 0 ? rc : msg_producer_bypass(call, err);
 }
 
 /* --- choosing -------------------------------------------------------------------------------- */
@@ -228,11 +191,11 @@ static int write_restamped(msg_use *u, const msg_call *call, msg_session *sessio
 
 /* The batch bypasses flow control and the outbox, so it refuses an answer that needs either. */
 static bool batch_answer(msg_use *u, const msg_call *call, const msg_message *answer) {
-  const msg_barrier own_rows = {.kind = MSG_BARRIER_OWN_ROWS};
   msg_err ignored = MSG_ERR_INIT;
   bool limited;
   return has_high_water(u, call, answer, &limited, &ignored) == MSG_OK && !limited &&
-         msg_barrier_wait(call->channel, call, own_rows, &ignored) == MSG_OK &&
+         msg_barrier_wait(call->channel, call, (msg_operation){.kind = MSG_OPERATION_ANSWER},
+                          &ignored) == MSG_OK &&
          msg_answer_batch_add(call->answer_batch, answer);
 }
 

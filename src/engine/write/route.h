@@ -21,18 +21,6 @@ int msg_route_renew_lapsed(msg_use *u, const msg_call *call, msg_settle_item *it
 /** Write what the engine itself has decided to the session now, without flow control. */
 int msg_route_store(msg_use *u, msg_session *session, msg_unit *unit, msg_err *err);
 
-/** Does the meaning of the send depend on earlier ones? It then bypasses the dispatch buffer and
- *  does not overtake the outbox. */
-static inline bool msg_route_is_ordered(const msg_message *m) {
-  return m->group || m->keeps || m->replaces || msg_message_uses_sets(m);
-}
-
-/** Listeners expect a connection's messages in the order of its commits, so a broadcast or direct
- *  message does not overtake that connection's rows in the outbox. */
-static inline bool msg_route_follows_own_rows(const msg_message *m) {
-  return !m->exclusive && msg_oid_is_zero(&m->in_answer_to);
-}
-
 /** Choose the file whose outbox takes the channel's buffered writes at the commit. `needs_outbox`
  *  says that the server cannot take them now. MSG_NOTFOUND means that they go straight to it. */
 int msg_route_outbox_file(const msg_channel *channel, bool needs_outbox, msg_outbox_file *file,

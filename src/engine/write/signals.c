@@ -152,7 +152,8 @@ static int read_job(msg_use *u, const msg_call *call, const msg_oid *id, msg_mes
     return MSG_NOTFOUND;
   int rc = msg_handoff_store(u->node, call, id, err);
   if (rc == MSG_OK && !own)
-    rc = channel ? msg_barrier_wait(channel, call, (msg_barrier){MSG_BARRIER_JOB, .job = id}, err)
+    rc = channel ? msg_barrier_wait(channel, call,
+                                    (msg_operation){.kind = MSG_OPERATION_JOB, .job = id}, err)
                  : msg_session_lock(call->session, err);
   if (rc == MSG_OK)
     rc = msg_use_get_header(u, call->session, id, job, err);

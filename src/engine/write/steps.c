@@ -172,8 +172,8 @@ static int check_in_store(msg_use *u, const msg_call *call, msg_step *step, msg_
     return rc;
   if (channel && msg_channel_ends_claim(channel, &step->id))
     return MSG_NOTFOUND;
-  const msg_barrier barrier = {MSG_BARRIER_CLAIMS, .items = &claim, .n = 1};
-  if (channel && (rc = msg_barrier_wait(channel, NULL, barrier, err)) != MSG_OK)
+  const msg_operation check = {.kind = MSG_OPERATION_CLAIM, .job = &step->id};
+  if (channel && (rc = msg_barrier_wait(channel, NULL, check, err)) != MSG_OK)
     return rc;
   step->recorded_ms = call->session->ops->records.now_ms(call->session);
   if (channel && (rc = confirm_on_server(channel, step, err)) != MSG_NOTFOUND)
@@ -214,9 +214,8 @@ int msg_node_add_step(msg_node *node, msg_call *call, msg_step *step, msg_err *e
 
 /* Sets step->sent_ms. The outbox may hold the job's death, its revival or the step itself. */
 static int check_dead(const msg_use *u, const msg_call *call, msg_step *step, msg_err *err) {
-  const msg_barrier all = {.kind = MSG_BARRIER_ALL};
   msg_message job;
-  int rc = call->channel ? msg_barrier_wait(call->channel, call, all, err) : MSG_OK;
+  int rc = msg_barrier_wait(call->channel, call, (msg_operation){}, err);
   if (rc != MSG_OK ||
       (rc = find_job(u, call->session, &step->id, STATES_WITH_STEPS, &job, err)) != MSG_OK)
     return rc;
