@@ -1,4 +1,4 @@
-/* test_barrier.c - the kinds of the barrier, with real relays, two files in memory, and a store
+/* test_barrier.c - the barrier, with real relays, two files in memory, and a store
  * that takes a row only when the test allows it. */
 #include "base/mem.h"
 #include "engine/outbox/barrier.h"
@@ -7,7 +7,7 @@
 #include "support/planned_clock.h"
 #include "support/timing.h"
 
-enum { FILES = 2, KINDS = MSG_BARRIER_OWN_ROWS + 1, TIMEOUT_MS = 3600000, OLD_MS = 60000 };
+enum { FILES = 2, TIMEOUT_MS = 3600000, OLD_MS = 60000 };
 
 /* --- the host's files ---------------------------------------------------------------------- */
 
@@ -157,9 +157,11 @@ static void close_store(msg_store *store) {
   msg_free(store);
 }
 
+static thread_local bool is_server; /* The relays and nodes need less of a store without this. */
+
 static unsigned caps(const msg_store *store) {
   (void)store;
-  return 0;
+  return is_server ? MSG_CAP_SERVER : 0;
 }
 
 static const char *place(const msg_store *store) {
@@ -197,12 +199,19 @@ static msg_channel *open_channel(const char *target) {
   return opened;
 }
 
+static int warnings;
+
+static void count_warning(const char *text) {
+  (void)text;
+  warnings++;
+}
+
 static int set_up(void **state) {
   (void)state;
-  txn = (msg_txn){.ops = &OUTBOX_OPS, .host = tables};
+  txn = (msg_txn){.ops = &OUTBOX_OPS, .host = tables, .warn = count_warning};
   allowed_row = refused_row = last_row = 0;
   open_result = MSG_OK;
-  queries = 0;
+  queries = warnings = 0;
   job_is_member = true;
   job = msg_oid_new();
   other_job = msg_oid_new();
@@ -218,7 +227,9 @@ static int tear_down(void **state) {
     msg_node *node = txn.channels->node;
     msg_session *session = txn.channels->session;
     for (const msg_channel_file *f = txn.channels->files; f; f = f->next)
-      assert_int_equal(msg_relay_wait(f->relay, MSG_RELAY_BRIEFLY, WAKE_MS, NULL, NULL), MSG_OK);
+      assert_int_equal(
+          msg_relay_wait(f->relay, MSG_ALL_ENTRIES, MSG_RELAY_BRIEFLY, WAKE_MS, NULL, NULL),
+          MSG_OK);
     msg_channel_close(txn.channels);
     close_session(session);
     msg_node_close(node);
@@ -285,17 +296,50 @@ static size_t undelivered(void) {
 
 static void await_refusal(void) {
   load();
-  assert_int_equal(msg_relay_wait(channel->files->relay, MSG_RELAY_BRIEFLY, WAKE_MS, NULL, NULL),
+  assert_int_equal(msg_relay_wait(channel->files->relay, MSG_ALL_ENTRIES, MSG_RELAY_BRIEFLY,
+                                  WAKE_MS, NULL, NULL),
                    MSG_OK);
   assert_int_equal(undelivered(), 1);
 }
 
+enum operation {
+  UNLISTED,
+  CALL,
+  QUERY,
+  SCAN,
+  JOB,
+  CLAIM,
+  ACKNOWLEDGE,
+  RENEW,
+  REDELIVERY,
+  OPERATIONS
+};
+
+static int pass_as(msg_channel *own, enum operation which, msg_call call) {
+  static const enum msg_operation_kind KINDS[] = {
+      MSG_OPERATION_UNLISTED, MSG_OPERATION_CALL,  MSG_OPERATION_QUERY,
+      MSG_OPERATION_SCAN,     MSG_OPERATION_JOB,   MSG_OPERATION_CLAIM,
+      MSG_OPERATION_WRITE,    MSG_OPERATION_WRITE, MSG_OPERATION_REDELIVERY};
+  struct msg_unit_settle settle = {.how.verb = which == RENEW ? MSG_SETTLE_EXTEND : MSG_SETTLE_ACK,
+                                   .items = &(msg_settle_item){.id = job},
+                                   .n = 1};
+  const msg_unit unit = {.settles = &settle, .settle_count = 1};
+  const bool writes = KINDS[which] == MSG_OPERATION_WRITE;
+  call.session = channel->session;
+  channel->edits_due_ms = 0;
+  is_server = true;
+  const int rc = msg_barrier_wait(own, &call,
+                                  (msg_operation){.kind = KINDS[which],
+                                                  .unit = writes ? &unit : NULL,
+                                                  .job = writes ? NULL : &job},
+                                  &error);
+  is_server = false;
+  return rc;
+}
+
 /* The barrier calls `probe` only while it waits. */
-static int pass(enum msg_barrier_kind kind, bool (*probe)(void *arg)) {
-  const msg_settle_item item = {.id = job};
-  const msg_call call = {.session = channel->session, .interrupted = probe};
-  return msg_barrier_wait(channel, &call, (msg_barrier){kind, .job = &job, .items = &item, .n = 1},
-                          &error);
+static int pass(enum operation which, bool (*probe)(void *arg)) {
+  return pass_as(channel, which, (msg_call){.interrupted = probe});
 }
 
 static bool interrupt(void *arg) {
@@ -303,33 +347,33 @@ static bool interrupt(void *arg) {
   return true;
 }
 
-/* Returns a letter for each kind, in the order ALL, OPEN, REDELIVERY, JOB, SETTLEMENTS, EDITS,
- * CLAIMS, MEMBERS, OWN_ROWS. The call passes (-), waits (w), gets MSG_NOTFOUND (n) or fails (f). */
+/* Returns a letter for each operation, which passes (-), waits (w), gets MSG_NOTFOUND (n) or fails
+ * (f). */
 static const char *outcomes(void) {
-  static char letters[KINDS + 1];
-  for (int kind = 0; kind < KINDS; kind++) {
-    int rc = pass((enum msg_barrier_kind)kind, interrupt);
+  static char letters[OPERATIONS + 1];
+  for (enum operation i = 0; i < OPERATIONS; i++) {
+    int rc = pass(i, interrupt);
     assert_true(rc == MSG_OK || rc == MSG_INTERRUPTED || rc == MSG_NOTFOUND || rc == open_result);
-    letters[kind] = rc == MSG_OK ? '-' : rc == MSG_NOTFOUND ? 'n' : rc == open_result ? 'f' : 'w';
+    letters[i] = rc == MSG_OK ? '-' : rc == MSG_NOTFOUND ? 'n' : rc == open_result ? 'f' : 'w';
   }
   return letters;
 }
 
-/* --- the rows that each kind names --------------------------------------------------------- */
+/* --- the rows that each operation follows -------------------------------------------------- */
 
-static void each_kind_waits_only_for_its_rows(void **state) {
+static void each_operation_waits_only_for_its_rows(void **state) {
   static const struct {
     enum row row;
     const msg_oid *id;
     const char *outcomes;
   } CASES[] = {
-      {SEND, &job, "wwww-----"},    {SEND, &other_job, "www------"},
-      {MEMBER, &job, "wwww---w-"},  {MEMBER, &other_job, "www----w-"},
-      {RELEASE, &job, "wwwww-w--"}, {RELEASE, &other_job, "www-w----"},
-      {ACK, &job, "wwwnw-w--"},     {ACK, &other_job, "www-w----"},
-      {STEP, &job, "www---w--"},    {STEP, &other_job, "www------"},
-      {SIGNAL, &job, "www---w--"},  {SIGNAL, &other_job, "www------"},
-      {REMOVAL, &job, "wwwwwww--"}, {REMOVAL, &other_job, "www-ww---"},
+      {SEND, &job, "w-www---w"},    {SEND, &other_job, "w-ww----w"},
+      {MEMBER, &job, "w-www-w-w"},  {MEMBER, &other_job, "w-ww--w-w"},
+      {RELEASE, &job, "w-wwwww-w"}, {RELEASE, &other_job, "w-ww----w"},
+      {ACK, &job, "w-wwnww-w"},     {ACK, &other_job, "w-ww----w"},
+      {STEP, &job, "w-ww-ww-w"},    {STEP, &other_job, "w-ww----w"},
+      {SIGNAL, &job, "w-ww-ww-w"},  {SIGNAL, &other_job, "w-ww----w"},
+      {REMOVAL, &job, "w-wwwww-w"}, {REMOVAL, &other_job, "w-ww----w"},
   };
   (void)state;
   assert_string_equal(outcomes(), "---------");
@@ -340,22 +384,30 @@ static void each_kind_waits_only_for_its_rows(void **state) {
   }
 }
 
+static void only_a_renewal_and_the_checks_of_one_job_overtake_a_deferred_commit(void **state) {
+  (void)state;
+  commit(0, SEND, other_job);
+  load();
+  msg_relay_defer(channel->files->relay, 1);
+  assert_string_equal(outcomes(), "wwww--w-w");
+}
+
 static void an_acknowledgement_is_found_among_other_rows_of_its_job(void **state) {
   (void)state;
   commit(0, RELEASE, job);
   commit(0, ACK, job);
   commit(0, RELEASE, job);
-  assert_int_equal(pass(MSG_BARRIER_JOB, interrupt), MSG_NOTFOUND);
+  assert_int_equal(pass(JOB, interrupt), MSG_NOTFOUND);
 }
 
 static void claims_include_those_that_the_transaction_has_settled(void **state) {
   (void)state;
   commit(0, STEP, other_job);
   load();
-  assert_int_equal(pass(MSG_BARRIER_CLAIMS, interrupt), MSG_OK);
+  assert_int_equal(pass(CLAIM, interrupt), MSG_OK);
   msg_write ack = {.record = {MSG_RECORD_SETTLE, .message.id = other_job}, .store = channel->store};
   assert_int_equal(msg_buffer_add(&txn.buffer, &ack, NULL), MSG_OK);
-  assert_int_equal(pass(MSG_BARRIER_CLAIMS, interrupt), MSG_INTERRUPTED);
+  assert_int_equal(pass(CLAIM, interrupt), MSG_INTERRUPTED);
 }
 
 static void only_a_refused_step_of_a_claim_gets_another_attempt(void **state) {
@@ -375,19 +427,18 @@ static void only_a_refused_step_of_a_claim_gets_another_attempt(void **state) {
   refused_row = allowed_row = 1;
   commit(0, STEP, job);
   await_refusal();
-  assert_int_equal(pass(MSG_BARRIER_CLAIMS, NULL), MSG_OK);
+  assert_int_equal(pass(CLAIM, NULL), MSG_OK);
   assert_int_equal(undelivered(), 0);
 }
 
 static void the_store_is_asked_once_and_only_while_members_wait(void **state) {
   (void)state;
   job_is_member = false;
-  assert_int_equal(pass(MSG_BARRIER_MEMBERS, interrupt), MSG_OK);
+  assert_int_equal(pass(ACKNOWLEDGE, interrupt), MSG_OK);
   assert_int_equal(queries, 0);
   commit(0, MEMBER, other_job);
   commit(1, MEMBER, other_job);
-  load();
-  assert_int_equal(pass(MSG_BARRIER_MEMBERS, interrupt), MSG_OK);
+  assert_int_equal(pass(ACKNOWLEDGE, interrupt), MSG_OK);
   assert_int_equal(queries, 1);
 }
 
@@ -396,23 +447,49 @@ static void own_rows_are_those_of_every_channel_to_the_same_store(void **state) 
   msg_channel *same_store = open_channel("first"), *other_store = open_channel("second");
   commit(0, SEND, other_job);
   adopt_rows();
-  assert_int_equal(pass(MSG_BARRIER_OWN_ROWS, interrupt), MSG_INTERRUPTED);
+  same_store->settings.outbox = other_store->settings.outbox = false;
   channel = same_store;
-  assert_int_equal(pass(MSG_BARRIER_OWN_ROWS, interrupt), MSG_INTERRUPTED);
+  assert_string_equal(outcomes(), "w--w----w");
   channel = other_store;
-  assert_int_equal(pass(MSG_BARRIER_OWN_ROWS, interrupt), MSG_OK);
+  assert_string_equal(outcomes(), "---------");
+}
+
+/* --- the thread that renews leases --------------------------------------------------------- */
+
+static int pass_in_background(enum operation which, int64_t finished_ms) {
+  return pass_as(NULL, which, (msg_call){.finished_ms = finished_ms});
+}
+
+static void the_thread_never_waits_and_follows_members_in_every_file(void **state) {
+  (void)state;
+  commit(1, MEMBER, other_job);
+  load();
+  assert_int_equal(pass_in_background(ACKNOWLEDGE, 1), MSG_BUSY);
+  assert_int_equal(pass_in_background(RENEW, 1), MSG_OK);
+  job_is_member = false;
+  assert_int_equal(pass_in_background(ACKNOWLEDGE, 1), MSG_OK);
+}
+
+static void the_thread_follows_only_what_was_deferred_before_the_job_ended(void **state) {
+  (void)state;
+  commit(0, SEND, other_job);
+  load();
+  msg_relay_defer(channel->files->relay, 1);
+  assert_int_equal(pass_in_background(ACKNOWLEDGE, msg_clock_now_ms()), MSG_BUSY);
+  assert_int_equal(pass_in_background(ACKNOWLEDGE, msg_clock_now_ms() - 2 * (int64_t)OLD_MS),
+                   MSG_OK);
 }
 
 /* --- loading ------------------------------------------------------------------------------- */
 
-static void each_kind_has_its_own_reasons_to_stop_at_an_unreadable_file(void **state) {
+static void an_unreadable_file_stops_only_the_operations_that_require_it(void **state) {
   static const struct {
     int result;
     const char *outcomes;
-  } CASES[] = {{MSG_BUSY, "--fff----"},
-               {MSG_NOMEM, "ff-fff---"},
-               {MSG_INTERRUPTED, "ff-fff---"},
-               {MSG_NOTFOUND, "--n------"},
+  } CASES[] = {{MSG_BUSY, "f---f---f"},
+               {MSG_NOMEM, "f-fff-f-f"},
+               {MSG_INTERRUPTED, "f-fff-f-f"},
+               {MSG_NOTFOUND, "--------n"},
                {MSG_AUTH, "---------"}};
   (void)state;
   for (size_t i = 0; i < sizeof CASES / sizeof *CASES; i++) {
@@ -421,21 +498,13 @@ static void each_kind_has_its_own_reasons_to_stop_at_an_unreadable_file(void **s
   }
 }
 
-static void claims_and_members_load_no_rows(void **state) {
+static void calls_checks_and_renewals_load_no_rows(void **state) {
   (void)state;
   commit(0, ACK, job);
-  commit(0, MEMBER, other_job);
-  for (int kind = MSG_BARRIER_CLAIMS; kind < KINDS; kind++)
-    assert_int_equal(pass((enum msg_barrier_kind)kind, interrupt), MSG_OK);
+  assert_int_equal(pass(CALL, interrupt), MSG_OK);
+  assert_int_equal(pass(CLAIM, interrupt), MSG_OK);
+  assert_int_equal(pass(RENEW, interrupt), MSG_OK);
   assert_int_equal(undelivered(), 0);
-}
-
-static void without_the_outbox_only_the_kinds_that_do_not_load_wait(void **state) {
-  (void)state;
-  commit(0, ACK, job);
-  adopt_rows();
-  channel->settings.outbox = false;
-  assert_string_equal(outcomes(), "------w-w");
 }
 
 /* --- timeouts ------------------------------------------------------------------------------ */
@@ -458,83 +527,75 @@ static bool deliver_slowly(void *arg) {
   return false;
 }
 
-static int pass_slowly(enum msg_barrier_kind kind) {
+static bool deliver_nothing(void *arg) {
+  (void)arg;
+  planned_clock_pass(PLANNED_TIMEOUT_MS);
+  return false;
+}
+
+static int pass_slowly(enum operation which, bool (*probe)(void *arg)) {
   channel->settings.write_timeout_ms = PLANNED_TIMEOUT_MS;
   planned_clock_start();
-  int rc = pass(kind, deliver_slowly);
+  int rc = pass(which, probe);
   planned_clock_stop();
   return rc;
 }
 
-static void progress_extends_the_timeout_except_at_open_and_for_own_rows(void **state) {
+static void each_delivery_restarts_the_timeout(void **state) {
+  static const enum operation WAITING[] = {UNLISTED, QUERY,       SCAN,      JOB,
+                                           CLAIM,    ACKNOWLEDGE, REDELIVERY};
   (void)state;
-  for (int kind = 0; kind < KINDS; kind++) {
-    const bool is_fixed = kind == MSG_BARRIER_OPEN || kind == MSG_BARRIER_OWN_ROWS;
+  for (size_t i = 0; i < sizeof WAITING / sizeof *WAITING; i++) {
     start_again();
     commit(0, SEND, other_job);
     commit(0, MEMBER, other_job);
     commit(0, REMOVAL, job);
     adopt_rows();
-    /* The planned clock would never end the wait for receipts, which has no probe. */
-    if (kind == MSG_BARRIER_JOB || kind == MSG_BARRIER_SETTLEMENTS)
-      channel->own_call.interrupted = interrupt;
-    assert_int_equal(pass_slowly((enum msg_barrier_kind)kind), is_fixed ? MSG_UNAVAILABLE : MSG_OK);
-    assert_int_equal(undelivered(), is_fixed ? 1 : 0);
+    assert_int_equal(pass_slowly(WAITING[i], deliver_slowly), MSG_OK);
+    assert_int_equal(undelivered(), 0);
   }
 }
 
-static void only_own_rows_share_one_timeout_among_the_files(void **state) {
+static void an_operation_does_not_wait_for_the_rows_after_its_own(void **state) {
   (void)state;
-  for (int shares = 0; shares <= 1; shares++) {
-    start_again();
-    commit(0, SEND, other_job);
-    commit(1, SEND, other_job);
-    commit(1, SEND, other_job);
-    adopt_rows();
-    assert_int_equal(pass_slowly(shares ? MSG_BARRIER_OWN_ROWS : MSG_BARRIER_OPEN),
-                     shares ? MSG_UNAVAILABLE : MSG_OK);
-  }
-}
-
-static void a_later_row_of_another_connection_does_not_fail_the_call(void **state) {
-  (void)state;
-  commit(0, SEND, other_job);
-  adopt_rows();
-  commit(0, SEND, other_job);
+  commit(0, RELEASE, job);
   commit(0, SEND, other_job);
   load();
-  assert_int_equal(pass_slowly(MSG_BARRIER_OWN_ROWS), MSG_OK);
+  assert_int_equal(pass_slowly(CLAIM, deliver_slowly), MSG_OK);
   assert_int_equal(undelivered(), 1);
 }
 
-static void a_barrier_that_may_not_wait_fails_at_once(void **state) {
+static void stuck_rows_delay_only_one_query_but_fail_each_edit(void **state) {
   (void)state;
-  commit(0, SEND, job);
-  const msg_call call = {.interrupted = interrupt};
-  assert_int_equal(
-      msg_barrier_wait(channel, &call, (msg_barrier){MSG_BARRIER_OPEN, .no_wait = true}, &error),
-      MSG_UNAVAILABLE);
+  commit(0, SEND, other_job);
+  assert_int_equal(pass_slowly(QUERY, deliver_nothing), MSG_OK);
+  assert_int_equal(warnings, 1);
+  assert_string_equal(outcomes(), "w-------w");
+  assert_int_equal(pass_slowly(UNLISTED, deliver_nothing), MSG_UNAVAILABLE);
   assert_string_equal(error.text, "committed writes still wait in the outbox (see msg_pending): "
                                   "the server has not answered yet");
+  adopt_rows();
+  assert_int_equal(pass_slowly(SCAN, deliver_nothing), MSG_UNAVAILABLE);
 }
 
 #define TEST(name) cmocka_unit_test_setup_teardown(name, set_up, tear_down)
 
 int main(void) {
   const struct CMUnitTest tests[] = {
-      TEST(each_kind_waits_only_for_its_rows),
+      TEST(each_operation_waits_only_for_its_rows),
+      TEST(only_a_renewal_and_the_checks_of_one_job_overtake_a_deferred_commit),
       TEST(an_acknowledgement_is_found_among_other_rows_of_its_job),
       TEST(claims_include_those_that_the_transaction_has_settled),
       TEST(only_a_refused_step_of_a_claim_gets_another_attempt),
       TEST(the_store_is_asked_once_and_only_while_members_wait),
       TEST(own_rows_are_those_of_every_channel_to_the_same_store),
-      TEST(each_kind_has_its_own_reasons_to_stop_at_an_unreadable_file),
-      TEST(claims_and_members_load_no_rows),
-      TEST(without_the_outbox_only_the_kinds_that_do_not_load_wait),
-      TEST(progress_extends_the_timeout_except_at_open_and_for_own_rows),
-      TEST(only_own_rows_share_one_timeout_among_the_files),
-      TEST(a_later_row_of_another_connection_does_not_fail_the_call),
-      TEST(a_barrier_that_may_not_wait_fails_at_once),
+      TEST(the_thread_never_waits_and_follows_members_in_every_file),
+      TEST(the_thread_follows_only_what_was_deferred_before_the_job_ended),
+      TEST(an_unreadable_file_stops_only_the_operations_that_require_it),
+      TEST(calls_checks_and_renewals_load_no_rows),
+      TEST(each_delivery_restarts_the_timeout),
+      TEST(an_operation_does_not_wait_for_the_rows_after_its_own),
+      TEST(stuck_rows_delay_only_one_query_but_fail_each_edit),
   };
   return cmocka_run_group_tests(tests, NULL, NULL);
 }

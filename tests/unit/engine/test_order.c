@@ -1,0 +1,110 @@
+/* test_order.c - the rows of the outbox that each operation follows. */
+#include <stdio.h>
+
+#include "engine/outbox/order.h"
+#include "support/cmocka_compat.h"
+
+/* The letters are those of msg_record_kind: send, step, settle, wait, change, edit, signal and
+ * cancelled. */
+static void append_kinds(char *out, unsigned kinds) {
+  for (unsigned i = 0; i <= MSG_RECORD_CANCELLED; i++)
+    out[i] = kinds & 1U << i ? "sTSWCEGX"[i] : '.';
+}
+
+static const char *describe(msg_operation operation) {
+  static const char *const LOADS[] = {"-", "recent", "now", "required"};
+  static const char *const AWAITS[] = {"-", "others", "process", "file"};
+  static char text[128];
+  char kinds[9] = "", job_kinds[9] = "";
+  const msg_outbox_order o = msg_outbox_order_of(&operation);
+  append_kinds(kinds, o.kinds);
+  append_kinds(job_kinds, o.job_kinds);
+  (void)snprintf(text, sizeof text, "%s %s %s %s%s%s%s%s", kinds, job_kinds, LOADS[o.load],
+                 AWAITS[o.awaits], o.key ? " key" : "", o.own_rows ? " own" : "",
+                 o.waiting_jobs ? " waiting" : "", o.asks_for_members ? " members" : "");
+  return text;
+}
+
+#define EVERYTHING "sTSWCEGX ........ required others own"
+#define NOTHING    "........ ........ - -"
+
+#define OP(name, ...)                                                                              \
+  { .kind = MSG_OPERATION_##name __VA_OPT__(, ) __VA_ARGS__ }
+#define MESSAGE(...)                                                                               \
+  &(msg_message) {                                                                                 \
+    __VA_ARGS__                                                                                    \
+  }
+#define JOB(...) MESSAGE(.exclusive = true __VA_OPT__(, ) __VA_ARGS__)
+#define SENDS(m)                                                                                   \
+  .unit = &(msg_unit) {                                                                            \
+    .puts = &(msg_put){.message = (m)}, .put_count = 1                                             \
+  }
+#define SETTLES(name)                                                                              \
+  .unit = &(msg_unit) {                                                                            \
+    .settles = &(struct msg_unit_settle){.how.verb = MSG_SETTLE_##name}, .settle_count = 1         \
+  }
+
+static void each_operation_follows_its_rows(void **) {
+  msg_put two_keys[] = {{.message = JOB(.key = "a")}, {.message = JOB(.key = "b")}};
+  const struct {
+    msg_operation operation;
+    const char *order;
+  } TABLE[] = {
+      /* clang-format off */
+      /*                                            any job  its jobs load     awaits */
+      {{},                                         EVERYTHING},
+      {{.kind = MSG_OPERATION_REDELIVERY + 1},     EVERYTHING},
+      {OP(REDELIVERY),                             EVERYTHING},
+      {OP(OPEN),                                   "........ ........ now -"},
+      {OP(CALL),                                   "........ ........ - process"},
+      {OP(QUERY),                                  "........ ........ now file"},
+      {OP(SCAN),                                   "........ ........ now file own"},
+      {OP(ANSWER),                                 "........ ........ - process own"},
+      {OP(CLAIM),                                  "........ .TSW.EG. - -"},
+      {OP(CLAIM, .is_offline = true),              "........ .TSW.EG. now -"},
+      {OP(JOB),                                    "........ s.SW.E.X required others"},
+      {OP(JOB, .removes = true),                   "........ s.SW.E.X required others waiting"},
+      {OP(KEY, .keyed = JOB(.key = "a")),          "........ ........ now others key"},
+      {OP(KEY, .keyed = JOB(.key = "a", .keeps = true)),
+                                                   "..SW.... ........ now others key"},
+      {OP(COMMIT, SENDS(JOB(.group = "g"))),       "........ .TSW.EG. - others"},
+      {OP(COMMIT, SENDS(JOB(.id_given = true))),   EVERYTHING},
+
+      {OP(WRITE, SETTLES(EXTEND)),                 NOTHING},
+      {OP(WRITE, SETTLES(EXTEND), .settles_member = true),
+                                                   NOTHING},
+      {OP(WRITE, SETTLES(ACK)),                    "........ .TSW.EG. recent process members"},
+      {OP(WRITE, SETTLES(ACK), .has_claimed_members = true),
+                                                   "........ .TSW.EG. now process members"},
+      {OP(WRITE, SETTLES(RELEASE)),                "........ .TSW.EG. now process members"},
+      {OP(WRITE, SETTLES(REJECT)),                 "........ .TSW.EG. now process members"},
+      {OP(WRITE, SETTLES(ACK), .settles_member = true),
+                                                   EVERYTHING},
+      {OP(WRITE, .unit = &(msg_unit){.signal_count = 1}),
+                                                   EVERYTHING},
+
+      {OP(WRITE, SENDS(JOB())),                    "........ ........ - process"},
+      {OP(WRITE, SENDS(MESSAGE())),                "........ ........ - process own"},
+      {OP(WRITE, SENDS(MESSAGE(.in_answer_to = {{1}}))),
+                                                   "........ ........ - process"},
+      {OP(WRITE, SENDS(JOB(.key = "a"))),          ".....E.. ........ now process key"},
+      {OP(WRITE, SENDS(JOB(.id_given = true))),    ".....E.. ........ recent process"},
+      {OP(WRITE, SENDS(JOB(.group = "g"))),        EVERYTHING},
+      {OP(WRITE, SENDS(JOB(.keeps = true))),       EVERYTHING},
+      {OP(WRITE, SENDS(JOB(.replaces = true))),    EVERYTHING},
+      {OP(WRITE, SENDS(JOB(.part_of = "s"))),      EVERYTHING},
+      {OP(WRITE, SENDS(JOB(.wait_for = "s"))),     EVERYTHING},
+      {OP(WRITE, SENDS(JOB()), .is_offline = true),
+                                                   EVERYTHING},
+      {OP(WRITE, .unit = &(msg_unit){.puts = two_keys, .put_count = 2}),
+                                                   EVERYTHING},
+      /* clang-format on */
+  };
+  for (size_t i = 0; i < sizeof TABLE / sizeof *TABLE; i++)
+    assert_string_equal(describe(TABLE[i].operation), TABLE[i].order);
+}
+
+int main(void) {
+  const struct CMUnitTest tests[] = {cmocka_unit_test(each_operation_follows_its_rows)};
+  return cmocka_run_group_tests(tests, NULL, NULL);
+}
