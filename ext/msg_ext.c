@@ -315,7 +315,9 @@ static int setup_once;
 
 static void setup(void) {
   static const msg_mem_hooks HOOKS = {host_alloc, host_resize, host_release};
-  msg_library_pin();
+  /* Our threads and exit handlers can outlive the last connection, and they call SQLite. */
+  msg_library_pin((void (*)(void))host_alloc);
+  msg_library_pin((void (*)(void))sqlite3_malloc64);
   msg_mem_set(&HOOKS);
   msg_pattern_set_glob(glob);
   msg_pattern_set_warn(msg_log_warning);

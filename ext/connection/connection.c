@@ -20,10 +20,8 @@ static int64_t last_serial;
 /* --- life ---------------------------------------------------------------------------------- */
 
 /* Our threads allocate through SQLite. If one of them held the allocator's mutex at a fork, every
- * call of SQLite would hang in the child. Without a connection, SQLite may have been unloaded. */
+ * call of SQLite would hang in the child. */
 static void hold_allocator(bool before_fork) {
-  if (!connections)
-    return;
   sqlite3_mutex *mutex = sqlite3_mutex_alloc(SQLITE_MUTEX_STATIC_MEM);
   if (before_fork)
     sqlite3_mutex_enter(mutex);

@@ -37,9 +37,8 @@
 #define MSG_OPTIONAL_FUNCTION(type, name, symbol) static type *const name = NULL
 #endif
 
-/** Keep this library loaded until the process ends, because its threads and exit handlers can
- *  outlive the connection that loaded it. */
-void msg_library_pin(void);
+/** Keep the library that has this function loaded until the process ends. */
+void msg_library_pin(void (*function)(void));
 
 /** Run `f` at a normal exit, before the functions that were given earlier. Unless
  *  MSG_AT_EXIT_IS_RELIABLE, some hosts never run it. Returns false if memory is out.

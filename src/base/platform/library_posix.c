@@ -6,13 +6,18 @@
 #include <dlfcn.h>
 #include <stdlib.h>
 
-/* An ELF library is pinned by the linker flag -z nodelete. */
-void msg_library_pin(void) {
-#ifdef __APPLE__
-  Dl_info self;
-  if (dladdr((void *)msg_library_pin, &self))
-    (void)dlopen(self.dli_fname, RTLD_LAZY | RTLD_LOCAL | RTLD_NOLOAD | RTLD_NODELETE);
+/* Before glibc 2.34 these two functions are in libdl, which any host that loads libraries has. */
+void msg_library_pin(void (*function)(void)) {
+#ifdef __ELF__
+  MSG_OPTIONAL_FUNCTION(typeof(dladdr), find_library, "dladdr");
+  MSG_OPTIONAL_FUNCTION(typeof(dlopen), open_library, "dlopen");
+#else
+  const auto find_library = dladdr;
+  const auto open_library = dlopen;
 #endif
+  Dl_info library;
+  if (find_library && open_library && find_library((void *)function, &library))
+    (void)open_library(library.dli_fname, RTLD_LAZY | RTLD_LOCAL | RTLD_NOLOAD | RTLD_NODELETE);
 }
 
 bool msg_at_exit(void (*f)(void)) {

@@ -17,9 +17,9 @@ BOOLEAN NTAPI RtlDllShutdownInProgress(void); /* Microsoft documents it, but no 
 static void (*_Atomic handlers[HANDLERS_MAX])(void);
 static atomic_int handler_count;
 
-void msg_library_pin(void) {
+void msg_library_pin(void (*function)(void)) {
   GetModuleHandleExW(GET_MODULE_HANDLE_EX_FLAG_PIN | GET_MODULE_HANDLE_EX_FLAG_FROM_ADDRESS,
-                     (const void *)&handler_count, &(HMODULE){NULL});
+                     (const void *)function, &(HMODULE){NULL});
 }
 
 /* A runtime that is not the host's may call this too, but only when the threads are gone. */

@@ -309,8 +309,11 @@ uint64_t msg_backlog_committed(msg_backlog *b, msg_entries *added, const msg_row
   const uint64_t before = b->last_serial;
   if (discarded->n > 0)
     drop_locked(b, discarded, true, before);
+  const bool adds = added->first != NULL;
   append_locked(b, added);
   uint64_t serial = b->last_serial;
+  if (adds)
+    b->own_serial = serial;
   /* The commit has also synced all earlier ones. If another thread has loaded its rows first, the
    * newest entry may belong to a later commit. */
   if (is_synced && serial > before)
@@ -520,8 +523,8 @@ static int peek(msg_backlog *b, void *host, enum msg_refresh what, uint64_t seri
   return rc;
 }
 
-int msg_backlog_refresh(msg_backlog *b, void *host, enum msg_refresh what, int64_t busy_ms,
-                        msg_err *err) {
+static int refresh(msg_backlog *b, void *host, enum msg_refresh what, int64_t busy_ms,
+                   msg_err *err) {
   scan s = {.backlog = b, .err = err};
   bool changed = false;
   /* Later entries may be missing from the snapshot that is about to be read. */
@@ -545,5 +548,16 @@ int msg_backlog_refresh(msg_backlog *b, void *host, enum msg_refresh what, int64
     rc = msg_backlog_load(b, s.table, err);
   b->ops->close(s.table);
   msg_free(s.keys.at);
+  return rc;
+}
+
+/* A child must not inherit the connection that a thread opens for this. */
+int msg_backlog_refresh(msg_backlog *b, void *host, enum msg_refresh what, int64_t busy_ms,
+                        msg_err *err) {
+  if (host)
+    return refresh(b, host, what, busy_ms, err);
+  msg_fork_delay_begin();
+  const int rc = refresh(b, NULL, what, busy_ms, err);
+  msg_fork_delay_end();
   return rc;
 }

@@ -205,12 +205,11 @@ static int run_round(msg_relay *r, int64_t failures, msg_err *err) {
   return rc;
 }
 
-void msg_relay_run(void *arg) {
-  msg_relay *r = arg;
+void msg_relay_run(msg_relay *r) {
   msg_backlog *b = &r->backlog;
   int64_t poll_ms = msg_clock_mono_ms() + POLL_MS;
   msg_mutex_lock(b->mtx);
-  while (!r->stop) {
+  while (!r->stop && !msg_relay_is_done_locked(r)) {
     if (r->retry_refused) {
       msg_backlog_retry_locked(b);
       r->retry_refused = false;
@@ -237,6 +236,8 @@ void msg_relay_run(void *arg) {
     msg_mutex_lock(b->mtx);
     r->delivering = false;
     r->rounds++;
+    /* The first calls after an outage wait for its backlog. */
+    r->is_stalled = r->is_stalled && msg_health_get(r->store) != MSG_HEALTH_DOWN;
     msg_backoff_note(&r->retry, &err);
     /* If it is another process's turn now, its receipt cannot have advanced yet. */
     if (err.rc == MSG_OK && b->waiting.first && msg_relay_can_combine_locked(r) &&
@@ -247,7 +248,7 @@ void msg_relay_run(void *arg) {
     r->waited = r->waited || err.rc == MSG_LOCKED;
     msg_cond_broadcast(b->changed);
   }
-  r->stopped = true;
+  r->stop = true;
   msg_cond_broadcast(b->changed);
   msg_mutex_unlock(b->mtx);
 }

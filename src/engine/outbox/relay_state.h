@@ -7,16 +7,19 @@
 
 struct msg_relay {
   /* immutable after the start */
-  msg_store *store; /* a reference */
+  msg_store *store; /* The relay has a reference to it as long as `refs` is above 0. */
   msg_settings settings;
   int generation; /* msg_fork_generation() */
   msg_thread *thread;
   msg_backlog backlog;
   /* guarded by the global lock */
   msg_relay *next;
-  int refs; /* 0: the thread was asked to stop and has not been joined yet */
+  int users; /* These are the channels. */
+  int refs;  /* Each user has one, and so have the thread and each caller of msg_relays_next. */
   /* guarded by backlog.mtx */
-  bool stop, stopped;
+  atomic_bool stop; /* This may be read without the mutex. */
+  bool stopped;
+  bool is_unused;     /* No user is left. */
   bool delivering;    /* the thread may be waiting for the network */
   bool hurry;         /* somebody waits, so the current pause is cut short */
   bool retry_refused; /* msg_flush was called */
@@ -45,7 +48,13 @@ static inline bool msg_relay_can_combine_locked(const msg_relay *r) {
          r->backlog.waiting.first->serial > r->backlog.complex_serial;
 }
 
-/** This is the relay's thread. */
-void msg_relay_run(void *relay);
+/** A relay without users goes on until it has delivered what its process has committed. */
+static inline bool msg_relay_is_done_locked(const msg_relay *r) {
+  const msg_entry *first = r->backlog.waiting.first;
+  return r->is_unused && (!first || first->serial > r->backlog.own_serial);
+}
+
+/** Delivers until the relay is stopped or done. */
+void msg_relay_run(msg_relay *r);
 
 #endif

@@ -12,17 +12,26 @@
 
 static msg_relay *relays; /* guarded by the global lock */
 
+static void unref(msg_relay *r) {
+  msg_store *store = r->store;
+  msg_global_lock();
+  const bool is_last = --r->refs == 0;
+  msg_global_unlock();
+  if (is_last)
+    msg_registry_unref(store);
+}
+
 msg_relay *msg_relays_next(msg_relay *previous, const msg_store *store) {
   const int generation = msg_fork_generation();
   msg_global_lock();
   msg_relay *r = previous ? previous->next : relays;
-  while (r && (r->refs == 0 || r->generation != generation || (store && r->store != store)))
+  while (r && (r->generation != generation || r->stop || (store && r->store != store)))
     r = r->next;
   if (r)
     r->refs++;
   msg_global_unlock();
   if (previous)
-    msg_relay_release(previous);
+    unref(previous);
   return r;
 }
 
@@ -54,33 +63,41 @@ void msg_relays_drain(msg_relays_fn fn, void *arg) {
 
 /* --- starting and stopping ----------------------------------------------------------------- */
 
-/* Returns false if the thread still waits for the network after `timeout_ms`. */
-static bool stop_thread(msg_relay *r, int64_t timeout_ms) {
+static void run(void *arg) {
+  msg_relay *r = arg;
   const msg_backlog *b = &r->backlog;
-  int64_t deadline_ms = msg_clock_mono_ms() + timeout_ms;
+  msg_relay_run(r);
+  unref(r);
+  msg_mutex_lock(b->mtx);
+  r->stopped = true;
+  msg_cond_broadcast(b->changed);
+  msg_mutex_unlock(b->mtx);
+}
+
+/* A thread that waits for the network gets only a moment. */
+static void stop_thread(msg_relay *r) {
+  const msg_backlog *b = &r->backlog;
+  const int64_t deadline_ms = msg_clock_mono_ms() + STOP_MS;
   msg_mutex_lock(b->mtx);
   r->stop = true;
   msg_cond_broadcast(b->changed);
   while (!r->stopped &&
          msg_cond_wait_until(b->changed, b->mtx, r->delivering ? deadline_ms : MSG_NEVER))
     continue;
-  bool stopped = r->stopped;
   msg_mutex_unlock(b->mtx);
-  return stopped;
 }
 
 static void free_relay(msg_relay *r) {
   msg_thread_join(r->thread);
   msg_backlog_clear(&r->backlog);
   msg_settings_clear(&r->settings);
-  msg_registry_unref(r->store);
   msg_free(r);
 }
 
-/* Frees the relays that nobody uses. Those whose thread has not ended wait for the next call. */
-static void reap(int64_t timeout_ms) {
-  int generation = msg_fork_generation();
-  msg_relay *unused = NULL;
+/* Frees the relays whose threads have ended. */
+static void reap(void) {
+  const int generation = msg_fork_generation();
+  msg_relay *ended = NULL;
   msg_global_lock();
   for (msg_relay **link = &relays; *link;) {
     msg_relay *r = *link;
@@ -89,62 +106,57 @@ static void reap(int64_t timeout_ms) {
       continue;
     }
     *link = r->next;
-    r->next = unused;
-    unused = r;
+    r->next = ended;
+    ended = r;
   }
   msg_global_unlock();
-  while (unused) {
-    msg_relay *r = unused;
-    unused = r->next;
-    if (stop_thread(r, timeout_ms)) {
-      free_relay(r);
-      continue;
-    }
-    msg_global_lock();
-    r->next = relays;
-    relays = r;
-    msg_global_unlock();
+  for (msg_relay *next; ended; ended = next) {
+    next = ended->next;
+    free_relay(ended);
   }
 }
 
 /* Stops the threads before the driver's exit handlers run. What they leave stays in the files. */
 static void stop_at_exit(void) {
-  int generation = msg_fork_generation();
-  int64_t deadline_ms = msg_clock_mono_ms() + CLOSE_MS;
-  msg_global_lock();
-  for (msg_relay *r = relays; r; r = r->next) {
-    if (r->generation != generation || r->refs == 0)
-      continue;
-    r->refs++; /* This keeps the relay in the list. */
-    msg_global_unlock();
+  const int64_t deadline_ms = msg_clock_mono_ms() + CLOSE_MS;
+  for (msg_relay *r = NULL; (r = msg_relays_next(r, NULL));) {
     await_at_exit(r, deadline_ms);
-    stop_thread(r, STOP_MS);
-    msg_thread_detach(r->thread); /* The reference stays, so nobody will join it. */
+    stop_thread(r);
+    msg_thread_detach(r->thread);
     msg_global_lock();
+    r->refs++; /* This reference stays, so nobody will join the thread. */
+    msg_global_unlock();
   }
-  msg_global_unlock();
-  reap(STOP_MS);
+  reap();
 }
 
-/* Takes a reference to the matching relay. If there is none, `made` (or NULL) becomes it. */
+static bool add_user_locked(msg_relay *r) {
+  msg_mutex_lock(r->backlog.mtx);
+  const bool is_running = !r->stop;
+  r->is_unused = r->is_unused && !is_running;
+  msg_mutex_unlock(r->backlog.mtx);
+  r->users += is_running;
+  r->refs += is_running;
+  return is_running;
+}
+
+/* Adds a user to the matching relay. If there is none, `made` (or NULL) becomes it. */
 static msg_relay *share(const msg_store *store, const msg_outbox_file *file, msg_relay *made) {
   int generation = msg_fork_generation();
   msg_global_lock();
   msg_relay *r = relays;
-  while (r && (r->refs == 0 || r->generation != generation || r->store != store ||
+  while (r && (r->generation != generation || r->store != store ||
                r->backlog.file.identity != file->identity ||
                r->backlog.file.read_only != file->read_only ||
-               strcmp(r->backlog.file.path, file->path) != 0))
+               strcmp(r->backlog.file.path, file->path) != 0 || !add_user_locked(r)))
     r = r->next;
   if (made) {
     made->next = relays;
     relays = made;
+    made->stop = r != NULL;
   }
-  r = r ? r : made;
-  if (r)
-    r->refs++;
   msg_global_unlock();
-  return r;
+  return r ? r : made;
 }
 
 int msg_relay_acquire(msg_store *store, const msg_settings *settings, const msg_outbox_ops *ops,
@@ -157,12 +169,14 @@ int msg_relay_acquire(msg_store *store, const msg_settings *settings, const msg_
   if (*out)
     return MSG_OK;
 
+  reap();
   msg_atexit_once(&exit_once, stop_at_exit);
   msg_relay *r = msg_zalloc(sizeof *r);
   if (!r)
     return msg_err_nomem(err);
-  msg_registry_ref(store);
   r->store = store;
+  r->users = 1;
+  r->refs = 2;
   r->queue_id = store->queue_id;
   r->generation = msg_fork_generation();
   r->retry.window_parts = FIRST_BATCHES;
@@ -170,13 +184,14 @@ int msg_relay_acquire(msg_store *store, const msg_settings *settings, const msg_
                ? msg_backlog_init(&r->backlog, ops, &identified, address, err)
                : msg_err_nomem(err);
   if (rc == MSG_OK)
-    rc = msg_thread_start(&r->thread, "msg-relay", msg_relay_run, r, err);
+    rc = msg_thread_start(&r->thread, "msg-relay", run, r, err);
   if (rc != MSG_OK) {
     free_relay(r);
     return rc;
   }
-  *out = share(store, &identified, r);
-  reap(0);
+  msg_registry_ref(store);
+  if ((*out = share(store, &identified, r)) != r) /* Another thread was faster. */
+    msg_relay_release(r);
   return MSG_OK;
 }
 
@@ -184,11 +199,11 @@ void msg_relay_finish(msg_relay *relay) {
   msg_backlog *b = &relay->backlog;
   msg_outbox_table *table;
   msg_global_lock();
-  bool last = relay->refs == 1;
+  bool last = relay->users == 1;
   msg_global_unlock();
   if (!last)
     return;
-  if (!msg_relay_await_deferred(relay) && msg_health_require(relay->store, NULL) == MSG_OK)
+  if (!msg_relay_await_deferred(relay) && msg_health_get(relay->store) == MSG_HEALTH_UP)
     msg_relay_wait(relay, MSG_ALL_ENTRIES, MSG_RELAY_BRIEFLY, CLOSE_MS, NULL, NULL);
   msg_mutex_lock(b->mtx);
   bool delivered = relay->deliveries > 0;
@@ -204,13 +219,19 @@ void msg_relay_finish(msg_relay *relay) {
 void msg_relay_release(msg_relay *relay) {
   msg_global_lock();
   /* If two connections close at once, msg_relay_finish takes neither for the last. */
-  if (relay->refs == 1) {
-    msg_global_unlock();
-    msg_relay_await_deferred(relay);
-    msg_global_lock();
-  }
-  bool last = --relay->refs == 0;
+  const bool is_last = --relay->users == 0;
   msg_global_unlock();
-  if (last)
-    reap(STOP_MS);
+  if (is_last)
+    msg_relay_await_deferred(relay);
+  msg_global_lock();
+  msg_mutex_lock(relay->backlog.mtx);
+  relay->is_unused = relay->users == 0;
+  const bool stops = msg_relay_is_done_locked(relay);
+  relay->stop = relay->stop || stops;
+  msg_mutex_unlock(relay->backlog.mtx);
+  msg_global_unlock();
+  if (stops)
+    stop_thread(relay);
+  unref(relay);
+  reap();
 }

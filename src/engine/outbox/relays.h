@@ -4,12 +4,12 @@
 
 #include "engine/outbox/relay.h"
 
-/** Finds or starts the relay and takes a reference. The first caller's settings stay in force. */
+/** Finds or starts the relay for a new user. The first caller's settings stay in force. */
 int msg_relay_acquire(msg_store *store, const msg_settings *settings, const msg_outbox_ops *ops,
                       const msg_outbox_file *file, const msg_address *address, msg_relay **out,
                       msg_err *err);
-/** The last reference waits for the deferred commits, and stops the thread. One that waits for the
- *  network is joined later. */
+/** The last user waits for the deferred commits, and stops the thread if that is done. A thread that
+ *  waits for the network is joined later. */
 void msg_relay_release(msg_relay *relay);
 /** Before the file is closed: gives the last user's backlog a moment to drain, then cleans up. */
 void msg_relay_finish(msg_relay *relay);
