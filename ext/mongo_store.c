@@ -38,77 +38,80 @@ static int identify(const char *target, const msg_settings *settings, store_key 
   return stop_first_rc == MSG_OK ? MSG_OK : msg_err_nomem(err);
 }
 
-/* A host with a connection for each request would wait under the write lock in every request. So
- * the process keeps this store for good, and later connections learn of the outage from it. */
-static void keep_unreachable(msg_connection *c, const char *target, const msg_settings *settings,
-                             const msg_err *error) {
-  msg_store *store;
-  store_key key;
-  if (sqlite3_txn_state(c->db, NULL) == SQLITE_TXN_WRITE &&
-      identify(target, settings, &key, NULL) == MSG_OK &&
-      msg_mongo_open_unconnected(target, &store, NULL) == MSG_OK &&
-      msg_registry_add(key.s, store, &store, NULL) == MSG_OK &&
-      msg_health_open(store, settings, NULL) == MSG_OK)
-    msg_health_report(store, MSG_HEALTH_DOWN, error);
-}
-
-static bool is_known_outage(const char *target, const msg_settings *settings) {
-  store_key key;
-  msg_store *store =
-      identify(target, settings, &key, NULL) == MSG_OK ? msg_registry_find(key.s) : NULL;
-  const bool is_down = store && msg_health_get(store) == MSG_HEALTH_DOWN;
-  if (store)
-    msg_registry_unref(store);
-  return is_down;
-}
-
-/* Sets the layout that the file has recorded for the queue, or else the default, also if the file
- * cannot be read. A wrong guess is refused when the node reaches the server. */
-static int guess_layout(msg_connection *c, const msg_store *store, msg_settings *settings,
-                        msg_err *err) {
+/* Replaces the layout 'auto' by a static text: the layout that the process or the file knows, or
+ * else the default, also if the file cannot be read. The server refuses a wrong guess. */
+static int recall(msg_connection *c, const msg_store *store, msg_settings *settings,
+                  bool *knows_queue, msg_err *err) {
   msg_local_memory memory = {0};
   char *cluster = msg_mongo_destination(store);
   char *name = cluster ? msg_destination_name(cluster, "", msg_settings_queue(settings)) : NULL;
-  int rc = name ? msg_local_outbox_recall(c->db, name, &memory, NULL) : MSG_NOMEM;
-  settings->layout = (char *)msg_mongo_layout_name(memory.layout);
+  const int rc = name ? msg_local_outbox_recall(c->db, name, &memory, NULL) : MSG_NOMEM;
   msg_free(name);
   msg_free(cluster);
+  if (msg_settings_detects_layout(settings)) {
+    const char *known = msg_mongo_known_layout(store, settings);
+    settings->layout = (char *)(known ? known : msg_mongo_layout_name(memory.layout));
+    settings->takes_layout = true;
+  }
+  *knows_queue = settings->outbox && memory.is_accepted &&
+                 strcmp(memory.layout, msg_settings_layout(settings)) == 0;
   return rc == MSG_NOMEM ? msg_err_nomem(err) : MSG_OK;
 }
 
-/* Replaces the layout 'auto' by a static text. */
-static int choose_layout(msg_connection *c, const char *target, msg_settings *settings,
-                         msg_err *err) {
-  msg_store *store;
-  int rc = msg_mongo_open_unconnected(target, &store, err);
+static int find_store(msg_connection *c, const char *target, msg_settings *settings,
+                      bool *knows_queue, msg_store **out, msg_err *err) {
+  store_key key;
+  msg_store *made;
+  int rc = msg_mongo_open(target, &made, err);
   if (rc != MSG_OK)
     return rc;
-  const char *layout = msg_mongo_known_layout(store, settings);
-  settings->takes_layout = true;
-  if (!layout && (rc = guess_layout(c, store, settings, err)) == MSG_OK && !settings->offline &&
-      !is_known_outage(target, settings))
-    rc = msg_mongo_ask_layout(store, settings, &layout, err);
-  if (layout)
-    settings->layout = (char *)layout;
-  store->ops->store_close(store);
+  if ((rc = recall(c, made, settings, knows_queue, err)) == MSG_OK &&
+      (rc = identify(target, settings, &key, err)) == MSG_OK && !(*out = msg_registry_find(key.s)))
+    return msg_registry_add(key.s, made, out, err);
+  made->ops->store_close(made);
   return rc;
 }
 
-int msg_find_mongo_store(msg_connection *c, const char *target, msg_settings *settings,
-                         msg_store **out, msg_err *err) {
-  store_key key;
-  msg_store *made = NULL;
-  int rc = msg_settings_detects_layout(settings) ? choose_layout(c, target, settings, err) : MSG_OK;
+static bool holds_write_lock(const void *connection) {
+  return sqlite3_txn_state(((const msg_connection *)connection)->db, NULL) == SQLITE_TXN_WRITE;
+}
+
+static int try_to_join(msg_connection *c, const char *target, msg_settings *settings,
+                       msg_mongo_joined *out, msg_err *err) {
+  int rc = find_store(c, target, settings, &out->knows_queue, &out->store, err);
+  if (rc != MSG_OK)
+    return rc;
+  msg_store *store = out->store;
+  msg_session *session = NULL;
+  if ((rc = msg_health_open(store, settings, err)) == MSG_OK)
+    rc = store->ops->session_open(store, NULL, msg_settings_queue(settings), settings, &session,
+                                  err);
+  if (rc == MSG_OK && !settings->offline) {
+    session->holds_write_lock = holds_write_lock;
+    session->caller = c;
+    session->is_optional = out->knows_queue;
+    if ((rc = msg_health_connect(store, session, err)) == MSG_UNAVAILABLE && out->knows_queue)
+      rc = MSG_OK;
+    session->is_optional = false;
+  }
+  out->session = session;
   if (rc == MSG_OK)
-    rc = identify(target, settings, &key, err);
-  if (rc == MSG_OK && (*out = msg_registry_find(key.s)) != NULL)
     return MSG_OK;
-  if (rc == MSG_OK)
-    rc = settings->offline ? msg_mongo_open_unconnected(target, &made, err)
-                           : msg_mongo_open(target, &made, err);
-  if (rc == MSG_UNAVAILABLE)
-    keep_unreachable(c, target, settings, err);
-  return rc == MSG_OK ? msg_registry_add(key.s, made, out, err) : rc;
+  if (session)
+    session->ops->session_close(session);
+  msg_registry_unref(store);
+  return rc;
+}
+
+/* The refusal of a guess has told the process the queue's layout. */
+int msg_join_mongo_queue(msg_connection *c, const char *target, msg_settings *settings,
+                         msg_mongo_joined *out, msg_err *err) {
+  const msg_settings given = *settings;
+  const int rc = try_to_join(c, target, settings, out, err);
+  if (rc != MSG_MISUSE || !msg_settings_detects_layout(&given))
+    return rc;
+  *settings = given;
+  return try_to_join(c, target, settings, out, err);
 }
 
 #endif

@@ -243,26 +243,29 @@ static int register_file(msg_connection *c) {
 
 static int open_mongo(msg_connection *c, const char *target, const msg_settings *given,
                       msg_opened *o, msg_err *err) {
-  const char *queue = msg_settings_queue(given);
   msg_settings chosen = *given, *settings = &chosen; /* This borrows the texts. */
-  msg_store *store;
-  int rc = msg_find_mongo_store(c, target, settings, &store, err);
+  msg_mongo_joined joined;
+  int rc = msg_join_mongo_queue(c, target, settings, &joined, err);
   if (rc != MSG_OK)
     return rc;
+  msg_store *store = joined.store;
+  o->session = joined.session;
   /* The queue works in any mode, so a file that cannot be switched does not fail the open. */
   msg_err why = MSG_ERR_INIT;
   if (settings->journal_mode && set_journal_mode(c, "main", settings->journal_mode, &why) != MSG_OK)
     sqlite3_log(SQLITE_WARNING, "msg: journal_mode was not applied: %s", why.text);
   rc = msg_node_open(store, settings, &o->node, err);
-  if (rc == MSG_OK)
-    rc = store->ops->session_open(store, NULL, queue, settings, &o->session, err);
-  if (rc == MSG_OK && !settings->offline)
-    rc = o->session->ops->membership.join(o->session, err);
+  if (rc != MSG_OK) { /* Only the node keeps the store open. */
+    o->session->ops->session_close(o->session);
+    o->session = NULL;
+  }
   char *cluster = msg_mongo_destination(store);
   if (rc == MSG_OK)
     rc = cluster ? msg_connection_open_channel(c, o, &msg_local_outbox_ops, cluster,
                                                settings->read_only, err)
                  : msg_err_nomem(err);
+  if (rc == MSG_OK)
+    o->channel->knows_queue = joined.knows_queue;
   msg_free(cluster);
   msg_registry_unref(store);
   return rc == MSG_OK ? msg_intake_open(c, o, target, reopen_for_intake, err) : rc;

@@ -214,6 +214,7 @@ static void withdraw(msg_opened *o) {
   if (!(leaves || o->cache) || refusal(o, true))
     return;
   if (msg_node_open_session(o->node, 0, &call.session, NULL) == MSG_OK) {
+    call.session->is_optional = o->channel && o->channel->knows_queue;
     msg_cache_withdraw(o->cache, &call);
     if (leaves)
       msg_node_withdraw(o->node, &call, NULL);

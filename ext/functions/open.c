@@ -49,13 +49,14 @@ static int reconfigure(msg_invocation *in, msg_opened *o, msg_err *err) {
 /* A locked file does not keep the node from being open: the first write announces it. An unnamed
  * node does not even wait for the lock, because it may only want to read, and nobody is looking for
  * it yet. A node that may not write is not announced. A node with an outbox also opens in an outage
- * once the process has reached that server, because its rows and sends can still commit. */
+ * once its file or process knows the queue, because its rows and sends can still commit. */
 static int announce(msg_invocation *in, msg_opened *o, bool has_outbox, msg_err *err) {
   msg_session *session = o->session;
   const struct msg_transaction_ops *ops = &session->ops->transaction;
   const bool tries =
       msg_node_automatic(o->node) && ops->try_lock_only && !ops->blocks_writers(session);
-  const bool opens_in_outage = has_outbox && msg_health_is_connected(session->store);
+  const bool opens_in_outage = has_outbox && o->channel &&
+                               (o->channel->knows_queue || msg_health_is_connected(session->store));
   msg_call call;
   if (opens_in_outage && msg_health_get(session->store) == MSG_HEALTH_DOWN)
     return MSG_OK;

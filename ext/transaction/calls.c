@@ -6,6 +6,7 @@
 #include "base/str.h"
 #include "base/wal_locks.h"
 #include "engine/outbox/barrier.h"
+#include "engine/outbox/files.h"
 #include "ext/connection/files.h"
 #include "ext/connection/intake.h"
 #include "ext/connection/read_only.h"
@@ -171,7 +172,8 @@ static int follow_plan(msg_connection *c, msg_opened *o, msg_call_plan plan, msg
   msg_store *store = msg_node_store(o->node);
   bool connects = (plan.actions & MSG_DO_CONNECT) && msg_store_has(store, MSG_CAP_SERVER);
   int rc = connects ? msg_health_connect(store, o->session, err) : MSG_OK;
-  if (rc != MSG_OK)
+  const bool is_optional = o->session->is_optional;
+  if (rc != MSG_OK && !(rc == MSG_UNAVAILABLE && is_optional))
     return rc;
   if ((plan.actions & MSG_DO_WATCH) && !o->attached && !msg_opened_refusal(o)) {
     msg_node_attach(o->node);
@@ -181,13 +183,19 @@ static int follow_plan(msg_connection *c, msg_opened *o, msg_call_plan plan, msg
     return rc;
   if (plan.actions & MSG_DO_DETECT_RESET)
     detect_reset(o, call);
-  /* A buffered write may commit in an outage. A later call then announces the node. */
+  /* A buffered write may commit in an outage. A later call then announces the node. It does so too
+   * for an unnamed sender under the write lock, once the server has accepted another node. */
   const bool buffers = plan.actions & MSG_DO_BUFFER;
-  if ((plan.actions & MSG_DO_ANNOUNCE) && !call->blind && !o->announced &&
-      (!buffers || msg_health_get(store) == MSG_HEALTH_UP))
+  const bool announces = (plan.actions & MSG_DO_ANNOUNCE) && !call->blind && !o->announced &&
+                         (!buffers || msg_health_get(store) == MSG_HEALTH_UP);
+  if (announces && buffers && is_optional && store->has_announced && msg_node_automatic(o->node) &&
+      msg_channel_holds_write_lock(o->channel))
+    msg_node_start_upkeep(o->node);
+  else if (announces)
     rc = announce(c, o, *call, err);
   if (rc == MSG_UNAVAILABLE && buffers)
     rc = MSG_OK;
+  call->is_server_optional = is_optional;
   char warning[MSG_WARNING_MAX];
   while (connects && o->session->ops->admin.warning(o->session, warning, sizeof warning))
     msg_log_warning(warning);
@@ -219,6 +227,14 @@ static int choose_sessions(msg_connection *c, msg_opened *o, enum msg_call_kind 
   return rc == MSG_OK ? fill_call(c, o, plan, call, err) : rc;
 }
 
+static bool is_server_optional(const msg_opened *o, enum msg_call_kind kind, msg_call_plan plan) {
+  if (!o->channel || !(plan.actions & MSG_DO_CONNECT) ||
+      (kind != MSG_CALL_OPEN && kind != MSG_CALL_SEND))
+    return false;
+  return (kind == MSG_CALL_OPEN && o->channel->knows_queue) ||
+         ((plan.actions & MSG_DO_BUFFER) && msg_channel_can_spare_server(o->channel));
+}
+
 /* A send waits here before it gets its time. What a call writes passes the barrier again. */
 static int follow_outbox(const msg_opened *o, enum msg_call_kind kind, const msg_call *call,
                          msg_err *err) {
@@ -246,9 +262,13 @@ int msg_connection_call(msg_connection *c, msg_opened *o, enum msg_call_kind kin
   msg_call_plan plan;
   int rc;
   c->changes += !msg_call_kind_queries(kind) && kind != MSG_CALL_PEEK && kind != MSG_CALL_POLL;
-  if ((rc = admit(c, o, kind, err)) != MSG_OK ||
-      (rc = make_plan(c, o, kind, &plan, err)) != MSG_OK ||
-      (rc = follow_plan(c, o, plan, out, err)) != MSG_OK)
+  if ((rc = admit(c, o, kind, err)) != MSG_OK || (rc = make_plan(c, o, kind, &plan, err)) != MSG_OK)
+    return rc;
+  const bool was_optional = o->session->is_optional; /* A send can settle jobs by other calls. */
+  o->session->is_optional = is_server_optional(o, kind, plan);
+  rc = follow_plan(c, o, plan, out, err);
+  o->session->is_optional = was_optional;
+  if (rc != MSG_OK)
     return rc;
   /* The authorizer can only be asked about tables that exist, and ours may be new. */
   if ((plan.actions & MSG_DO_CONNECT) && !o->rights_known) {

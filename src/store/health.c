@@ -27,17 +27,18 @@ struct msg_health {
   bool running, hurry, stop;
 };
 
-static int connect_store(msg_store *store, msg_err *err) {
-  int rc = msg_store_has(store, MSG_CAP_SERVER) ? store->ops->connect(store, err) : MSG_OK;
+static int connect_store(msg_store *store, bool is_optional, msg_err *err) {
+  int rc =
+      msg_store_has(store, MSG_CAP_SERVER) ? store->ops->connect(store, is_optional, err) : MSG_OK;
   if (rc == MSG_OK && store->health)
     store->health->connected = true;
   if (rc == MSG_UNAVAILABLE)
-    msg_health_report(store, MSG_HEALTH_DOWN, err);
+    msg_health_report(store, is_optional ? MSG_HEALTH_SUSPECTED : MSG_HEALTH_DOWN, err);
   return rc;
 }
 
 static int probe(msg_store *store, msg_session *session, msg_err *err) {
-  int rc = connect_store(store, err);
+  int rc = connect_store(store, false, err);
   return rc == MSG_OK ? session->ops->transaction.check(session, &(msg_unit){0}, err) : rc;
 }
 
@@ -113,7 +114,8 @@ static int await_recovery(msg_health *h, int64_t timeout_ms, msg_err *err) {
   msg_mutex_lock(h->mtx);
   h->hurry = true;
   msg_cond_broadcast(h->changed);
-  while (h->state != MSG_HEALTH_UP && msg_cond_wait_until(h->changed, h->mtx, deadline_ms))
+  while (h->state != MSG_HEALTH_UP && timeout_ms > 0 &&
+         msg_cond_wait_until(h->changed, h->mtx, deadline_ms))
     continue;
   if (h->state != MSG_HEALTH_UP)
     rc = msg_err_set(err, MSG_UNAVAILABLE, "the server is still unreachable: %s", h->error.text);
@@ -127,18 +129,22 @@ int msg_health_require(const msg_store *store, msg_err *err) {
 }
 
 bool msg_health_forbids_wait(const msg_session *s) {
+  if (s && s->is_optional)
+    return msg_health_get(s->store) != MSG_HEALTH_UP;
   return s && s->holds_write_lock && msg_health_get(s->store) == MSG_HEALTH_DOWN &&
          s->holds_write_lock(s->caller);
 }
 
 int msg_health_check(const msg_session *session, msg_err *err) {
-  return msg_health_forbids_wait(session) ? msg_health_require(session->store, err) : MSG_OK;
+  if (!msg_health_forbids_wait(session))
+    return MSG_OK;
+  return await_recovery(session->store->health, session->is_optional ? 0 : GRACE_MS, err);
 }
 
 int msg_health_connect(msg_store *store, msg_session *session, msg_err *err) {
   int rc = store->health && !store->health->connected ? msg_health_check(session, err) : MSG_OK;
   if (rc == MSG_OK)
-    rc = connect_store(store, err);
+    rc = connect_store(store, session && session->is_optional, err);
   if (rc == MSG_OK && session && msg_store_has(store, MSG_CAP_SERVER))
     rc = session->ops->membership.join(session, err);
   return rc;

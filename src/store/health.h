@@ -5,11 +5,17 @@
  * because they delay nobody else. While the driver reaches any server, the store is at first only
  * suspected, because the replica set may be electing a primary.
  *
+ * A session `is_optional` while its caller can do without the server, as a send can that goes to
+ * the outbox. It fails at once unless the store is up, and else after MSG_SILENCE_MS without any
+ * answer. That makes the store suspected.
+ *
  * Any thread may call these functions. They do nothing for a store without a msg_health. */
 #ifndef MSG_STORE_HEALTH_H
 #define MSG_STORE_HEALTH_H
 
 #include "store/store.h"
+
+enum { MSG_SILENCE_MS = 1000 };
 
 enum msg_health_state {
   MSG_HEALTH_UP,
@@ -34,9 +40,10 @@ enum msg_health_state msg_health_get(const msg_store *store);
 
 /** During an outage, give the next probe a moment, and fail with MSG_UNAVAILABLE if it goes on. */
 int msg_health_require(const msg_store *store, msg_err *err);
-/** Tell whether the session's caller holds a write lock during an outage. NULL is allowed. */
+/** Tell whether the session's caller holds a write lock during an outage, or is optional while the
+ *  store is not up. NULL is allowed. */
 bool msg_health_forbids_wait(const msg_session *session);
-/** Call msg_health_require if that is so. */
+/** Fail with MSG_UNAVAILABLE if that is so, in the first case as msg_health_require does. */
 int msg_health_check(const msg_session *session, msg_err *err);
 /** Connect a store that was opened without the network, and let the caller's `session` join the
  *  queue. It may be NULL. */

@@ -37,7 +37,7 @@ enum {
   /* `put` and `apply` are all or nothing, also beside others; else what was done before a failure
    * may stay */
   MSG_CAP_WHOLE = 1u << 5,
-  /* The store is a server. It has connect, validate, validate_reason, check_subscription,
+  /* The store is a server. It has connect, has_unwritten, validate, validate_reason, check_subscription,
    * copy_events, admin.warning, watch_split, and unanswered, join and layout_warning in
    * membership. */
   MSG_CAP_SERVER = 1u << 6,
@@ -52,8 +52,11 @@ enum {
 struct msg_store_ops {
   void (*store_close)(msg_store *); /* after every session and watch of it was closed */
   /** Connects a store that was opened without the network. It must succeed before any other I/O,
-   *  costs nothing afterwards, and may add capabilities. Only with MSG_CAP_SERVER. */
-  int (*connect)(msg_store *, msg_err *);
+   *  costs nothing afterwards, and may add capabilities. See msg_session for `is_optional`. Only with
+   *  MSG_CAP_SERVER. */
+  int (*connect)(msg_store *, bool is_optional, msg_err *);
+  /** Tells whether store_close would still have to write something. Only with MSG_CAP_SERVER. */
+  bool (*has_unwritten)(msg_store *);
   unsigned (*caps)(const msg_store *);
   const char *(*place)(const msg_store *); /* for texts: file name or hosts; never a credential */
   /** `host` is borrowed for the session's life but used only within its calls; NULL (MSG_CAP_OWN):
@@ -82,6 +85,7 @@ struct msg_store {
   _Atomic int64_t queue_id;
   /* The engine sets these two when it reads policies, and never clears them. */
   atomic_bool has_read_policies, has_seen_fair_groups;
+  atomic_bool has_announced; /* The store has accepted a node of this process as a participant. */
   atomic_bool has_claimed_members; /* A claim of this process has returned a member of a set. */
 };
 

@@ -7,7 +7,7 @@
 
 #include "contract/contract.h"
 #include "store/mongo/client/store.h"
-#include "store/mongo/open.h"
+#include "support/mongo_connected.h"
 #include "support/mongod.h"
 
 #ifndef LAYOUT
@@ -21,7 +21,7 @@ static void setup(void **place, msg_store **store) {
   char uri[1200];
   msg_err err = MSG_ERR_INIT;
   mongod_database(database_name, NULL, uri, sizeof uri);
-  contract_ok(msg_mongo_open(uri, store, &err), &err, __FILE__, __LINE__);
+  contract_ok(mongo_open_connected(uri, store, &err), &err, __FILE__, __LINE__);
 #ifdef PLAIN
   ((msg_mongo_store *)*store)->plain = true;
   ((msg_mongo_store *)*store)->replicated = false;

@@ -1,6 +1,7 @@
 #include "base/clock.h"
 #include "base/mem.h"
 #include "engine/node/cursor_int.h"
+#include "store/health.h"
 
 #define BACKOFF_FIRST_MS 100
 #define BACKOFF_CAP_MS   5000
@@ -171,8 +172,9 @@ void msg_cursor_detach(msg_cursor *c, int n) {
   c->attached -= n;
   bool last = c->attached <= 0;
   msg_mutex_unlock(c->mtx);
+  const bool waits = msg_health_get(c->store) == MSG_HEALTH_UP;
   if (last)
-    msg_cursor_stop(c, msg_clock_mono_ms() + MSG_CURSOR_STOP_MS);
+    msg_cursor_stop(c, waits ? msg_clock_mono_ms() + MSG_CURSOR_STOP_MS : 0);
 }
 
 /* --- waiting ------------------------------------------------------------------------------- */

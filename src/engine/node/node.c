@@ -96,14 +96,6 @@ static void free_node(msg_node *node) {
   msg_free(node);
 }
 
-static void share_policies(msg_node *other, void *arg) {
-  msg_node *node = arg;
-  if (node->policies || strcmp(other->queue, node->queue) != 0)
-    return;
-  node->policies = other->policies;
-  node->policies->refs++;
-}
-
 static int build(msg_node *node, msg_store *store, const msg_settings *settings, msg_err *err) {
   node->store = store;
   node->process = msg_fork_generation();
@@ -120,9 +112,9 @@ static int build(msg_node *node, msg_store *store, const msg_settings *settings,
     return msg_err_nomem(err);
   if (!(node->policy = new_policy(settings)))
     return msg_err_nomem(err);
-  if (msg_store_has(store, MSG_CAP_SERVER))
-    msg_nodes_each(store, share_policies, node);
-  if (!node->policies && !(node->policies = msg_policy_cache_new()))
+  if ((node->policies = msg_registry_policies(store)))
+    node->policies->refs++;
+  else if (!(node->policies = msg_policy_cache_new()))
     return msg_err_nomem(err);
   node->cursor = msg_registry_cursor(store);
   if (!node->cursor)

@@ -74,6 +74,8 @@ typedef struct msg_call {
   bool buffered;
   /* A buffered call must not wait for the store: see msg_channel_offline. */
   bool offline;
+  /* The call only sends, and goes on as in an outage if the server is silent: see health.h. */
+  bool is_server_optional;
   /* Unless this is 0, the call settles jobs whose handlers had ended by this wall-clock time, and
    * must not wait for the outbox, because its thread also renews leases: see outbox/barrier.h. */
   int64_t finished_ms;
@@ -181,6 +183,8 @@ void msg_node_detach(msg_node *node);
 msg_participant msg_node_participant(const msg_node *node);
 /** Announce as participant. withdraw: on close; best effort, also after msg_node_shut. */
 int msg_node_announce(msg_node *node, msg_call *call, msg_err *err);
+/** Starts the thread that publishes a server's counters, as an announcement does. */
+void msg_node_start_upkeep(msg_node *node);
 int msg_node_withdraw(msg_node *node, msg_call *call, msg_err *err);
 /** The host rolled back: what the store was told on the host's connection (listening) may be lost,
  *  and is told again at the next await. */

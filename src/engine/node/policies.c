@@ -24,28 +24,17 @@ void msg_policy_cache_release(msg_policy_cache *cache) {
   msg_free(cache);
 }
 
-static int refresh(msg_node *node, const msg_call *call, msg_err *err) {
-  msg_policy_cache *cache = node->policies;
-  msg_session *session = msg_call_looks(call);
-  /* A read inside BEGIN would fix a snapshot, from which the write could not wait for the lock. */
-  int rc = call->blind ? MSG_OK : msg_session_lock(session, err);
-  if (rc != MSG_OK)
-    return rc;
-  unsigned seen = msg_records_generation;
-  int64_t began_ms = msg_clock_mono_ms();
+/* A user who may only read the messages goes on without the policies. */
+static int read_policies(msg_policy_cache *cache, msg_store *store, msg_session *session,
+                         msg_err *err) {
+  const unsigned seen = msg_records_generation;
   msg_policies *set = NULL;
-  node->stats[MSG_STAT_POLICY_READS]++;
-  rc = msg_policies_load(session, &set, err);
-  int64_t now_ms = msg_clock_mono_ms();
+  const int rc = msg_policies_load(session, &set, err);
+  if (rc != MSG_OK && rc != MSG_AUTH)
+    return rc;
   if (set && set->has_fair_groups)
-    node->store->has_seen_fair_groups = true;
-  const bool has_read = rc == MSG_OK || rc == MSG_AUTH;
-  if (has_read)
-    node->store->has_read_policies = true;
-
-  msg_mutex_lock(node->mtx);
-  bool has_time = now_ms - began_ms < node->policy->settings.write_timeout_ms / 2;
-  msg_mutex_unlock(node->mtx);
+    store->has_seen_fair_groups = true;
+  store->has_read_policies = true;
 
   msg_mutex_lock(cache->mtx);
   /* Another thread may have read the policies meanwhile, after a change that this read lacks. */
@@ -53,23 +42,64 @@ static int refresh(msg_node *node, const msg_call *call, msg_err *err) {
   const bool is_overtaken = newer_by > 0 && newer_by <= msg_records_generation - seen;
   if (rc == MSG_OK && !is_overtaken)
     set = atomic_exchange(&cache->set, set);
-  /* The call goes on with the last known policies if it can do without the server or still has
-   * time to reach it, and if its user is only allowed to read the messages. */
-  if ((rc == MSG_OK && is_overtaken) ||
-      (rc == MSG_UNAVAILABLE && (call->buffered || (has_time && node->has_policies)))) {
-    rc = MSG_OK;
-  } else if (has_read) {
+  if (rc != MSG_OK || !is_overtaken) {
     cache->is_forbidden = rc == MSG_AUTH && !msg_session_is_local(session);
-    rc = MSG_OK;
-    cache->due_ms = now_ms + MSG_POLICIES_REFRESH_MS;
+    cache->due_ms = msg_clock_mono_ms() + MSG_POLICIES_REFRESH_MS;
     cache->read_ms = msg_clock_now_ms();
     cache->generation = seen;
   }
   msg_mutex_unlock(cache->mtx);
-  if (has_read)
-    node->has_policies = true;
   msg_policies_release(set);
-  return rc;
+  return MSG_OK;
+}
+
+/* A read-only session also reads the queue's layout again now and then, which a process whose nodes
+ * are no participants would otherwise never do. */
+int64_t msg_policy_cache_refresh(msg_policy_cache *cache, msg_store *store,
+                                 const msg_settings *settings) {
+  if (msg_clock_mono_ms() < cache->due_ms)
+    return cache->due_ms;
+  msg_settings reader = *settings;
+  reader.read_only = true;
+  msg_session *session;
+  msg_err ignored = MSG_ERR_INIT;
+  if (msg_health_get(store) == MSG_HEALTH_UP &&
+      store->ops->session_open(store, NULL, msg_settings_queue(&reader), &reader, &session, NULL) ==
+          MSG_OK) {
+    if (msg_health_connect(store, session, &ignored) == MSG_OK)
+      read_policies(cache, store, session, &ignored);
+    session->ops->session_close(session);
+  }
+  return msg_clock_mono_ms() + MSG_POLICIES_REFRESH_MS;
+}
+
+static int refresh(msg_node *node, const msg_call *call, msg_err *err) {
+  msg_session *session = msg_call_looks(call);
+  /* A read inside BEGIN would fix a snapshot, from which the write could not wait for the lock. */
+  int rc = call->blind ? MSG_OK : msg_session_lock(session, err);
+  if (rc != MSG_OK)
+    return rc;
+  const int64_t began_ms = msg_clock_mono_ms();
+  node->stats[MSG_STAT_POLICY_READS]++;
+  if ((rc = read_policies(node->policies, node->store, session, err)) == MSG_OK)
+    node->has_policies = true;
+  if (rc != MSG_UNAVAILABLE)
+    return rc;
+  /* The call goes on with the last known policies if it can do without the server or still has
+   * time to reach it. */
+  msg_mutex_lock(node->mtx);
+  const bool has_time =
+      msg_clock_mono_ms() - began_ms < node->policy->settings.write_timeout_ms / 2;
+  msg_mutex_unlock(node->mtx);
+  return call->buffered || (has_time && node->has_policies) ? MSG_OK : rc;
+}
+
+static void refresh_in_background(msg_node *node) {
+  msg_use u;
+  if (msg_use_begin(&u, node, NULL) != MSG_OK)
+    return;
+  msg_registry_refresh_policies(node->store, &u.policy->settings);
+  msg_use_end(&u);
 }
 
 bool msg_policies_offline(const msg_node *node, const msg_call *call) {
@@ -82,8 +112,12 @@ static bool is_stale(const msg_policy_cache *cache) {
 
 int msg_policies_acquire(msg_node *node, const msg_call *call, msg_policies **out, msg_err *err) {
   msg_policy_cache *cache = node->policies;
-  const bool stale = is_stale(cache);
+  const bool is_kept = call->is_server_optional && cache->is_refreshed && cache->due_ms &&
+                       cache->generation == msg_records_generation;
+  const bool stale = !is_kept && is_stale(cache);
   int rc = stale && !msg_policies_offline(node, call) ? refresh(node, call, err) : MSG_OK;
+  if (call->is_server_optional && !cache->is_refreshed)
+    refresh_in_background(node);
   if (!stale && !node->has_policies)
     node->has_policies = true;
   *out = NULL;

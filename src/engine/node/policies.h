@@ -1,8 +1,9 @@
 /* policies.h - a node's copy of the topic policies of its queue.
  *
- * A call reads the copy again when it is a second old or this process has changed a policy. An idle
- * node reads nothing. On a server, the open nodes of a queue share one copy. A local node has its
- * own, because it reads inside its host's transaction. Any thread may call these functions. */
+ * A call reads the copy again when it is a second old or this process has changed a policy. On a
+ * server, the nodes of a queue share one copy. Once a send has needed it under a write lock, a
+ * thread refreshes it, and such sends no longer wait for that. A local node has its own copy,
+ * because it reads inside its host's transaction. Any thread may call these functions. */
 #ifndef MSG_ENGINE_FLOW_POLICIES_H
 #define MSG_ENGINE_FLOW_POLICIES_H
 
@@ -22,12 +23,17 @@ typedef struct msg_policy_cache {
   _Atomic int64_t read_ms; /* The wall-clock time of the last read. */
   atomic_uint generation;
   atomic_bool is_forbidden; /* The server has refused the last read. */
+  atomic_bool is_refreshed; /* See msg_registry_refresh_policies. */
 } msg_policy_cache;
 
 /** Returns an empty copy with one reference, or NULL if memory is out. */
 msg_policy_cache *msg_policy_cache_new(void);
 /** Gives up a node's reference. NULL is allowed. */
 void msg_policy_cache_release(msg_policy_cache *cache);
+
+/** Reads a server's policies if they are due, and returns the monotonic time for the next call. */
+int64_t msg_policy_cache_refresh(msg_policy_cache *cache, msg_store *store,
+                                 const msg_settings *settings);
 
 /** Get the node's policies for a call that is about to write. Release *out afterwards. A buffered
  *  call gets the last known set if the server is unreachable or the node is offline. */

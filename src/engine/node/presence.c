@@ -28,10 +28,20 @@ int msg_node_announce(msg_node *node, msg_call *call, msg_err *err) {
   rc = MSG_STORE(&u, msg_call_looks(call), membership.presence_put, &me, err);
   if (rc != MSG_BUSY) /* After another failure, the row may have been written. */
     node->may_be_listed = true;
-  if (rc == MSG_OK && msg_store_has(node->store, MSG_CAP_TEND))
-    msg_cursor_rouse(node->cursor, &u.policy->settings, msg_follow);
   msg_use_end(&u);
+  if (rc == MSG_OK) {
+    node->store->has_announced = true;
+    msg_node_start_upkeep(node);
+  }
   return rc;
+}
+
+void msg_node_start_upkeep(msg_node *node) {
+  msg_use u;
+  if (!msg_store_has(node->store, MSG_CAP_TEND) || msg_use_begin(&u, node, NULL) != MSG_OK)
+    return;
+  msg_cursor_rouse(node->cursor, &u.policy->settings, msg_follow);
+  msg_use_end(&u);
 }
 
 int msg_node_withdraw(msg_node *node, msg_call *call, msg_err *err) {

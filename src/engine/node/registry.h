@@ -16,10 +16,15 @@ msg_store *msg_registry_find(const char *key);
 int msg_registry_add(const char *key, msg_store *store, msg_store **out, msg_err *err);
 /** Returns the copier of a store to which the caller has a reference, or NULL if it has none. */
 struct msg_copier *msg_registry_copier(const msg_store *store);
+/** Returns the policies that the nodes of a server's store share, or NULL for another store. */
+struct msg_policy_cache *msg_registry_policies(const msg_store *store);
+/** From now on, a thread reads those policies once a second, with a copy of these settings. */
+void msg_registry_refresh_policies(const msg_store *store, const msg_settings *settings);
 /** One more reference. */
 void msg_registry_ref(msg_store *store);
 /** Give a reference back; the last closes the store. Blocks: up to 2 s when a thread of it has to
- *  end first; what takes longer is closed later. */
+ *  end first; what takes longer is closed later. A server's store that has nothing left to write
+ *  stays for 10 s, so that a host with a connection for each request keeps what it knows. */
 void msg_registry_unref(msg_store *store);
 /** Forget the key (its file was replaced): who holds it keeps it, a new open makes a new one. */
 void msg_registry_forget(msg_store *store);

@@ -10,6 +10,12 @@ bool msg_channel_offline(const msg_channel *channel) {
   return channel->settings.offline || msg_health_get(channel->store) == MSG_HEALTH_DOWN;
 }
 
+bool msg_channel_can_spare_server(const msg_channel *channel) {
+  return channel->settings.outbox &&
+         (msg_channel_holds_write_lock(channel) || !msg_health_is_connected(channel->store) ||
+          msg_health_get(channel->store) == MSG_HEALTH_DOWN);
+}
+
 /* The record keeps a connection that names no target from starting a second queue in the file. */
 static int record_destination(msg_channel *channel, const msg_outbox_file *file, msg_err *err) {
   msg_channel_file *f;
@@ -43,11 +49,11 @@ static int start(msg_channel *channel, const char *cluster, msg_err *err) {
     return rc;
   /* What other processes have left gets a head start. In a file that has had a deferred commit, the
    * next call waits instead. Under the write lock, this wait would hold up all other writers. */
-  const bool waits = !settings->offline && !msg_channel_holds_write_lock(channel);
+  const bool waits = !settings->offline && msg_health_get(channel->store) == MSG_HEALTH_UP &&
+                     !msg_channel_holds_write_lock(channel);
   for (const msg_channel_file *f = channel->files; waits && f; f = f->next)
     if (!msg_relay_extend_deferral(f->relay))
-      msg_relay_wait(f->relay, MSG_ALL_ENTRIES, MSG_RELAY_BRIEFLY, settings->write_timeout_ms, NULL,
-                     NULL);
+      msg_relay_wait(f->relay, MSG_ALL_ENTRIES, MSG_RELAY_BRIEFLY, MSG_SILENCE_MS, NULL, NULL);
   return record_destination(channel, &main_file, err);
 }
 
@@ -67,8 +73,6 @@ int msg_channel_open(msg_txn *txn, msg_node *node, msg_session *session, const c
   session->holds_write_lock = msg_channel_holds_write_lock;
   session->caller = channel;
   int rc = msg_node_settings(node, &channel->settings, err);
-  if (rc == MSG_OK)
-    rc = msg_health_open(channel->store, &channel->settings, err);
   if (rc == MSG_OK)
     rc = start(channel, cluster, err);
   if (rc == MSG_OK)

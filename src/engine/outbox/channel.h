@@ -57,6 +57,7 @@ typedef struct msg_channel {
   msg_settings settings;       /* as at opening; only those that cannot change are used */
   msg_address address;         /* The channel owns the name. */
   bool read_only;              /* the channel shows the outbox, but delivers nothing */
+  bool knows_queue; /* The server had accepted a node of the main file for this queue before. */
   msg_channel_file *files;
   int64_t edits_due_ms; /* msg_channel_load_edits reads the files again from this monotonic time. */
   msg_texts filled;     /* the topics whose limits are enforced after the commit */
@@ -83,5 +84,7 @@ void msg_channel_close(msg_channel *channel);
 bool msg_channel_is_busy(const msg_channel *channel);
 /** Is the setting `offline` on, or is the store known to be unreachable? */
 bool msg_channel_offline(const msg_channel *channel);
+/** Tells whether a buffered send should rather go on without the server than wait long for it. */
+bool msg_channel_can_spare_server(const msg_channel *channel);
 
 #endif

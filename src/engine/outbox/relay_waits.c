@@ -8,11 +8,16 @@
 int msg_relay_wait(msg_relay *relay, uint64_t serial, enum msg_relay_wait how, int64_t timeout_ms,
                    const msg_call *call, msg_err *err) {
   const msg_backlog *b = &relay->backlog;
+  const msg_session *caller = call ? call->session : NULL;
+  const bool is_optional = caller && caller->is_optional;
+  if (is_optional && timeout_ms > MSG_SILENCE_MS)
+    timeout_ms = MSG_SILENCE_MS;
   int64_t deadline_ms = msg_clock_add(msg_clock_mono_ms(), timeout_ms);
   int rc = MSG_OK;
-  const msg_session *caller = call ? call->session : NULL;
+  bool is_silent = false;
   const int64_t turn_ms = msg_health_forbids_wait(caller) ? 1 : INTERRUPT_MS;
-  const bool follows = how == MSG_RELAY_PROGRESS && !msg_session_holds_write_lock(caller);
+  const bool follows =
+      how == MSG_RELAY_PROGRESS && (is_optional || !msg_session_holds_write_lock(caller));
   msg_mutex_lock(b->mtx);
   serial = serial < b->last_serial ? serial : b->last_serial;
   uint64_t rounds = relay->rounds, deliveries = relay->deliveries;
@@ -36,6 +41,8 @@ int msg_relay_wait(msg_relay *relay, uint64_t serial, enum msg_relay_wait how, i
       rc = msg_err_set(
           err, MSG_UNAVAILABLE, "committed writes still wait in the outbox (see msg_pending): %s",
           relay->retry.failures ? relay->retry.error.text : "the server has not answered yet");
+      is_silent = now_ms >= until_ms && how == MSG_RELAY_PROGRESS &&
+                  (relay->retry.failures == 0 || relay->retry.error.rc == MSG_UNAVAILABLE);
       break;
     }
     msg_cond_wait_until(b->changed, b->mtx,
@@ -47,6 +54,8 @@ int msg_relay_wait(msg_relay *relay, uint64_t serial, enum msg_relay_wait how, i
     msg_mutex_lock(b->mtx);
   }
   msg_mutex_unlock(b->mtx);
+  if (is_silent)
+    msg_health_report(relay->store, MSG_HEALTH_SUSPECTED, NULL);
   return rc;
 }
 
@@ -63,8 +72,10 @@ void msg_relay_await_others(msg_relay *relay) {
 int msg_relay_await(msg_relay *r, uint64_t serial, int64_t timeout_ms, const msg_call *call,
                     msg_err *err) {
   const int rc = msg_relay_wait(r, serial, MSG_RELAY_PROGRESS, timeout_ms, call, err);
+  const bool has_waited_fully = !call || !call->session->is_optional;
   msg_mutex_lock(r->backlog.mtx);
-  r->is_stalled = r->is_stalled || (rc == MSG_UNAVAILABLE && r->backlog.waiting.first);
+  r->is_stalled =
+      r->is_stalled || (rc == MSG_UNAVAILABLE && has_waited_fully && r->backlog.waiting.first);
   msg_mutex_unlock(r->backlog.mtx);
   return rc;
 }

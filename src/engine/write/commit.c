@@ -34,8 +34,13 @@ static void skip_repeated(const msg_buffer *buffer, const msg_unit *unit) {
 static int check(const msg_commit_plan *p, msg_err *err) {
   msg_channel *channel = p->channel;
   msg_unit_builder builder = {0};
-  int rc = msg_health_require(channel->store, err);
+  msg_session *session = channel->session;
+  session->is_optional = p->sends_with_rows;
+  int rc =
+      p->sends_with_rows ? msg_health_check(session, err) : msg_health_require(channel->store, err);
   if (rc == MSG_OK)
+    rc = msg_health_connect(channel->store, session, err);
+  if (rc == MSG_OK && !p->sends_with_rows)
     msg_relay_await_others(p->file->relay);
   if (rc == MSG_OK)
     rc = msg_commit_build_unit(channel, 0, false, &builder, err);
@@ -46,27 +51,29 @@ static int check(const msg_commit_plan *p, msg_err *err) {
   msg_node_count(channel->node, MSG_STAT_STORE_CALLS, 1);
   /* If the server has withdrawn a right, the application learns of it from its next commit. */
   builder.unit.skips_probe =
-      p->is_deferred && msg_relay_get_status(p->file->relay).error.rc != MSG_AUTH;
+      p->sends_with_rows && msg_relay_get_status(p->file->relay).error.rc != MSG_AUTH;
   for (size_t i = 0; p->removes && i < builder.unit.put_count; i++)
     builder.unit.puts[i].reuses_id =
         msg_buffer_removes(&channel->txn->buffer, channel->store, &builder.unit.puts[i].id);
-  rc = channel->session->ops->transaction.check(channel->session, &builder.unit, err);
+  rc = session->ops->transaction.check(session, &builder.unit, err);
   /* A statement's read of a claim may outlast write_timeout_ms, so that the driver can repeat it
    * on the next primary and the handler's writes survive. The checks of COMMIT may not. */
-  channel->session->checks_commit = true;
+  session->checks_commit = true;
   if (rc == MSG_OK)
     rc = msg_channel_check_steps(channel, &builder.unit, err);
   if (rc == MSG_OK)
     rc = msg_channel_check_leases(channel, builder.unit.settles, builder.unit.settle_count, err);
   if (rc == MSG_OK && p->checks_edits)
     rc = msg_channel_check_edits(channel, err);
-  channel->session->checks_commit = false;
+  session->checks_commit = false;
   if (rc == MSG_OK)
     skip_repeated(&channel->txn->buffer, &builder.unit);
   /* The next commit would otherwise hold the write lock until the same check times out again. */
   if (rc == MSG_UNAVAILABLE)
-    msg_health_report(channel->store, MSG_HEALTH_DOWN, err);
+    msg_health_report(channel->store, p->sends_with_rows ? MSG_HEALTH_SUSPECTED : MSG_HEALTH_DOWN,
+                      err);
 done:
+  session->is_optional = false;
   msg_unit_builder_clear(&builder);
   return rc;
 }
@@ -107,15 +114,6 @@ static void ask_before_creating_table(const msg_commit_plan *p) {
     (void)msg_txn_has_changes(txn);
 }
 
-/* Somebody must be sure to deliver the rows soon. Without the host's rows the file may be a scratch
- * file, and if only the host can open it, no other process can take over after a crash. Once the
- * transaction has changed an outbox table, nobody can tell whether it has changed other rows. */
-static bool can_defer(const msg_commit_plan *p) {
-  msg_txn *txn = p->channel->txn;
-  return p->only_sends && p->table && !txn->recorded && msg_exit_runs_handlers() &&
-         !msg_relay_backlog(p->file->relay)->host_only && msg_txn_has_changes(txn);
-}
-
 /* Locks the file, loads what was committed to it before, and then checks the writes against it. */
 static int begin_recording(msg_commit_plan *p, bool edits, msg_err *err) {
   msg_outbox_file file;
@@ -132,13 +130,18 @@ static int begin_recording(msg_commit_plan *p, bool edits, msg_err *err) {
     rc = msg_backlog_load(msg_relay_backlog(p->file->relay), p->table, err);
   if ((rc = fall_back(p, rc, err)) != MSG_OK || p->offline)
     return rc;
-  p->is_deferred = can_defer(p);
+  /* Once the transaction has changed an outbox table, nobody can tell whether it has other rows. */
+  msg_txn *txn = p->channel->txn;
+  p->sends_with_rows = p->only_sends && p->table && !txn->recorded && msg_txn_has_changes(txn);
+  /* Somebody must be sure to deliver the rows soon. If only the host can open the file, no other
+   * process can take over after a crash. */
+  p->is_deferred = p->sends_with_rows && msg_exit_runs_handlers() &&
+                   !msg_relay_backlog(p->file->relay)->host_only;
   rc = check(p, err);
   /* The messages are as durable as the rows that commit with them. Without rows, the file may be
    * a scratch file that nobody opens again. */
-  p->is_in_outage =
-      rc == MSG_UNAVAILABLE && p->table && !p->needs_server && msg_txn_has_changes(p->channel->txn);
-  return p->is_in_outage ? MSG_OK : rc;
+  const bool can_do_without = rc == MSG_UNAVAILABLE && p->table && !p->needs_server;
+  return can_do_without && msg_txn_has_changes(txn) ? MSG_OK : rc;
 }
 
 /* --- recording ----------------------------------------------------------------------------- */
@@ -199,8 +202,7 @@ static int record(const msg_commit_plan *p, msg_err *err) {
   batch open = {.row = {.writer = b->writer, .created_ms = msg_clock_now_ms()}};
   txn->recorded = true;
   /* A claim after the commit must not get a job that it has removed. */
-  p->file->awaited =
-      !p->is_in_outage && (!p->offline || !p->channel->settings.offline || p->edits > 0);
+  p->file->awaited = !p->offline || !p->channel->settings.offline || p->edits > 0;
   p->file->is_deferred = p->is_deferred;
   int rc = b->ops->commit_syncs(p->table, &p->file->commit_syncs, err);
   if (rc == MSG_OK)
@@ -383,7 +385,10 @@ void msg_txn_commit(msg_txn *txn) {
   bool delivered = true;
   for (const msg_channel *c = txn->channels; txn->recorded && c; c = c->next) {
     for (msg_channel_file *f = c->files; f; f = f->next) {
-      bool adds = f->added.first != NULL, waits = adds && f->awaited;
+      const bool adds = f->added.first != NULL;
+      const bool is_outage =
+          msg_health_get(c->store) != MSG_HEALTH_UP && !msg_relay_is_moving(f->relay);
+      const bool waits = adds && f->awaited && !is_outage;
       uint64_t serial = msg_backlog_committed(msg_relay_backlog(f->relay), &f->added, &f->discarded,
                                               f->commit_syncs);
       if (adds) {
@@ -392,8 +397,8 @@ void msg_txn_commit(msg_txn *txn) {
       }
       if (adds && f->is_deferred) {
         msg_relay_defer(f->relay, serial);
-      } else if (waits && msg_relay_wait(f->relay, MSG_ALL_ENTRIES, MSG_RELAY_PROGRESS,
-                                         c->settings.write_timeout_ms, NULL, &err) != MSG_OK) {
+      } else if (waits && msg_relay_await(f->relay, serial, c->settings.write_timeout_ms, NULL,
+                                          &err) != MSG_OK) {
         txn->warn(err.text);
         delivered = false;
       }

@@ -115,6 +115,8 @@ static int send_directly(const msg_commit_plan *p, msg_err *err) {
   const msg_operation write = {
       .kind = MSG_OPERATION_WRITE, .unit = &builder.unit, .settles_member = p->settles_member};
   int rc = msg_health_check(p->channel->session, err);
+  if (rc == MSG_OK)
+    rc = msg_health_connect(p->channel->store, p->channel->session, err);
   if (rc == MSG_OK && (rc = msg_commit_build_unit(p->channel, 0, false, &builder, err)) == MSG_OK)
     rc = msg_barrier_wait(p->channel, NULL, write, err);
   msg_unit_builder_clear(&builder);

@@ -17,8 +17,8 @@ typedef struct msg_commit_plan {
   bool needs_server;       /* A claim, a job or an id has to be confirmed. */
   bool offline;            /* Every writing node is offline, and no write needs the server. */
   bool only_sends;         /* Every write is a send without a chosen id. */
+  bool sends_with_rows;    /* It only sends, and it goes to the outbox with changed rows. */
   bool is_deferred;        /* The commit returns before the delivery: see outbox/relay.h. */
-  bool is_in_outage;       /* The server has not answered, so the commit does not wait for it. */
   msg_channel_file *file;  /* where the writes are recorded */
   msg_outbox_table *table; /* open on that file; NULL if they are sent directly */
   bool recorded;           /* The writes are in that table, which is closed again. */

@@ -158,13 +158,14 @@ static int find_duplicate(msg_use *u, const msg_call *call, msg_put *put, msg_er
                                                       : rc;
 }
 
-int msg_send_one(msg_use *u, const msg_call *call, msg_session *session, const msg_message *m,
-                 msg_oid *id, msg_err *err) {
+static int send_one(msg_use *u, const msg_call *call, msg_session *session, const msg_message *m,
+                    msg_oid *id, msg_err *err) {
   int rc = msg_store_has(session->store, MSG_CAP_SERVER)
                ? call->session->ops->validate(call->session, m, err)
                : MSG_OK;
-  if (rc == MSG_OK)
-    rc = msg_audience_check(u, call, session, m, err);
+  if (rc == MSG_OK && (rc = msg_audience_check(u, call, session, m, err)) == MSG_UNAVAILABLE &&
+      call->buffered)
+    rc = MSG_OK;
   if (rc != MSG_OK)
     return rc;
   msg_put put = {.message = m, .id = m->id};
@@ -187,6 +188,14 @@ int msg_send_one(msg_use *u, const msg_call *call, msg_session *session, const m
   if (id)
     *id = put.id;
   return MSG_OK;
+}
+
+int msg_send_one(msg_use *u, const msg_call *call, msg_session *session, const msg_message *m,
+                 msg_oid *id, msg_err *err) {
+  session->is_optional = call->is_server_optional;
+  const int rc = send_one(u, call, session, m, id, err);
+  session->is_optional = false;
+  return rc;
 }
 
 int msg_node_send_one(msg_node *node, msg_call *call, msg_message *m, const msg_options *options,
@@ -220,7 +229,9 @@ int msg_node_find_duplicate(msg_node *node, msg_call *call, const msg_message *m
   if (rc != MSG_OK)
     return rc;
   put.key_until_ms = msg_clock_add(m->timestamp_ms, u.policy->settings.key_window_ms);
+  call->session->is_optional = call->is_server_optional;
   rc = find_duplicate(&u, call, &put, err);
+  call->session->is_optional = false;
   *id = put.existed ? put.id : (msg_oid){0};
   msg_use_end(&u);
   return rc;

@@ -51,6 +51,18 @@ static const char *place(const msg_store *base) {
   return ((const msg_mongo_store *)base)->hosts;
 }
 
+static bool has_unwritten(msg_store *base) {
+  msg_mongo_store *store = (msg_mongo_store *)base;
+  bool found = false;
+  msg_mutex_lock(store->mtx);
+  for (const msg_mongo_place *p = store->places; p; p = p->next)
+    found |= p->seers != NULL;
+  for (const msg_mongo_queue *q = store->queues; q; q = q->next)
+    found |= q->compensations != NULL;
+  msg_mutex_unlock(store->mtx);
+  return found;
+}
+
 /* In a child made by fork() nothing of the driver's may be touched. */
 static void store_close(msg_store *base) {
   msg_mongo_store *store = (msg_mongo_store *)base;
@@ -200,6 +212,7 @@ static const struct msg_session_ops SESSION_OPS = {
 const struct msg_store_ops msg_mongo_ops = {
     .store_close = store_close,
     .connect = msg_mongo_connect,
+    .has_unwritten = has_unwritten,
     .caps = caps,
     .place = place,
     .session_open = session_open,

@@ -163,11 +163,12 @@ static void set_appname(mongoc_uri_t *uri) {
 }
 
 /* Pools that failed here are not kept: libmongoc drops a host of another replica set for good. */
-static int meet(msg_mongo_store *s, const char *key, const mongoc_uri_t *uri, msg_err *err) {
+static int meet(msg_mongo_store *s, const char *key, const mongoc_uri_t *uri, bool is_optional,
+                msg_err *err) {
   int rc = msg_mongo_cluster_acquire(s, key, uri, err);
   if (rc != MSG_OK)
     return rc;
-  rc = msg_mongo_server_meet(s, uri, err);
+  rc = msg_mongo_server_meet(s, uri, is_optional, err);
   if (rc == MSG_OK && s->plain == s->cluster->poppydb)
     return MSG_OK;
   msg_mongo_cluster_retire(s->cluster);
@@ -179,14 +180,14 @@ static int meet(msg_mongo_store *s, const char *key, const mongoc_uri_t *uri, ms
 
 /* Connects a scratch store, so that no lock is held while the network is waited for. The first
  * thread that succeeds publishes its result. */
-int msg_mongo_connect(msg_store *base, msg_err *err) {
+int msg_mongo_connect(msg_store *base, bool is_optional, msg_err *err) {
   msg_mongo_store *s = (msg_mongo_store *)base;
   if (s->generation != msg_fork_generation())
     return msg_err_set(err, MSG_FORKED, "connect: opened by this process's parent: open it again");
   if (s->cluster)
     return MSG_OK;
   msg_mongo_store trial = {.hosts = s->hosts, .db = s->db, .generation = s->generation};
-  int rc = meet(&trial, s->pool_key, s->uri, err);
+  int rc = meet(&trial, s->pool_key, s->uri, is_optional, err);
   msg_mutex_lock(s->mtx);
   if (rc == MSG_OK && !s->cluster) {
     s->sharded = trial.sharded;
@@ -223,7 +224,7 @@ static int build(msg_mongo_store *s, const char *text, mongoc_uri_t *uri, msg_er
   return s->uri && s->pool_key ? MSG_OK : msg_err_nomem(err);
 }
 
-int msg_mongo_open_unconnected(const char *text, msg_store **out, msg_err *err) {
+int msg_mongo_open(const char *text, msg_store **out, msg_err *err) {
   mongoc_uri_t *uri;
   msg_mongo_driver_start();
   int rc = parse(text, &uri, err);
@@ -239,18 +240,6 @@ int msg_mongo_open_unconnected(const char *text, msg_store **out, msg_err *err) 
   return rc;
 }
 
-int msg_mongo_open(const char *text, msg_store **out, msg_err *err) {
-  msg_store *store = NULL;
-  int rc = msg_mongo_open_unconnected(text, &store, err);
-  if (rc == MSG_OK)
-    rc = msg_mongo_connect(store, err);
-  if (rc == MSG_OK)
-    *out = store;
-  else if (store)
-    store->ops->store_close(store);
-  return rc;
-}
-
 const char *msg_mongo_layout_name(const char *name) {
   const msg_mongo_layout *layout = msg_mongo_layout_of(name);
   return (layout ? layout : msg_mongo_layout_of(NULL))->name;
@@ -261,19 +250,4 @@ const char *msg_mongo_known_layout(const msg_store *store, const msg_settings *s
       msg_mongo_cluster_recall((const msg_mongo_store *)store, msg_settings_queue(settings));
   const bool holds = msg_mongo_identity_holds(&known, settings->read_only && !settings->offline);
   return holds && known.layout ? known.layout->name : NULL;
-}
-
-/* A store serves one layout, so this one must not be registered afterwards. */
-int msg_mongo_ask_layout(msg_store *store, const msg_settings *settings, const char **layout,
-                         msg_err *err) {
-  msg_session *session;
-  int rc = msg_mongo_connect(store, err);
-  if (rc == MSG_OK)
-    rc = store->ops->session_open(store, NULL, msg_settings_queue(settings), settings, &session,
-                                  err);
-  if (rc != MSG_OK)
-    return rc;
-  rc = msg_mongo_stored_layout(session, layout, err);
-  session->ops->session_close(session);
-  return rc;
 }

@@ -17,8 +17,8 @@
 #include "store/mongo/client/write.h"
 #include "store/mongo/format/document.h"
 #include "store/mongo/format/uri.h"
-#include "store/mongo/open.h"
 #include "support/host.h"
+#include "support/mongo_connected.h"
 #include "support/mongod.h"
 
 enum { HOUR_S = 3600, HOUR_MS = 3600000, PATIENCE_MS = 30000, URI_MAX = 1200 };
@@ -52,7 +52,7 @@ static void *open_store(void *options) {
   char uri[URI_MAX];
   msg_store *store = NULL;
   uri_of(options, uri);
-  return msg_mongo_open(uri, &store, NULL) == MSG_OK ? store : NULL;
+  return mongo_open_connected(uri, &store, NULL) == MSG_OK ? store : NULL;
 }
 
 static void close_store(msg_mongo_store *store) {
@@ -104,7 +104,7 @@ static void threads_share_pools_that_close_when_idle(void **state) {
 }
 
 static void *connect_store(void *store) {
-  return msg_mongo_connect(store, NULL) == MSG_OK ? store : NULL;
+  return msg_mongo_connect(store, false, NULL) == MSG_OK ? store : NULL;
 }
 
 static void a_store_connects_later_from_any_thread(void **state) {
@@ -115,7 +115,7 @@ static void a_store_connects_later_from_any_thread(void **state) {
   void *result = NULL;
   (void)state;
   uri_of("appName=later", uri);
-  assert_int_equal(msg_mongo_open_unconnected(uri, &store, NULL), MSG_OK);
+  assert_int_equal(msg_mongo_open(uri, &store, NULL), MSG_OK);
   assert_int_equal(msg_mongo_take((msg_mongo_store *)store, "test", &use, NULL), MSG_UNAVAILABLE);
   assert_int_equal(pthread_create(&other, NULL, connect_store, store), 0);
   assert_non_null(connect_store(store));
@@ -220,7 +220,7 @@ static void a_deadline_replaces_a_shorter_socket_timeout(void **state) {
   mongoc_client_t *client = mongoc_client_pool_pop(pool);
   bson_t *slow = BCON_NEW("sleep", BCON_INT32(1), "millis", BCON_INT32(300), "lock", "none");
   msg_mongo_boundable_client(client);
-  msg_mongo_bound_client(client, msg_clock_mono_ms() + PATIENCE_MS);
+  msg_mongo_bound_client(client, msg_clock_mono_ms() + PATIENCE_MS, 0);
   assert_true(mongoc_client_command_simple(client, "admin", slow, NULL, NULL, NULL));
   msg_mongo_unbound_client(client);
   bson_destroy(slow);

@@ -4,7 +4,7 @@
 #include "base/clock.h"
 #include "store/mongo/client/transaction_leftovers.h"
 #include "store/mongo/lifecycle/transaction.h"
-#include "store/mongo/open.h"
+#include "support/mongo_connected.h"
 #include "support/mongod.h"
 
 enum { PATIENCE_MS = 30000, URI_MAX = 1200 };
@@ -31,7 +31,7 @@ static void a_silent_transaction_is_killed_but_its_repeat_is_not(void **state) {
   char uri[URI_MAX];
   msg_store *store;
   mongod_database("long_transactions", NULL, uri, sizeof uri);
-  assert_int_equal(msg_mongo_open(uri, &store, NULL), MSG_OK);
+  assert_int_equal(mongo_open_connected(uri, &store, NULL), MSG_OK);
   msg_mongo_session s = {.store = (msg_mongo_store *)store, .write_timeout_ms = PATIENCE_MS};
   msg_mongo_use u;
   int runs = 0;

@@ -6,7 +6,7 @@
 
 #include "store/mongo/catalog/lease_migration.h"
 #include "store/mongo/format/template.h"
-#include "store/mongo/open.h"
+#include "support/mongo_connected.h"
 #include "support/mongod.h"
 
 static mongoc_client_t *client;
@@ -47,7 +47,7 @@ static void migrate(bool is_plain) {
   (void)snprintf(database, sizeof database, "leases_%d_%ld", is_plain, (long)getpid());
   mongod_database(database, NULL, uri, sizeof uri);
   msg_settings_init(&settings);
-  assert_int_equal(msg_mongo_open(uri, &store, NULL), MSG_OK);
+  assert_int_equal(mongo_open_connected(uri, &store, NULL), MSG_OK);
   assert_int_equal(store->ops->session_open(store, NULL, "msg", &settings, &session, NULL), MSG_OK);
   msg_mongo_session *s = (msg_mongo_session *)session;
   if (is_plain) {

@@ -8,7 +8,7 @@
 #include "store/mongo/client/pool.h"
 #include "store/mongo/client/read.h"
 #include "store/mongo/client/write.h"
-#include "store/mongo/open.h"
+#include "support/mongo_connected.h"
 #include "support/mongod.h"
 
 #define NAME "plain_swap"
@@ -32,7 +32,7 @@ static int64_t write_with_fault(const bson_t *change, double probability, bson_t
   msg_err err = MSG_ERR_INIT;
   mongod_database(database, NULL, uri, sizeof uri);
   snprintf(collection, sizeof collection, "%s." NAME, database);
-  assert_int_equal(msg_mongo_open(uri, &store, &err), MSG_OK);
+  assert_int_equal(mongo_open_connected(uri, &store, &err), MSG_OK);
   for (int32_t i = 0; i < DOCUMENTS; i++)
     run_command(database,
                 BCON_NEW("insert", NAME, "documents", "[", "{", "_id", BCON_INT32(i), "}", "]"));

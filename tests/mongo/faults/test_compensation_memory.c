@@ -5,8 +5,8 @@
 #include <unistd.h>
 
 #include "base/mem.h"
-#include "store/mongo/open.h"
 #include "support/host.h"
+#include "support/mongo_connected.h"
 #include "support/mongod.h"
 
 /* Only the test's own thread fails an allocation, so the background worker plays no part. */
@@ -78,7 +78,7 @@ int main(void) {
   msg_mem_set(&(msg_mem_hooks){alloc, resize, sqlite3_free});
   host_run(db, "SELECT msg_open('%s')", uri);
   msg_settings_init(&settings);
-  assert_int_equal(msg_mongo_open(uri, &store, NULL), MSG_OK);
+  assert_int_equal(mongo_open_connected(uri, &store, NULL), MSG_OK);
   assert_int_equal(store->ops->session_open(store, NULL, "msg", &settings, &session, NULL), MSG_OK);
   int failed = cmocka_run_group_tests(tests, NULL, NULL);
   session->ops->session_close(session);

@@ -11,8 +11,8 @@
 #include "store/mongo/format/document.h"
 #include "store/mongo/format/template.h"
 #include "store/mongo/lifecycle/java_claims.h"
-#include "store/mongo/open.h"
 #include "store/moved_id.h"
+#include "support/mongo_connected.h"
 #include "support/mongod.h"
 
 enum { HOUR_MS = 3600000, JOBS = 40 };
@@ -57,7 +57,7 @@ static void reject_deleted_job(bool is_plain) {
   (void)snprintf(database, sizeof database, "java_jobs_%d_%ld", is_plain, (long)getpid());
   mongod_database(database, NULL, uri, sizeof uri);
   msg_settings_init(&settings);
-  assert_int_equal(msg_mongo_open(uri, &store, NULL), MSG_OK);
+  assert_int_equal(mongo_open_connected(uri, &store, NULL), MSG_OK);
   assert_int_equal(store->ops->session_open(store, NULL, "msg", &settings, &session, NULL), MSG_OK);
   msg_mongo_session *s = (msg_mongo_session *)session;
   if (is_plain) {

@@ -163,6 +163,7 @@ static int recall_record(void *arg, const char *name, int64_t queue_id) {
   if (!same || rank < r->rank)
     return SQLITE_OK;
   msg_destination_layout(name, r->memory->layout, sizeof r->memory->layout);
+  r->memory->is_accepted = queue_id != 0 && (same & MSG_SAME_HOSTS);
   r->rank = rank;
   return SQLITE_OK;
 }

@@ -21,6 +21,7 @@ typedef struct msg_local_memory {
   bool is_remote;    /* Its queue is on a server. */
   char cluster[128]; /* These are the hosts and the database of the last record, or "". */
   char layout[16];   /* This is the layout of the queue in question, or "". */
+  bool is_accepted;  /* The server at the same hosts has accepted a node with that layout. */
 } msg_local_memory;
 /** `name` is a destination with any layout, or NULL if the layout does not matter. */
 int msg_local_destinations_recall(sqlite3 *db, const char *schema, const char *name,

@@ -172,8 +172,47 @@ int msg_mongo_take(msg_mongo_store *store, const char *what, msg_mongo_use *out,
   return rc == MSG_OK ? begin(out, what, err) : rc;
 }
 
-int msg_mongo_take_first(msg_mongo_store *store, msg_mongo_use *out, msg_err *err) {
-  return take(store, OPERATIONS, "open", MSG_MONGO_WRITE_MS, out, err);
+static bool knows_server(const msg_mongo_use *u) {
+  const bool is_direct = mongoc_uri_get_option_as_bool(mongoc_client_get_uri(u->client),
+                                                       MONGOC_URI_DIRECTCONNECTION, false);
+  size_t n;
+  mongoc_server_description_t **servers = mongoc_client_get_server_descriptions(u->client, &n);
+  bool found = false;
+  for (size_t i = 0; i < n; i++) {
+    const char *type = mongoc_server_description_type(servers[i]);
+    found |= strcmp(type, "Unknown") != 0 &&
+             (is_direct || strncmp(type, "RS", 2) != 0 || strcmp(type, "RSPrimary") == 0) &&
+             strcmp(type, "PossiblePrimary") != 0;
+  }
+  mongoc_server_descriptions_destroy_all(servers, n);
+  return found;
+}
+
+/* The driver's own search for a server has one time limit for the whole pool, so an optional call
+ * runs no command until the driver's monitors know a server. For PoppyDB they do not run. */
+static int make_optional(msg_mongo_use *u, const char *what, msg_err *err) {
+  u->is_optional = u->timeout.limits_silence = true;
+  u->timeout.ms = BSON_MIN(u->timeout.ms, MSG_SILENCE_MS);
+  const int64_t deadline_ms = msg_clock_mono_ms() + MSG_SILENCE_MS;
+  while (!u->store->cluster->poppydb && !knows_server(u)) {
+    if (msg_clock_mono_ms() < deadline_ms) {
+      msg_clock_sleep_ms(1);
+      continue;
+    }
+    msg_err_set(err, MSG_UNAVAILABLE, "%s: no server has answered in %d ms (MongoDB at %s)", what,
+                MSG_SILENCE_MS, u->store->hosts);
+    msg_health_report(&u->store->base, MSG_HEALTH_SUSPECTED, err);
+    msg_mongo_give(u);
+    return MSG_UNAVAILABLE;
+  }
+  msg_mongo_set_timeout(u, u->timeout.ms);
+  return MSG_OK;
+}
+
+int msg_mongo_take_first(msg_mongo_store *store, bool is_optional, msg_mongo_use *out,
+                         msg_err *err) {
+  const int rc = take(store, OPERATIONS, "open", MSG_MONGO_WRITE_MS, out, err);
+  return rc == MSG_OK && is_optional ? make_optional(out, "open", err) : rc;
 }
 
 static int take_for(const msg_mongo_session *s, bool bounded, const char *what, msg_mongo_use *out,
@@ -181,7 +220,8 @@ static int take_for(const msg_mongo_session *s, bool bounded, const char *what, 
   int64_t timeout_ms = bounded ? s->write_timeout_ms : MSG_MONGO_WRITE_MS;
   *out = (msg_mongo_use){0};
   int rc = msg_health_check(&s->base, err);
-  if (rc != MSG_OK || (rc = take(s->store, OPERATIONS, what, timeout_ms, out, err)) != MSG_OK)
+  if (rc != MSG_OK || (rc = take(s->store, OPERATIONS, what, timeout_ms, out, err)) != MSG_OK ||
+      (s->base.is_optional && (rc = make_optional(out, what, err)) != MSG_OK))
     return rc;
   if (bounded)
     msg_mongo_timeout_enforce(&out->timeout, out->client);
@@ -273,7 +313,7 @@ void msg_mongo_set_timeout(msg_mongo_use *u, int64_t timeout_ms) {
 static void report_timeout(const msg_mongo_use *u) {
   size_t n;
   mongoc_server_description_t **servers = mongoc_client_get_server_descriptions(u->client, &n);
-  bool certain = u->pool == u->store->cluster->operations;
+  bool certain = !u->is_optional && u->pool == u->store->cluster->operations;
   for (size_t i = 0; i < n; i++)
     certain = certain && strcmp(mongoc_server_description_type(servers[i]), "Unknown") == 0;
   mongoc_server_descriptions_destroy_all(servers, n);

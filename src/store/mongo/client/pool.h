@@ -24,6 +24,7 @@ typedef struct msg_mongo_use {
   msg_mongo_attempt attempt;
   size_t upload_bytes; /* The next transaction is expected to upload about this much. */
   bool delivers;       /* The caller finds out by itself whether a timeout was an outage. */
+  bool is_optional;    /* See msg_session. */
   bool lacks_index;    /* The server has refused the last query, which named an index. */
   bool compensates;    /* The server may finish these writes long after the client's timeout. */
   bool yields;  /* A transaction that meets another fails with MSG_LOCKED, and is not repeated. */
@@ -39,7 +40,8 @@ typedef struct msg_mongo_use {
  *  Errors: MSG_UNAVAILABLE none came free; MSG_FORKED. */
 int msg_mongo_take(msg_mongo_store *store, const char *what, msg_mongo_use *out, msg_err *err);
 /** This does the same for the first `hello` of a store, and leaves the clock to the caller. */
-int msg_mongo_take_first(msg_mongo_store *store, msg_mongo_use *out, msg_err *err);
+int msg_mongo_take_first(msg_mongo_store *store, bool is_optional, msg_mongo_use *out,
+                         msg_err *err);
 /** This does the same for a session's call, which msg_health_check may refuse. Only the
  *  checks of a commit are bounded. Other reads wait longer, so that they outlast an election. */
 int msg_mongo_take_for_call(const msg_mongo_session *s, const char *what, msg_mongo_use *out,

@@ -15,7 +15,7 @@ void msg_mongo_boundable_client(mongoc_client_t *client) {
   (void)client;
 }
 
-void msg_mongo_bound_client(mongoc_client_t *client, int64_t until_ms) {
+void msg_mongo_bound_client(mongoc_client_t *client, int64_t until_ms, int64_t) {
   bound_ms = until_ms;
   mongoc_client_set_sockettimeoutms(client, left_of(until_ms));
 }
@@ -45,6 +45,13 @@ typedef struct bounded {
 
 static thread_local bool has_failed; /* The last read or write of this thread has failed. */
 
+static thread_local int64_t silence_limit_ms;
+
+static void note_answer(void) {
+  if (bound_ms && silence_limit_ms)
+    bound_ms = BSON_MAX(bound_ms, msg_clock_mono_ms() + silence_limit_ms);
+}
+
 /* A deadline replaces the socket timeout, also a shorter one. A timeout of 0 asks not to block. */
 static int32_t within(int32_t timeout_ms) {
   return bound_ms && timeout_ms != 0 ? left_of(bound_ms) : timeout_ms;
@@ -71,6 +78,8 @@ static ssize_t stream_readv(mongoc_stream_t *s, mongoc_iovec_t *iov, size_t n, s
     return read_in_pieces(base_of(s), iov->iov_base, min_bytes, timeout_ms);
   ssize_t bytes = mongoc_stream_readv(base_of(s), iov, n, min_bytes, within(timeout_ms));
   has_failed = ((bounded *)s)->has_failed = bytes < (ssize_t)min_bytes;
+  if (!has_failed)
+    note_answer();
   return bytes;
 }
 
@@ -123,7 +132,12 @@ static bool stream_should_retry(mongoc_stream_t *s) {
 
 static mongoc_stream_t *connect_bounded(const mongoc_uri_t *uri, const mongoc_host_list_t *host,
                                         void *client, bson_error_t *error) {
-  mongoc_stream_t *base = mongoc_client_default_stream_initiator(uri, host, client, error);
+  mongoc_uri_t *brief = bound_ms && silence_limit_ms ? mongoc_uri_copy(uri) : NULL;
+  if (brief)
+    mongoc_uri_set_option_as_int32(brief, MONGOC_URI_CONNECTTIMEOUTMS, left_of(bound_ms));
+  mongoc_stream_t *base =
+      mongoc_client_default_stream_initiator(brief ? brief : uri, host, client, error);
+  mongoc_uri_destroy(brief);
   if (!base)
     return NULL;
   bounded *s = bson_malloc0(sizeof *s); /* it outlives the store: cluster.h */
@@ -147,9 +161,10 @@ void msg_mongo_boundable_client(mongoc_client_t *client) {
   mongoc_client_set_stream_initiator(client, connect_bounded, client);
 }
 
-void msg_mongo_bound_client(mongoc_client_t *client, int64_t until_ms) {
+void msg_mongo_bound_client(mongoc_client_t *client, int64_t until_ms, int64_t silence_ms) {
   (void)client;
   bound_ms = until_ms;
+  silence_limit_ms = silence_ms;
 }
 
 bool msg_mongo_socket_has_failed(void) {

@@ -107,9 +107,10 @@ static enum msg_mongo_server_kind kind_of(const bson_t *hello) {
 }
 
 /* One reply tells both the server's kind and its time. */
-static int ask_kind(msg_mongo_store *s, enum msg_mongo_server_kind *kind, msg_err *err) {
+static int ask_kind(msg_mongo_store *s, bool is_optional, enum msg_mongo_server_kind *kind,
+                    msg_err *err) {
   msg_mongo_use u;
-  int rc = msg_mongo_take_first(s, &u, err);
+  int rc = msg_mongo_take_first(s, is_optional, &u, err);
   if (rc != MSG_OK)
     return rc;
   bson_t reply;
@@ -133,11 +134,12 @@ static int ask_kind(msg_mongo_store *s, enum msg_mongo_server_kind *kind, msg_er
   return rc;
 }
 
-int msg_mongo_server_meet(msg_mongo_store *s, const mongoc_uri_t *uri, msg_err *err) {
+int msg_mongo_server_meet(msg_mongo_store *s, const mongoc_uri_t *uri, bool is_optional,
+                          msg_err *err) {
   enum msg_mongo_server_kind kind = s->cluster->kind;
   const bool is_known = kind != MSG_MONGO_UNKNOWN && !msg_mongo_clock_is_stale(s);
-  int rc = is_known ? MSG_OK : ask_kind(s, &kind, err);
-  if (rc == MSG_UNAVAILABLE)
+  int rc = is_known ? MSG_OK : ask_kind(s, is_optional, &kind, err);
+  if (rc == MSG_UNAVAILABLE && !is_optional)
     diagnose(uri, err);
   if (rc != MSG_OK)
     return rc;

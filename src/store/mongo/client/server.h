@@ -7,7 +7,8 @@
 /** Meet the first server: sets replicated, sharded, plain and journal of the store. This asks
  *  nothing if the pools have had an answer in the last seconds.
  *  Errors: MSG_UNAVAILABLE, MSG_AUTH: the text names hosts and cause; MSG_UNSUPPORTED too old. */
-int msg_mongo_server_meet(msg_mongo_store *store, const mongoc_uri_t *uri, msg_err *err);
+int msg_mongo_server_meet(msg_mongo_store *store, const mongoc_uri_t *uri, bool is_optional,
+                          msg_err *err);
 
 #define MSG_MONGO_REPLICA_SET_STEPS                                                                \
   "make it a replica set of one member by restarting it with `mongod --replSet rs0` and running "  \

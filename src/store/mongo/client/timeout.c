@@ -24,7 +24,8 @@ static thread_local unsigned overloads; /* The server has shed so many commands 
 static void limit_socket(int64_t extra_ms) {
   if (!current)
     return;
-  msg_mongo_bound_client(current->client, current->progress_ms + extra_ms + current->ms);
+  msg_mongo_bound_client(current->client, current->progress_ms + extra_ms + current->ms,
+                         current->limits_silence ? current->ms : 0);
   if (current->shared_progress_ms)
     *current->shared_progress_ms = current->progress_ms + extra_ms;
 }
@@ -33,6 +34,8 @@ static void on_started(const mongoc_apm_command_started_t *event) {
   msg_mongo_clock_note_command();
   if (!current)
     return;
+  if (current->limits_silence)
+    current->progress_ms = msg_clock_mono_ms();
   const int64_t bytes = current->is_fixed ? 0 : mongoc_apm_command_started_get_command(event)->len;
   current->upload_ms = BSON_MIN(current->ms * bytes / BYTES_PER_TIMEOUT, MSG_MONGO_TRANSACTION_MS);
   limit_socket(current->upload_ms);

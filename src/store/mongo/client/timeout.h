@@ -19,6 +19,7 @@ typedef struct msg_mongo_timeout {
   int64_t ms;
   int64_t progress_ms; /* The call began or last made progress at this monotonic time. */
   bool is_fixed;       /* While the caller sets this, nothing moves the reply deadline. */
+  bool limits_silence; /* Each answer of a connection's handshake and login moves it too. */
   _Atomic int64_t *shared_progress_ms; /* If this is set, other threads read the progress here. */
   /* The remaining fields are private. */
   int64_t upload_ms;               /* The last command got this much time for its bytes. */

@@ -218,11 +218,3 @@ int msg_mongo_join_queue(msg_session *base, msg_err *err) {
   s->has_joined = true;
   return MSG_OK;
 }
-
-int msg_mongo_stored_layout(msg_session *base, const char **layout, msg_err *err) {
-  msg_mongo_identity identity;
-  int rc = agree((msg_mongo_session *)base, &identity, err);
-  if (rc == MSG_OK)
-    *layout = identity.layout->name;
-  return rc;
-}

@@ -12,9 +12,6 @@
 #include "store/mongo/client/cluster.h"
 #include "store/mongo/client/read.h"
 
-/** Finds the queue's layout for a node that names none, and creates the document if it is missing.
- *  *layout is static. Errors: those of msg_mongo_join_queue. */
-int msg_mongo_stored_layout(msg_session *s, const char **layout, msg_err *err);
 /** This is membership.join. */
 int msg_mongo_join_queue(msg_session *s, msg_err *err);
 

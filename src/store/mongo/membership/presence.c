@@ -326,7 +326,7 @@ int msg_mongo_presence_withdraw(msg_session *base, const char *node, bool only_d
   const bool is_own = !only_dead && msg_mongo_own_find(s->store, s->queue, node, &own.automatic);
   if (is_own)
     stop_heartbeats(s, node, own.automatic);
-  int rc = only_dead ? MSG_OK : msg_health_require(base->store, err);
+  int rc = only_dead || base->is_optional ? MSG_OK : msg_health_require(base->store, err);
   if (rc != MSG_OK || (rc = msg_mongo_take_bounded(s, "withdraw", &u, err)) != MSG_OK)
     return rc;
   rc = is_own ? remove_node(s, &u, node, &own, err) : withdraw(s, &u, node, only_dead, err);

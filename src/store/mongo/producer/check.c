@@ -76,25 +76,25 @@ int msg_mongo_check(msg_session *base, const msg_unit *unit, msg_err *err) {
   msg_mongo_session *s = (msg_mongo_session *)base;
   msg_mongo_routes routes = {0};
   msg_mongo_ids taken = {0};
-  msg_mongo_use u;
+  msg_mongo_use u = {};
   int rc = msg_mongo_compensate_before(s, unit, err);
   if (rc == MSG_OK)
-    rc = msg_mongo_take_bounded(s, "commit", &u, err);
-  if (rc != MSG_OK)
-    return rc;
+    rc = msg_mongo_routes_of(s, unit->puts, unit->put_count, &routes, err);
+  if (rc != MSG_OK || (unit->skips_probe && !may_be_refused(&routes, unit)) ||
+      (rc = msg_mongo_take_bounded(s, "commit", &u, err)) != MSG_OK)
+    goto done;
   /* A commit has the write lock, so its only progress is to prepare new collections. */
   u.timeout.is_fixed = true;
   rc = probe(s, &u, unit, err);
   u.timeout.is_fixed = false;
   if (rc == MSG_OK)
-    rc = msg_mongo_routes_of(s, unit->puts, unit->put_count, &routes, err);
-  if (rc == MSG_OK && (!unit->skips_probe || may_be_refused(&routes, unit)))
     rc = msg_mongo_routes_ready(s, &u, &routes, err);
   u.timeout.is_fixed = true;
   for (size_t i = 0; rc == MSG_OK && i < routes.n; i++)
     rc = find_existing(s, &u, &routes.at[i], true, &taken, err);
   if (rc == MSG_OK && taken.n > 0)
     rc = msg_mongo_taken(&taken.at[0], err);
+done:
   msg_mongo_ids_clear(&taken);
   msg_mongo_routes_clear(&routes);
   msg_mongo_give(&u);
