@@ -39,6 +39,7 @@ PATIENCE_S = 20  # only for what must happen: a test that passes never waits so 
 # The timeout for a wait that an event must end. It is shorter than what would end the wait without
 # the event: the 15 s that the tests pass to it, and MongoDB's fallback poll every 10 s.
 WAKE_S = 9
+LINGER_MS = 10000  # A process keeps a queue on MongoDB this long after its last connection.
 HOUR_MS = 3600000  # A lease, lifetime or delay this long ends only when a test advances the clock.
 
 
@@ -353,6 +354,7 @@ class Case(unittest.TestCase):
             self.addCleanup(self.release_database, name)
 
     def release_database(self, name):
+        clock.skip(LINGER_MS)  # The next case must not find what this process knows of the queue.
         release = databases.drop if self.fresh_database else databases.recycle
         release(self.class_admin(), mongod.shared_uri(), name)
 

@@ -44,10 +44,6 @@ static int start_rc; /* immutable after start_once */
 
 /* --- entries ------------------------------------------------------------------------------- */
 
-static bool is_open_locked(const entry *e, int process) {
-  return e->process == process && (e->refs > 0 || e->close_at_ms);
-}
-
 static void ref_locked(entry *e) {
   e->refs++;
   e->close_at_ms = 0;
@@ -55,7 +51,7 @@ static void ref_locked(entry *e) {
 
 static entry *find_key_locked(const char *key, int process) {
   for (entry *e = entries; e; e = e->next)
-    if (is_open_locked(e, process) && e->key && strcmp(e->key, key) == 0)
+    if (e->process == process && (e->refs > 0 || e->close_at_ms > msg_clock_mono_ms()) && e->key && strcmp(e->key, key) == 0)
       return e;
   return NULL;
 }
@@ -159,7 +155,7 @@ static entry *take_abandoned(uint64_t after, int process) {
   msg_global_lock();
   entry *found = NULL;
   for (entry *e = entries; e; e = e->next)
-    if (e->process == process && !is_open_locked(e, process) && e->serial > after &&
+    if (e->process == process && e->refs == 0 && !e->close_at_ms && e->serial > after &&
         (!found || e->serial < found->serial))
       found = e;
   if (found)

@@ -7,6 +7,7 @@
 #include "engine/coordination/scheduler.h"
 #include "engine/dispatch/handoff.h"
 #include "engine/node/offer.h"
+#include "engine/outbox/barrier.h"
 #include "engine/outbox/writes.h"
 #include "engine/receive/throttle.h"
 #include "engine/write/retry.h"
@@ -541,6 +542,9 @@ int msg_node_claim(msg_node *node, msg_call *call, const char *pattern, size_t c
   rc = check_claim(&query, pattern, err);
   if (rc == MSG_OK)
     rc = msg_pattern_new(pattern, &compiled, err);
+  /* Only a claim that looks once can miss a job that another process has still to deliver. */
+  if (rc == MSG_OK && wait_ms == 0 && !u.slots)
+    rc = msg_barrier_wait(call->channel, call, (msg_operation){.kind = MSG_OPERATION_QUERY}, err);
   if (rc == MSG_OK)
     rc = msg_wait_begin(&w, &u, call, "claim", pattern, wait_ms, err);
   if (rc == MSG_OK) {
