@@ -41,7 +41,7 @@ def sell(db: sqlite3.Connection, item: str) -> str:
 
 
 def main() -> None:
-    with closing(tasks.connect()) as db:  # An open connection delivers the outbox in the background.
+    with closing(tasks.connect()) as db:
         db.executescript(SCHEMA)
         with db:  # The file may be new or restored from a backup, so the till always asks for all prices.
             sqlite_msg.send(db, "till.started", {"till": name})

@@ -106,7 +106,7 @@ class Order(Case):
 
     def test_deferring_commits_changes_no_result(self):
         self.server = self.link(SlowRelay)
-        for seed in range(scaled(1, 8)):
+        for seed in range(scaled(8)):
             with self.subTest(seed=seed):
                 self.assertEqual(self.results(seed, True), self.results(seed, False))
 
