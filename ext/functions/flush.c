@@ -1,7 +1,9 @@
-/* flush.c - msg_flush and msg_ping, which wait for the server without writing anything new. */
+/* flush.c - the functions that wait for the server without writing anything new. */
+#include "base/platform/library.h"
 #include "engine/dispatch/producer.h"
 #include "engine/outbox/pending.h"
 #include "ext/functions/functions.h"
+#include "ext/host/values.h"
 
 int msg_run_flush(msg_invocation *in, msg_err *err) {
   msg_opened *o;
@@ -22,6 +24,16 @@ int msg_run_flush(msg_invocation *in, msg_err *err) {
                            &remaining, err);
   if (rc == MSG_OK)
     sqlite3_result_int64(in->ctx, buffered + remaining);
+  return rc;
+}
+
+int msg_run_defer_commits(msg_invocation *in, msg_err *err) {
+  if (!msg_in_has(in, 0))
+    return msg_err_set(err, MSG_INVALID, "msg_defer_commits: on is NULL: give 1 or 0");
+  bool is_on;
+  const int rc = msg_arg_bool(in->argv[0], "msg_defer_commits: on", &is_on, err);
+  if (rc == MSG_OK)
+    msg_exit_doubt(!is_on);
   return rc;
 }
 

@@ -174,6 +174,8 @@ static const msg_function FUNCTIONS[] = {
      "Deletes the cached rows that other nodes have invalidated."},
     {"msg_flush", 0, 1, DIRECT, 0, msg_run_flush, "msg_flush([timeout_ms])",
      "Delivers the outbox and the concurrent sends, and returns how many remain."},
+    {"msg_defer_commits", 1, 1, DIRECT, 0, msg_run_defer_commits, "msg_defer_commits(on)",
+     "Allows or forbids the commits of this process to return before their delivery."},
     {"msg_ping", 0, 0, DIRECT, 0, msg_run_ping, "msg_ping()",
      "Returns 1 if the server answers or the store is local, and fails otherwise."},
     {"msg_lock", 2, 3, ACTS | DIRECT, 0, msg_run_lock, "msg_lock(name, lease_ms [, wait_ms])",

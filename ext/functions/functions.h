@@ -71,6 +71,7 @@ int msg_run_unlock(msg_invocation *in, msg_err *err);
 int msg_run_schedule_next(msg_invocation *in, msg_err *err);
 /* flush.c */
 int msg_run_flush(msg_invocation *in, msg_err *err);
+int msg_run_defer_commits(msg_invocation *in, msg_err *err);
 int msg_run_ping(msg_invocation *in, msg_err *err);
 /* take.c */
 int msg_run_await(msg_invocation *in, msg_err *err);

@@ -5,6 +5,7 @@
 #include "bench/flow.h"
 
 #include "bench/bare.h"
+#include "support/sigterm.h"
 
 #include <fcntl.h>
 #include <malloc.h>
@@ -444,6 +445,7 @@ static void run_wanted(int argc, char **argv) {
 
 int main(int argc, char **argv) {
   self = "/proc/self/exe";
+  sigterm_catch();
   if (argc >= 3 && !strcmp(argv[1], "--role"))
     return play(argc, argv);
   if (unknown(argc, argv))

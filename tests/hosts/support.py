@@ -9,6 +9,7 @@ file is the host's alone.
 # The tests start many workers, which would spend most of their time importing these.
 if __name__ == "__main__":
     __lazy_modules__ = ["clock", "databases", "mongod", "shutil", "subprocess", "tempfile", "unittest"]
+import faulthandler
 import json
 import os
 import re
@@ -41,6 +42,9 @@ PATIENCE_S = 20  # only for what must happen: a test that passes never waits so 
 WAKE_S = 9
 LINGER_MS = 10000  # A process keeps a queue on MongoDB this long after its last connection.
 HOUR_MS = 3600000  # A lease, lifetime or delay this long ends only when a test advances the clock.
+
+# Commits are deferred only if SIGTERM has a handler. This one prints the stacks, and then lets the signal act.
+faulthandler.register(signal.SIGTERM, sys.__stderr__, chain=True)
 
 
 def connect(path, timeout=5.0, isolation_level=None, load=True, uri=False):

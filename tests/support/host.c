@@ -8,6 +8,7 @@
 
 #include "support/cmocka_compat.h"
 #include "support/scratch.h"
+#include "support/sigterm.h"
 
 enum { KEPT = 8, TEXT_SIZE = 8192 };
 
@@ -41,6 +42,7 @@ bool host_exists(const char *path, const char *suffix) {
 
 sqlite3 *host_plain(const char *path, int flags) {
   sqlite3 *db;
+  sigterm_catch();
   if (flags == 0)
     flags = SQLITE_OPEN_READWRITE | SQLITE_OPEN_CREATE;
   assert_int_equal(sqlite3_open_v2(path, &db, flags | SQLITE_OPEN_URI, NULL), SQLITE_OK);

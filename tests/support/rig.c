@@ -12,6 +12,7 @@
 #include "support/cmocka_compat.h"
 #include "support/fake_store.h"
 #include "support/scratch.h"
+#include "support/sigterm.h"
 #include "support/timing.h"
 
 enum rig_kind rig_fake = RIG_FAKE, rig_push = RIG_PUSH, rig_no_watch = RIG_NO_WATCH,
@@ -57,6 +58,7 @@ void rig_open(rig *r, enum rig_kind kind) {
   char key[96];
   msg_err err = MSG_ERR_INIT;
   *r = (rig){.kind = kind, .others = fault_store_alive()};
+  sigterm_catch();
   msg_pattern_set_glob(sqlite3_strglob);
   assert_int_equal(msg_engine_start(&err), MSG_OK);
   snprintf(key, sizeof key, "fake:%d", ++number);

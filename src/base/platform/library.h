@@ -44,7 +44,11 @@ void msg_library_pin(void (*function)(void));
  *  MSG_AT_EXIT_IS_RELIABLE, some hosts never run it. Returns false if memory is out.
  *  Thread: any, also under the global lock. */
 bool msg_at_exit(void (*f)(void));
-/** Tell whether a normal exit of this process is sure to run those functions. */
+/** Tell whether the usual endings of this process, which include SIGTERM, run those functions. The
+ *  answer changes with the handler of that signal.  Thread: any. */
 bool msg_exit_runs_handlers(void);
+/** Make that answer false, or stop doing so. Only the host can know that its handler may raise the
+ *  signal again or call _exit. A forked child inherits the doubt.  Thread: any. */
+void msg_exit_doubt(bool is_doubted);
 
 #endif

@@ -54,4 +54,6 @@ bool msg_exit_runs_handlers(void) {
   return false;
 }
 
+void msg_exit_doubt(bool) {}
+
 #endif
