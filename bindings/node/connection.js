@@ -3,6 +3,7 @@
 const fs = require("node:fs");
 const { encodeOptions, whole } = require("./convert.js");
 const { adapterOf, open, sourceOf } = require("./drivers/index.js");
+const { watchEnding } = require("./ending.js");
 const { explainMissingLibrary, LIBRARY } = require("./library.js");
 /** @typedef {import("./index.js").Connection} Connection */
 
@@ -15,6 +16,7 @@ const targets = new WeakMap();
 const statements = new WeakMap();
 /** @type {Connection | undefined} */
 let spare;
+let hasLoaded = false;
 
 /** @type {typeof import("./index.js").getLoadablePath} */
 function getLoadablePath() {
@@ -25,10 +27,23 @@ function getLoadablePath() {
 /** @type {typeof import("./index.js").load} */
 function load(db, target, settings) {
   adapterOf(db).loadExtension(getLoadablePath());
+  if (!hasLoaded) {
+    hasLoaded = true;
+    if (!watchEnding(() => deferCommits.bind(null, spareFor(db)))) deferCommits(db, false);
+  }
   if (target || settings) {
     query(db, "SELECT msg_open(?, ?)", target ?? null, encodeOptions(settings));
     targets.set(db, target ?? null);
   }
+}
+
+/**
+ * @param {Connection} db
+ * @param {boolean} on
+ * @returns {string | null} The warning about the outbox entries that remain, if `on` is false.
+ */
+function deferCommits(db, on) {
+  return query(db, "SELECT msg_defer_commits(?) AS warning", Number(on))[0].warning;
 }
 
 /**

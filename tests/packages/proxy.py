@@ -15,6 +15,7 @@ class Proxy:
         parts = urlsplit(MONGODB)
         self.server, self.down = (parts.hostname, parts.port), threading.Event()
         self.countdown = []  # An outage begins when each of these byte strings has passed, in their order.
+        self.before_sending = lambda data: None  # A test may delay some of the traffic with this.
         self.listening = case.enterContext(socket.create_server(("127.0.0.1", 0)))
         case.addCleanup(self.listening.shutdown, socket.SHUT_RDWR)
         address = f"127.0.0.1:{self.listening.getsockname()[1]}"
@@ -35,5 +36,6 @@ class Proxy:
                     del self.countdown[:1]
                     if not self.countdown:
                         self.down.set()
+                self.before_sending(data)
                 sink.sendall(data)
             sink.shutdown(socket.SHUT_RDWR)

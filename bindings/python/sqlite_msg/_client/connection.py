@@ -3,6 +3,7 @@
 import atexit
 import inspect
 import json
+import logging
 import os
 import sqlite3
 import sys
@@ -17,6 +18,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any, cast
 from weakref import WeakValueDictionary
 
+from .ending import ends_normally
 from .hosts import AnyEngine, call_in_aiosqlite, is_aiosqlite, is_django, is_engine, prepare_connections
 from .options import encode_options
 from .zones import offer_tzdata
@@ -51,6 +53,8 @@ class _Opened:
 _opened: WeakValueDictionary[int, _Opened] = WeakValueDictionary()
 # The key is the process id. A forked child must neither use nor close its parent's connection.
 _private: dict[int, tuple[threading.RLock, sqlite3.Connection]] = {}
+# The key is the process id, and the value is what the package last gave to msg_defer_commits.
+_defers: dict[int, bool] = {}
 _MOST_LOADED = 15
 # These are the serial numbers of the last connections that the running job has loaded the extension into.
 loaded_by_job: ContextVar[list[int] | None] = ContextVar("loaded_by_job", default=None)
@@ -146,6 +150,9 @@ def _load(db: sqlite3.Connection, target: str | None, settings: dict[str, object
         )
     with short_busy_timeout(db):
         _load_extension(db)
+    # The switch is set only when the answer changes, so that the application can overrule it.
+    if _defers.get(os.getpid()) != (on := ends_normally()):
+        _defer_commits(on)
     if target is not None or settings:
         query(db, "SELECT msg_open(?, ?, ?)", target, encode_options(settings), announce)
     elif id(db) in _opened:
@@ -157,6 +164,21 @@ def _load(db: sqlite3.Connection, target: str | None, settings: dict[str, object
             loaded[:] = *loaded[-_MOST_LOADED:], opened.connection_serial
     # The connection owns this function, which keeps the entry alive until the connection closes.
     db.create_function("sqlite_msg_loaded", 0, lambda: opened is not None)
+
+
+def _defer_commits(on: bool) -> str | None:
+    """Call msg_defer_commits. The application's connections may be closed, or have an authorizer."""
+    with closing(sqlite3.connect(":memory:")) as db:
+        _load_extension(db)
+        warning: str | None = query(db, "SELECT msg_defer_commits(?)", on)[0][0]
+    _defers[os.getpid()] = on
+    return warning
+
+
+@atexit.register
+def _warn_of_remaining_entries() -> None:
+    if os.getpid() in _defers and (warning := _defer_commits(False)):
+        logging.getLogger("sqlite_msg").warning("%s", warning)
 
 
 @cache

@@ -15,6 +15,7 @@ from functools import partial
 from typing import ClassVar, Literal, NamedTuple
 
 from .._client.connection import is_temporary
+from .._client.ending import note_supervised
 from .._work.attempt import Attempt, Job
 from .._work.base import MAX_JOBS
 from .._work.checkouts import follow_sqlalchemy
@@ -248,6 +249,7 @@ class Child:
 def main(pipe: Connection) -> None:
     """Run the supervisor's `work` function. This is the main program of a worker process."""
     join_group(pipe)
+    note_supervised()
     if isinstance(sys.stdout, io.TextIOWrapper):
         sys.stdout.reconfigure(line_buffering=True)  # A kill would lose buffered output.
     memory_name, limits = pipe.recv()
