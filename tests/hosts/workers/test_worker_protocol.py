@@ -626,6 +626,13 @@ class ForPrograms(Case):
         self.assertEqual(self.other.rows("SELECT msg_write_transaction(1 << 50)"), [(0,)])
         self.assertFails("INVALID", self.other.rows, "SELECT msg_write_transaction('mine')")
 
+    def test_the_switch_of_deferred_commits_opens_no_node(self) -> None:
+        with closing(support.connect(":memory:")) as db:
+            sql = "SELECT msg_defer_commits(0), msg_defer_commits(1), msg_node_serial()"
+            self.assertEqual(db.execute(sql).fetchall(), [(None, None, None)])
+        for wrong in (None, 2, "soon"):
+            self.assertFails("INVALID", self.other.rows, "SELECT msg_defer_commits(?)", wrong)
+
     def test_the_data_version_tells_one_transaction_from_the_next(self):
         def version():
             return self.me.one("SELECT msg_connection_state() ->> 'data_version'")

@@ -1,5 +1,6 @@
 """A program that ends right after its commit has still delivered its job to MongoDB, or says that it has not."""
 
+import json
 import os
 import signal
 import socket
@@ -91,7 +92,8 @@ class Ending(Case):
             time.sleep(SLOW_S)
 
     def check(self, *command: str, defers: bool = False, stops: bool = True, serves: bool = False) -> int:
-        """Return the exit status. If the program `defers`, its commit must return while nothing can be delivered."""
+        """Return the exit status. The commit must return before its delivery if the program `defers`, or else after."""
+        db, count = self.connect(), "SELECT count(*) FROM msg_jobs WHERE topic = ?"
         if not defers:
             self.may_deliver.set()
         environment = {**os.environ, **self.environment, "MSG_OPTIONS": '{"write_timeout_ms": "1h"}'}
@@ -105,11 +107,12 @@ class Ending(Case):
                 pass
             client.close()
         until(lambda: (self.folder / "committed").exists() or process.poll() is not None)
+        self.assertEqual(column(db, count, self.topic), [0 if defers else 1])
         if stops:
             process.terminate()
         self.may_deliver.set()
         status = process.wait(PATIENCE_S)
-        self.assertEqual(column(self.connect(), "SELECT count(*) FROM msg_jobs WHERE topic = ?", self.topic), [1])
+        self.assertEqual(column(db, count, self.topic), [1])
         return status
 
     def kill(self, process: subprocess.Popen[bytes]) -> None:
@@ -128,6 +131,10 @@ class Scripts(Ending):
     def test_the_default_action_counts_even_if_deferral_is_on(self) -> None:
         self.environment["OVERRULES"] = "1"
         self.assertEqual(self.check_script("order(); time.sleep(600)"), -signal.SIGTERM)
+
+    def test_an_ignored_signal_is_no_handler(self) -> None:
+        self.environment["OVERRULES"] = "1"
+        self.check_script("signal.signal(signal.SIGTERM, signal.SIG_IGN); order()", stops=False)
 
     def test_an_unknown_handler(self) -> None:
         code = "signal.signal(signal.SIGTERM, lambda *_: os._exit(7)); order(); time.sleep(600)"
@@ -222,3 +229,48 @@ class Node(Ending):
             new (require("node:worker_threads").Worker)("./thread.cjs");
         """
         self.assertEqual(self.check("node", "-e", code), -signal.SIGTERM)
+
+
+class Warnings(Case):
+    """An offline node commits during an outage that lasts beyond its exit."""
+
+    target = MONGODB
+
+    def warnings(self, *command: str, is_down: bool = True) -> list[str]:
+        proxy = Proxy(self)
+        if is_down:
+            proxy.down.set()
+        (self.folder / "shop.py").write_text(PYTHON)
+        options = json.dumps({"offline": is_down})
+        return self.run_program(*command, TOPIC="t", MSG_TARGET=proxy.target, MSG_OPTIONS=options).splitlines()
+
+    def assert_one_warning(self, lines: list[str], entries: int) -> None:
+        self.assertEqual(len(lines), 1, lines)
+        self.assertIn(f"have not reached MongoDB: {entries} in {self.folder.resolve() / 'sender.db'}. ", lines[0])
+
+    def test_python_has_closed_its_connections(self) -> None:
+        code = "import shop\nfor _ in range(2): shop.order(); shop.db.close()"
+        self.assert_one_warning(self.warnings(sys.executable, "-c", code), 2)
+
+    def test_a_forked_child_is_silent(self) -> None:
+        code = """
+import os, shop, sqlite3, sqlite_msg
+shop.order()
+shop.db.close()
+if os.fork():
+    os.wait()
+else:
+    sqlite_msg.load(sqlite3.connect(":memory:"))
+"""
+        self.assert_one_warning(self.warnings(sys.executable, "-Wignore::DeprecationWarning", "-c", code), 1)
+
+    def test_python_is_silent_after_the_delivery(self) -> None:
+        self.assertEqual(self.warnings(sys.executable, "-c", "import shop; shop.order()", is_down=False), [])
+
+    @needs("node")
+    def test_node_has_an_open_connection(self) -> None:
+        self.assert_one_warning(self.warnings("node", "-e", NODE + "order(); process.exit();"), 1)
+
+    @needs("node")
+    def test_node_has_closed_its_connection(self) -> None:
+        self.assert_one_warning(self.warnings("node", "-e", NODE + "order(); db.close();"), 1)
