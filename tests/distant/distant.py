@@ -45,6 +45,7 @@ class Case(installed.Case):
         db = self.enterContext(closing(sqlite3.connect(self.folder / file, timeout=30, isolation_level=None)))
         db.executescript("PRAGMA journal_mode = wal; CREATE TABLE IF NOT EXISTS orders(item)")
         sqlite_msg.load(db, target or self.target, layout=self.layout, **settings)
+        db.execute("SELECT msg_defer_commits(1)")  # The module `support` has given SIGTERM a handler.
         return db
 
     def write(self, db, sql, rows):
