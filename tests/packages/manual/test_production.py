@@ -7,17 +7,23 @@ import re
 import shlex
 import shutil
 import socket
+import sqlite3
 import subprocess
 import sys
 import tempfile
 import unittest
+import uuid
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import closing
 from pathlib import Path
 from queue import Queue
 from threading import Thread
 
-from installed import PATIENCE_S, SOURCE, costly, needs, until
+import sqlite_msg
+from installed import MONGODB, PATIENCE_S, SOURCE, Case, column, costly, needs, until
 from mongod_cluster import free_ports, roomy
 from mongod_fetch import binary
+from proxy import Proxy
 
 sys.path.append(str(SOURCE / "tests/sql"))
 import test_readme
@@ -181,3 +187,47 @@ class TwoMachines(unittest.TestCase):
         until(lambda: self.metrics()["up"])
         self.repeat("sqlite-msg worker")
         until(lambda: self.tea_in_stock() == "97")
+
+
+class UnderGunicorn(Case):
+    """The page's shop has no connection between its requests."""
+
+    target = MONGODB
+
+    def check(self, *options: str) -> None:
+        page = test_readme.read("docs/start/production.md")
+        [shop] = [block for _, language, _, block in test_readme.blocks(page) if language == "python"]
+        (self.folder / "shop.py").write_text(shop)
+        self.run_program("sqlite3", "shop.db", "CREATE TABLE orders(item, job)")
+        proxy, item = Proxy(self), uuid.uuid4().hex
+        door = self.enterContext(socket.create_server(("127.0.0.1", 0)))
+        command = [sys.executable, "-m", "gunicorn", f"--bind=fd://{door.fileno()}", "--no-control-socket"]
+        command += ["--log-level=error", "--workers=2", *options, "shop:app"]
+        environment = {**os.environ, "MSG_TARGET": proxy.target}
+        server = self.enterContext(subprocess.Popen(command, cwd=self.folder, env=environment, pass_fds=[door.fileno()]))
+        self.addCleanup(server.terminate)
+
+        def order(_: int) -> int:
+            return request("POST", door.getsockname()[1], f"/orders/{item}")[0]
+
+        # This connection has another file, so it cannot deliver the shop's outbox.
+        elsewhere = self.enterContext(closing(sqlite3.connect(":memory:")))
+        sqlite_msg.load(elsewhere, self.target)
+
+        def count_jobs() -> int:
+            return column(elsewhere, "SELECT count(*) FROM msg_jobs WHERE instr(value, ?)", item)[0]
+
+        self.assertEqual(order(0), 200)
+        until(lambda: count_jobs() == 1)
+        proxy.down.set()
+        with ThreadPoolExecutor(4) as customers:  # They also reach the process that has never met the server.
+            self.assertEqual(list(customers.map(order, range(20))), [200] * 20)
+        self.assertEqual(count_jobs(), 1)
+        proxy.down.clear()
+        until(lambda: count_jobs() == 21)
+
+    def test_an_outage_fails_no_order(self) -> None:
+        self.check()
+
+    def test_the_same_with_preload(self) -> None:
+        self.check("--preload")
