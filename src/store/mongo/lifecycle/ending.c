@@ -7,28 +7,14 @@
 #include "base/clock.h"
 #include "base/mem.h"
 #include "store/in_transit.h"
-#include "store/mongo/catalog/indexes.h"
 #include "store/mongo/client/clock.h"
-#include "store/mongo/client/warnings.h"
 #include "store/mongo/client/write.h"
 #include "store/mongo/format/moved_query.h"
 #include "store/mongo/format/query.h"
-#include "store/mongo/format/run_document.h"
+#include "store/mongo/lifecycle/run_writes.h"
 #include "store/mongo/lifecycle/transaction.h"
 
-enum {
-  BATCH_JOBS = 500,
-  /* A transaction has to fit into the server's cache. One that can be divided takes jobs up to this
-   * size. Any other cuts the values after twice as much, and all texts after three times. */
-  BATCH_BYTES = 8 << 20,
-  SHORT_FIELD_BYTES = 1024,
-  INSERT_BYTES = 4 << 20, /* One command writes runs up to about this size. */
-  INDEX_CHECK_MS = 60000
-};
-
-/* How runs are written. Each refusal by the server moves the attempt's run_refusals one step on. An
- * insert is refused if the claim already has a run, as when its lease ended before a late ack. */
-enum { INSERT, REPLACE, REPLACE_SHORT, OMIT };
+enum { BATCH_JOBS = 500 };
 
 typedef struct job {
   msg_message m; /* This is the job before its ending, but `reason` is that of a burial. */
@@ -74,23 +60,18 @@ static size_t length_of(const char *text) {
 }
 
 static int fit_into_transaction(jobs *l, job *j, msg_err *err) {
-  msg_mongo_use *u = l->u;
   const msg_settle *how = j->ending->how;
-  bool cuts = u->attempt.session && !l->partial;
-  size_t max = cuts && u->attempt.run_bytes > (size_t)2 * BATCH_BYTES ? SHORT_FIELD_BYTES
-                                                                      : MSG_RUN_FIELD_MAX;
-  int rc = msg_run_truncate(&j->m.value, max, err);
-  j->is_short = cuts && u->attempt.run_bytes > (size_t)3 * BATCH_BYTES;
-  u->attempt.run_bytes += j->m.value.n + (j->item && j->item->result ? j->item->result->n : 0) +
-                          (how ? length_of(how->reason) + length_of(how->detail) : 0);
-  return rc;
+  const size_t other_bytes = (j->item && j->item->result ? j->item->result->n : 0) +
+                             (how ? length_of(how->reason) + length_of(how->detail) : 0);
+  return msg_mongo_run_fit(l->u, l->partial, &j->m.value, other_bytes, &j->is_short, err);
 }
 
 static int add_job(void *arg, const bson_t *doc, msg_err *err) {
   jobs *l = arg;
   const msg_mongo_ending *e = l->endings;
-  l->more = l->partial && l->n > 0 &&
-            (l->u->attempt.run_bytes >= BATCH_BYTES || (!e->items && l->read == BATCH_JOBS));
+  l->more =
+      l->partial && l->n > 0 &&
+      (l->u->attempt.run_bytes >= MSG_MONGO_RUN_BYTES || (!e->items && l->read == BATCH_JOBS));
   l->read++;
   if (l->more)
     return MSG_NOTFOUND;
@@ -296,100 +277,25 @@ static int64_t run_of(const job *j, msg_run *run) {
 
 /* Without a transaction, two processes can both think that they have deleted a job. They then
  * choose the same key, because it is the time of sending. */
-static void append_run_id(bson_t *doc, const job *j) {
-  char key[MSG_OID_HEX + 1];
-  msg_oid unique = msg_oid_new();
-  if (j->dies)
+static void choose_key(const job *j, char key[MSG_OID_HEX + 1]) {
+  const msg_oid unique = msg_oid_new();
+  if (j->m.token[0])
+    strcpy(key, j->m.token);
+  else if (j->dies)
     msg_oid_hex(&unique, key);
   else
-    snprintf(key, sizeof key, "%lld", (long long)j->m.timestamp_ms);
-  msg_mongo_append_run_id(doc, "_id", &j->m.id, j->m.token[0] ? j->m.token : key);
+    snprintf(key, MSG_OID_HEX + 1, "%lld", (long long)j->m.timestamp_ms);
 }
 
-static int store_runs(const jobs *l, const bson_t *const *docs, size_t n, msg_err *err) {
-  const char *runs = l->s->queue->runs, *what = l->endings->what;
-  if (l->u->attempt.run_refusals == INSERT)
-    return msg_mongo_insert(l->u, runs, what, docs, n, NULL, err);
-  msg_mongo_bulk bulk = msg_mongo_bulk_begin(l->u, runs, what);
-  for (size_t i = 0; i < n; i++) {
-    msg_auto_bson *filter = MSG_BSON({"_id": Text(msg_mongo_get_text(docs[i], "_id"))});
-    msg_mongo_bulk_add(&bulk, filter, docs[i], MSG_MONGO_UPSERT);
+static int record(const jobs *l, msg_err *err) {
+  msg_mongo_new_run *runs = bson_malloc(l->n * sizeof *runs);
+  for (size_t i = 0; i < l->n; i++) {
+    runs[i].keep_ms = run_of(&l->at[i], &runs[i].run);
+    runs[i].is_short = l->at[i].is_short;
+    choose_key(&l->at[i], runs[i].key);
   }
-  return msg_mongo_bulk_finish(&bulk, err);
-}
-
-static int write_runs(jobs *l, msg_err *err) {
-  bson_t *docs[BATCH_JOBS];
-  int rc = MSG_OK;
-  for (size_t i = 0; rc == MSG_OK && i < l->n;) {
-    size_t n = 0, bytes = 0;
-    for (; rc == MSG_OK && i < l->n && n < BATCH_JOBS && bytes < INSERT_BYTES; i++) {
-      msg_run run;
-      int64_t keep_ms = run_of(&l->at[i], &run);
-      if (keep_ms <= 0)
-        continue;
-      docs[n] = bson_new();
-      append_run_id(docs[n], &l->at[i]);
-      bool is_short = l->at[i].is_short || l->u->attempt.run_refusals == REPLACE_SHORT;
-      rc = msg_mongo_run_document(&run, keep_ms, is_short ? SHORT_FIELD_BYTES : MSG_RUN_FIELD_MAX,
-                                  docs[n], err);
-      bytes += docs[n++]->len;
-    }
-    if (rc == MSG_OK && n > 0)
-      rc = store_runs(l, (const bson_t *const *)docs, n, err);
-    while (n > 0)
-      bson_destroy(docs[--n]);
-  }
-  return rc;
-}
-
-static void warn(const msg_mongo_session *s, const char *problem, const msg_err *cause) {
-  msg_err warning;
-  msg_err_set(&warning, cause->rc, "%s: %s", problem, cause->text);
-  msg_mongo_warn(s->store, MSG_MONGO_WARN_HISTORY, warning.text);
-}
-
-/* The check is repeated, because a collection that was dropped would grow without its TTL index. */
-static int check_indexes(msg_mongo_session *s, msg_mongo_use *u, msg_err *err) {
-  if (msg_clock_mono_ms() < s->queue->run_indexes_due_ms)
-    return MSG_OK;
-  msg_err cause = MSG_ERR_INIT;
-  int rc = msg_mongo_run_indexes(s, u, &cause);
-  if (rc == MSG_UNAVAILABLE) {
-    u->attempt.again = true;
-    if (err)
-      *err = cause;
-    return rc;
-  }
-  if (rc != MSG_OK)
-    warn(s, "old runs may never be removed", &cause);
-  s->queue->run_indexes_due_ms = msg_clock_mono_ms() + INDEX_CHECK_MS;
-  /* The server aborts a transaction that is older than the collection. */
-  u->attempt.restarts = true;
-  return MSG_OK;
-}
-
-/* Handles an error in writing runs, and returns the result of the work so far. An error aborts a
- * transaction, which then starts again. Without one, the ending has happened and cannot fail. */
-static int handle_refusal(msg_mongo_session *s, msg_mongo_use *u, const msg_err *cause,
-                          msg_err *err) {
-  if (u->attempt.session && err)
-    *err = *cause;
-  if (u->attempt.session &&
-      (u->attempt.again || cause->rc == MSG_UNAVAILABLE || cause->rc == MSG_NOMEM))
-    return cause->rc;
-  u->attempt.run_refusals = cause->rc == MSG_AUTH ? OMIT : u->attempt.run_refusals + 1;
-  if (u->attempt.run_refusals == OMIT)
-    warn(s, "a run was not recorded", cause);
-  u->attempt.again = u->attempt.restarts = u->attempt.session != NULL;
-  return u->attempt.session ? cause->rc : MSG_OK;
-}
-
-static int record(jobs *l, msg_err *err) {
-  msg_err cause = MSG_ERR_INIT;
-  int rc = MSG_OK;
-  while (rc == MSG_OK && l->u->attempt.run_refusals < OMIT && write_runs(l, &cause) != MSG_OK)
-    rc = handle_refusal(l->s, l->u, &cause, err);
+  const int rc = msg_mongo_runs_write(l->s, l->u, l->endings->what, runs, l->n, err);
+  bson_free(runs);
   return rc;
 }
 
@@ -418,7 +324,7 @@ static int end_with_runs(msg_mongo_session *s, msg_mongo_use *u, const msg_mongo
                          size_t count, bool *more, int64_t *matched, msg_err *err) {
   jobs l = {.s = s, .u = u, .endings = e, .ending_count = count, .partial = more != NULL};
   *matched = 0;
-  int rc = e->on_deleted && !may_have_runs(e) ? MSG_OK : check_indexes(s, u, err);
+  int rc = e->on_deleted && !may_have_runs(e) ? MSG_OK : msg_mongo_runs_prepare(s, u, err);
   if (rc != MSG_OK)
     return rc;
   /* On a sharded cluster, findAndModify would need the shard key. */
@@ -477,7 +383,7 @@ static int end_batch(msg_mongo_session *s, msg_mongo_use *u, void *arg, msg_err 
   bool more = false;
   b->matched = 0;
   u->attempt.run_bytes = 0;
-  for (b->finished = 0; b->finished < b->count && u->attempt.run_bytes < BATCH_BYTES;) {
+  for (b->finished = 0; b->finished < b->count && u->attempt.run_bytes < MSG_MONGO_RUN_BYTES;) {
     const msg_mongo_ending *next = &b->endings[b->finished];
     size_t n = msg_mongo_bulk_length(next, b->count - b->finished);
     int64_t matched = 0;
@@ -563,7 +469,7 @@ int msg_mongo_runs_add_unstored(msg_mongo_session *s, msg_mongo_use *u, const ms
   msg_policies *policies = NULL;
   int rc = n > 0 ? msg_mongo_policies_load(s, u, &policies, err) : MSG_OK;
   if (rc == MSG_OK && msg_policies_keep_history(policies) &&
-      (rc = check_indexes(s, u, err)) == MSG_OK) {
+      (rc = msg_mongo_runs_prepare(s, u, err)) == MSG_OK) {
     unstored *all = bson_malloc(n * sizeof *all);
     jobs l = {.s = s, .u = u, .endings = &all->ending, .at = bson_malloc(n * sizeof(job)), .n = n};
     for (size_t i = 0; i < n; i++) {

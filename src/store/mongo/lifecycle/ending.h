@@ -1,8 +1,7 @@
 /* ending.h - the writes that end an attempt or remove a job, and the runs that record them.
  *
  * Without history an ending is just its update or delete. With history one transaction reads the
- * jobs, changes them and inserts their runs. A run never fails its ending: if the server refuses
- * it, the ending is repeated without it, and msg_doctor says so. */
+ * jobs, changes them and inserts their runs (run_writes.h). */
 #ifndef MSG_MONGO_LIFECYCLE_ENDING_H
 #define MSG_MONGO_LIFECYCLE_ENDING_H
 
