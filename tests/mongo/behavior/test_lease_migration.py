@@ -125,20 +125,20 @@ class Guarantees(Migrating):
         self.assertEqual(self.db("writer").one("SELECT count(*) FROM msg_jobs"), 2)
         self.assertEqual(reader.one("SELECT count(*) FROM msg_jobs"), 2)
 
-    def test_a_queue_without_leases_costs_one_query_and_a_sender_none(self):
+    def test_a_queue_without_leases_costs_no_command_of_its_own(self):
         proxy = self.link()
 
         def commands():
-            return [each.name for each in proxy.commands if b"msg_leases" in each.body]
+            return [each[:2] for each in proxy.commands if b"msg_leases" in each.body]
 
         a, b = self.db("a"), self.db("b")
         for value in range(3):
             a.enqueue("work", value, key=str(value))
-        self.assertEqual(commands(), [])
         for db in a, b:
             self.assertEqual(db.one("SELECT msg_ack(id, token) FROM msg_claim('work')"), 1)
             db.rows("SELECT * FROM msg_topics, msg_jobs")
-        self.assertEqual(commands(), ["find"])
+        self.assertEqual(set(commands()), {("aggregate", "msg_keys")})
+        self.assertLessEqual(len(commands()), 2)  # The search for the layout may use a store of its own.
         self.assertNotIn("msg_leases", self.admin.collections(self.database))
 
 

@@ -253,18 +253,33 @@ class Connections(Counting):
             self.assertEqual(me.one("SELECT msg_flush()"), 0)
         self.assertEqual((self.jobs(), len(self.participants())), ([("ready", TIMES)], 2))
 
-    def test_short_connections_without_an_open_one(self):
+    def own_commands(self):
         # The cursor thread opens and closes its change stream meanwhile. These texts identify its commands.
         background = b"getMore", b"killCursors", b"$changeStream", b"singleBatch", b"monitor/", b"sq.until", b"sq.head"
+        count = b"claimed_since"  # The count of msg_topics has some of those texts too.
+        sent = [c for c in self.proxy.commands if count in c.body or not any(text in c.body for text in background)]
+        return [each[:2] for each in sent if b"sets\0" not in each.body or each.collection != "msg_keys"]
+
+    def test_short_connections_without_an_open_one(self):
         self.enterContext(clock.paused())
         # The first connection also reads the queue's identity for the pool.
-        for sql, most in ("SELECT * FROM msg_topics", 8 + 1), ("SELECT msg_send('news', 'x')", 9):
+        for sql, most in ("SELECT * FROM msg_topics", 7 + 1), ("SELECT msg_send('news', 'x')", 9):
             self.proxy.commands.clear()
             with self.subTest(sql), contextlib.closing(self.node()) as db:
                 db.rows(sql)
-            sent = [each for each in self.proxy.commands if not any(text in each.body for text in background)]
-            sent = [each[:2] for each in sent if b"sets\0" not in each.body or each.collection != "msg_keys"]
-            self.assertLessEqual(len(sent), most, sent)
+            self.assertLessEqual(len(self.own_commands()), most, self.own_commands())
+
+    def test_a_new_process_that_reads_the_topics(self):
+        self.enterContext(clock.paused())
+        for layout in "auto", "standard":
+            with self.subTest(layout):
+                self.proxy.commands.clear()
+                self.proxy.hellos = 0
+                shell = self.worker(None, {"layout": layout})
+                self.assertEqual(shell.rows("SELECT * FROM msg_topics")[0][0], "first")
+                shell.close()
+                self.assertEqual(self.own_commands()[-1], ("delete", "msg_participants"))
+                self.assertLessEqual(self.proxy.hellos + len(self.own_commands()), 9, self.own_commands())
 
     def test_one_hello_serves_the_pool(self):
         began = time.monotonic()

@@ -1,7 +1,7 @@
 #include "store/mongo/catalog/lease_migration.h"
 
 #include "store/mongo/catalog/place_catalog.h"
-#include "store/mongo/client/read.h"
+#include "store/mongo/client/fail.h"
 #include "store/mongo/client/write.h"
 #include "store/mongo/format/query.h"
 
@@ -72,5 +72,42 @@ int msg_mongo_migrate_leases(const msg_mongo_session *s, msg_mongo_use *u, msg_e
     *err = cause;
   if (rc == MSG_OK)
     s->queue->leases_migrated = true;
+  return rc;
+}
+
+typedef struct lease_check {
+  msg_mongo_row_fn row;
+  void *arg;
+  bool may_have_leases;
+} lease_check;
+
+static int note_row(void *arg, const bson_t *doc, msg_err *err) {
+  lease_check *check = arg;
+  const int rc = bson_has_field(doc, "sq_leases") ? MSG_NOTFOUND : check->row(check->arg, doc, err);
+  check->may_have_leases = rc != MSG_OK; /* The count comes last, so a query that ends misses it. */
+  return rc;
+}
+
+int msg_mongo_each_with_lease_check(const msg_mongo_session *s, msg_mongo_use *u,
+                                    const char *collection, const char *what,
+                                    const bson_t *pipeline, msg_mongo_row_fn row, void *arg,
+                                    msg_err *err) {
+  /* On PoppyDB, each collection of a pipeline takes a command of its own. */
+  if (s->read_only || s->queue->leases_migrated || s->store->plain)
+    return msg_mongo_each(u, collection, what, pipeline, NULL, row, arg, err);
+  msg_auto_bson *both = MSG_BSON([
+    ...Doc(pipeline),
+    {"$unionWith": {"coll": Name(s->names.leases),
+                    "pipeline": [{"$match": {"ids": {"$exists": true}}},
+                                 {"$count": "sq_leases"}]}}]);
+  lease_check check = {row, arg, false};
+  msg_err cause = MSG_ERR_INIT;
+  const int rc = msg_mongo_each(u, collection, what, both, NULL, note_row, &check, &cause);
+  if (msg_mongo_lacks_right(rc, &cause)) /* The user may have rights only on single collections. */
+    return msg_mongo_each(u, collection, what, pipeline, NULL, row, arg, err);
+  if (rc == MSG_OK && !check.may_have_leases)
+    s->queue->leases_migrated = true;
+  if (rc != MSG_OK && err)
+    *err = cause;
   return rc;
 }

@@ -50,7 +50,7 @@ typedef struct msg_mongo_queue {
   atomic_bool updates, removes;       /* A probe has proved that the user may make such an edit. */
   atomic_bool changes_topics;         /* A probe has proved that the topic is no shard key. */
   atomic_bool reads_receipts;         /* A probe has proved that the user may read the receipts. */
-  atomic_bool leases_migrated;        /* msg_mongo_migrate_leases has succeeded. */
+  atomic_bool leases_migrated;        /* The queue is known to have no batch leases. */
   atomic_bool has_other_layout;       /* A node has joined although another layout is stored. */
   atomic_bool uses_steps;             /* This process has written or read a step. */
   _Atomic int64_t large_jobs_until_ms; /* Until this monotonic time, runs are taken to be large. */

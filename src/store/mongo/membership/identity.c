@@ -4,6 +4,7 @@
 #include "base/hash.h"
 #include "store/health.h"
 #include "store/mongo/catalog/indexes.h"
+#include "store/mongo/catalog/lease_migration.h"
 #include "store/mongo/client/fail.h"
 #include "store/mongo/client/server.h"
 #include "store/mongo/client/write.h"
@@ -56,8 +57,8 @@ int msg_mongo_identity_read(msg_mongo_session *s, msg_mongo_use *u, const char *
     {"$unionWith": {"coll": Name(s->names.participants),
                     "pipeline": [{"$match": Doc(participants)}]}}]);
   *out = (msg_mongo_identity){.id = MSG_NO_QUEUE_ID};
-  int rc = msg_mongo_each(u, s->names.keys, what, pipeline, NULL, note_row,
-                          &(struct reading){s, row, arg, out}, err);
+  int rc = msg_mongo_each_with_lease_check(s, u, s->names.keys, what, pipeline, note_row,
+                                           &(struct reading){s, row, arg, out}, err);
   out->read_ms = out->next ? 0 : msg_clock_now_ms(); /* The move may have ended. */
   if (lacks_stage(rc, err))
     return msg_err_set(err, MSG_UNSUPPORTED,

@@ -375,13 +375,6 @@ static int tell_answer(void *arg, const msg_mongo_answer *a, msg_err *err) {
   return rc;
 }
 
-static int tell_elsewhere(struct telling *t, msg_mongo_use *u, msg_err *err) {
-  msg_auto_bson *filter = MSG_BSON({"sq.listens.0": {"$exists": true}});
-  int rc = msg_mongo_each(u, t->s->names.participants, "listeners", filter, NULL, tell_participant,
-                          t, err);
-  return rc == MSG_OK ? msg_mongo_answers(t->s, u, NULL, NULL, tell_answer, t, err) : rc;
-}
-
 static int tell_all(msg_mongo_session *s, msg_listener_fn fn, void *arg, msg_err *err) {
   msg_mongo_own *own = NULL;
   msg_mongo_use u;
@@ -391,7 +384,7 @@ static int tell_all(msg_mongo_session *s, msg_listener_fn fn, void *arg, msg_err
     rc = msg_mongo_take_for_call(s, "listeners", &u, err);
   if (rc == MSG_OK) {
     t.own = own;
-    rc = tell_elsewhere(&t, &u, err);
+    rc = msg_mongo_answers_and_listeners(s, &u, tell_answer, tell_participant, &t, err);
     msg_mongo_give(&u);
   }
   msg_mongo_own_free(own, t.own_count);
