@@ -16,6 +16,7 @@
 #include "store/mongo/client/server.h"
 #include "store/mongo/client/transaction_leftovers.h"
 #include "store/mongo/client/warnings.h"
+#include "store/mongo/consumer/done_twice.h"
 #include "store/mongo/format/document.h"
 #include "store/mongo/format/template.h"
 #include "store/mongo/lifecycle/quarantine.h"
@@ -352,6 +353,8 @@ int msg_mongo_describe(msg_session *base, msg_describe_fn fn, void *arg, msg_err
     rc = msg_mongo_indexes_describe(s, &u, fn, arg, err);
   if (rc == MSG_OK)
     rc = msg_mongo_holds_describe(s, &u, fn, arg, err);
+  if (rc == MSG_OK)
+    rc = msg_mongo_done_twice_describe(s, &u, fn, arg, err);
   msg_mongo_give(&u);
   return rc;
 }

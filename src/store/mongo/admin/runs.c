@@ -60,11 +60,7 @@ static void listing_close(msg_runs *base) {
 static const struct msg_runs_ops LISTING_OPS = {listing_next, listing_close};
 
 static bson_t *filter_of(const msg_run_filter *f, bool plain) {
-  msg_auto_bson *ids = bson_new();
-  if (f->id) {
-    msg_mongo_append_run_id(ids, "$gte", f->id, "");
-    msg_mongo_append_run_id(ids, "$lt", f->id, "~");
-  }
+  msg_auto_bson *ids = f->id ? msg_mongo_run_ids(f->id) : NULL;
   return MSG_BSON({
     "finished_at": {"$gte": Date(f->from_ms), "$lte": Date(f->to_ms)},
     If(f->topic) "topic": Text(f->topic),

@@ -21,6 +21,7 @@
 #include "store/mongo/client/clock.h"
 #include "store/mongo/client/events.h"
 #include "store/mongo/consumer/consumer.h"
+#include "store/mongo/consumer/done_twice.h"
 #include "store/mongo/consumer/lapsed.h"
 #include "store/mongo/format/change.h"
 #include "store/mongo/format/moved_query.h"
@@ -47,6 +48,7 @@ typedef struct settling {
   const char *what;
   char mark[MSG_OID_HEX + 1];
   bool keeps_history; /* A job of the direct call may get a run. */
+  bool misses_jobs;   /* An acknowledgement from the outbox has found no job that it could end. */
 } settling;
 
 /* The jobs of one settlement that have the same token and collection, sorted by id. */
@@ -60,7 +62,7 @@ typedef struct claim {
 
 /* Consecutive claims that share their commands. Each has the ending with the same index. */
 typedef struct batch {
-  const settling *w;
+  settling *w;
   const claim *claims;
   msg_mongo_ending *endings;
   size_t count;
@@ -284,15 +286,20 @@ static int acknowledge_late(msg_mongo_session *s, msg_mongo_use *u, const batch 
                                      "sq.state": "claimed", "sq.token": Text(c->token)});
     acks[count++] = b->endings[i];
   }
-  const int rc = msg_mongo_bulk_finish(&bulk, err);
-  return rc == MSG_OK && count > 0 ? msg_mongo_end(s, u, acks, count, NULL, err) : rc;
+  int64_t late = 0;
+  int rc = msg_mongo_bulk_finish(&bulk, err);
+  if (rc == MSG_OK && count > 0)
+    rc = msg_mongo_end(s, u, acks, count, &late, err);
+  if (count > 0 && b->matched + late < (int64_t)b->jobs.n)
+    b->w->misses_jobs = true;
+  return rc;
 }
 
 /* --- one collection -------------------------------------------------------------------------- */
 
 /* Settles as many of the *count claims as can share their commands, and sets *count to that. */
-static int settle_batch(msg_mongo_session *s, msg_mongo_use *u, const settling *w,
-                        const claim *claims, size_t *count, msg_err *err) {
+static int settle_batch(msg_mongo_session *s, msg_mongo_use *u, settling *w, const claim *claims,
+                        size_t *count, msg_err *err) {
   const size_t most = w->caller ? *count : BSON_MIN(*count, MSG_MONGO_BULK_ENDINGS);
   batch b = {w, claims, msg_alloc(most * sizeof *b.endings), .jobs.at = claims->ids};
   if (!b.endings)
@@ -370,7 +377,7 @@ static int revoke_freed(msg_mongo_session *s, msg_mongo_use *u, const settling *
   return rc;
 }
 
-static int settle_piece(msg_mongo_session *s, msg_mongo_use *u, const settling *w,
+static int settle_piece(msg_mongo_session *s, msg_mongo_use *u, settling *w,
                         const msg_mongo_piece *piece, msg_err *err) {
   msg_mongo_session at = msg_mongo_session_at(s, piece->place);
   msg_settle_item **items = msg_alloc(piece->n * sizeof *items);
@@ -405,7 +412,10 @@ static bool may_get_runs(const struct msg_unit_settle *settle, const msg_policie
 }
 
 static settling new_settling(const msg_unit *unit, const msg_actor *caller, const char *what) {
-  settling w = {unit, caller, what, "", caller && may_get_runs(unit->settles, caller->policies)};
+  settling w = {.unit = unit,
+                .caller = caller,
+                .what = what,
+                .keeps_history = caller && may_get_runs(unit->settles, caller->policies)};
   const msg_oid mark = msg_oid_new();
   msg_oid_hex(&mark, w.mark);
   return w;
@@ -432,18 +442,22 @@ static void follow_up(msg_mongo_session *s, msg_mongo_use *u, const msg_mongo_pi
 
 int msg_mongo_settle_unit(msg_mongo_session *s, msg_mongo_use *u, const msg_unit *unit,
                           const msg_mongo_split *split, msg_err *err) {
-  const settling w = new_settling(unit, NULL, "commit");
+  settling w = new_settling(unit, NULL, "commit");
   int rc = MSG_OK;
   for (size_t i = 0; rc == MSG_OK && i < split->n; i++)
     rc = settle_piece(s, u, &w, &split->at[i], err);
-  for (size_t i = 0; rc == MSG_OK && !unit->receipt && i < unit->settle_count; i++) {
+  for (size_t i = 0; rc == MSG_OK && i < unit->settle_count; i++) {
     const struct msg_unit_settle *one = &unit->settles[i];
-    if (split->found[i] < one->n && one->how.verb != MSG_SETTLE_FREE)
-      rc = msg_err_set(err, MSG_LOCKED,
-                       "commit: %zu of %zu messages that were settled in this transaction are gone",
-                       one->n - split->found[i], one->n);
+    if (split->found[i] >= one->n || one->how.verb == MSG_SETTLE_FREE)
+      continue;
+    if (!unit->receipt)
+      return msg_err_set(
+          err, MSG_LOCKED,
+          "commit: %zu of %zu messages that were settled in this transaction are gone",
+          one->n - split->found[i], one->n);
+    w.misses_jobs = w.misses_jobs || one->how.verb == MSG_SETTLE_ACK;
   }
-  return rc;
+  return rc == MSG_OK && w.misses_jobs ? msg_mongo_done_twice_record(s, u, unit, split, err) : rc;
 }
 
 void msg_mongo_settle_follow_up(msg_mongo_session *s, msg_mongo_use *u, const msg_unit *unit,
@@ -471,7 +485,7 @@ static int settle_directly(msg_mongo_session *s, msg_mongo_use *u, const msg_act
                            const msg_settle *how, msg_settle_item *items, size_t n, msg_err *err) {
   struct msg_unit_settle only = {*how, items, n, actor->node, actor->settings->max_attempts, 0};
   const msg_unit unit = {.settles = &only, .settle_count = 1};
-  const settling w = new_settling(&unit, actor, WHAT[how->verb]);
+  settling w = new_settling(&unit, actor, WHAT[how->verb]);
   msg_mongo_split split;
   int rc = msg_mongo_split_unit(s, u, &unit, &split, err);
   msg_mongo_java_claims_acknowledging(s, &unit, true);

@@ -13,6 +13,13 @@ void msg_mongo_append_run_id(bson_t *doc, const char *name, const msg_oid *id, c
   bson_free(text);
 }
 
+bson_t *msg_mongo_run_ids(const msg_oid *id) {
+  bson_t *range = bson_new();
+  msg_mongo_append_run_id(range, "$gte", id, "");
+  msg_mongo_append_run_id(range, "$lt", id, "~");
+  return range;
+}
+
 /* An error and a detail are stored as values too, because they need not be valid UTF-8. */
 static const struct {
   const char *name, *type;

@@ -9,6 +9,8 @@
 /** Append the field `name` with the _id of a run, "<id>/<key>". The runs of one job are therefore
  *  adjacent in the index of _id, and need no index of their own. */
 void msg_mongo_append_run_id(bson_t *doc, const char *name, const msg_oid *id, const char *key);
+/** Returns the condition on _id that selects the runs of one job. */
+bson_t *msg_mongo_run_ids(const msg_oid *id);
 
 /** Append every field of the run but its _id. Each value or text is cut to `max_bytes`.
  *  Errors: MSG_NOMEM. */
