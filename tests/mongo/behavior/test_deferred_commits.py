@@ -247,7 +247,8 @@ class Checking(GateCase):
 
 
 PROGRAM = """
-import ctypes, os, sqlite3, sys
+import ctypes, os, signal, sqlite3, sys
+signal.signal(signal.SIGTERM, lambda *_: sys.exit(1))  # Without a handler, no commit is deferred.
 def connect():
     db = sqlite3.connect(sys.argv[1], isolation_level=None)
     db.enable_load_extension(True)

@@ -117,7 +117,7 @@ class DeliveryTimeouts(OwnServer):
         probe.arrived()
         self.narrow.most_jobs = 1
         node.rows("BEGIN IMMEDIATE")
-        self.assertEqual(node.one("SELECT count(*) FROM msg_participants WHERE node = 'nobody'"), 0)
+        self.assertEqual(node.one("SELECT msg_lock('report', 1000) > 0"), 1)
         node.rows("ROLLBACK")
         probe.release()
         self.assert_stored(2)

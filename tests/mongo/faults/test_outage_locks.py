@@ -135,7 +135,9 @@ class Outage(OutageCase):
         db.close()
         self.fail_point("off")
         self.assertEqual(len(self.find(collection="msg_participants")), 1)
-        self.db("next")
+        db = self.db("next")
+        until(lambda: not error_of(db.rows, "SELECT msg_ping()"))  # The process still knows of the outage.
+        db.open("next")
         self.assertEqual([each["_id"] for each in self.find(collection="msg_participants")], ["next"])
 
     def test_a_sql_handler_without_writes_runs_once(self):
