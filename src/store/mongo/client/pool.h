@@ -11,7 +11,7 @@ typedef struct msg_mongo_attempt {
   mongoc_client_session_t *session; /* Every command joins this transaction, unless it is NULL. */
   bool again;                       /* Another attempt may succeed if this one fails. */
   bool restarts;                    /* The next attempt gets a new retry deadline. */
-  int run_refusals;                 /* See lifecycle/ending.c. The next attempt keeps this. */
+  int run_refusals;                 /* See lifecycle/run_writes.c. The next attempt keeps this. */
   size_t run_bytes;                 /* The texts that it adds to the history have this size. */
 } msg_mongo_attempt;
 

@@ -280,7 +280,7 @@ static int64_t run_of(const job *j, msg_run *run) {
 static void choose_key(const job *j, char key[MSG_OID_HEX + 1]) {
   const msg_oid unique = msg_oid_new();
   if (j->m.token[0])
-    strcpy(key, j->m.token);
+    memcpy(key, j->m.token, sizeof j->m.token);
   else if (j->dies)
     msg_oid_hex(&unique, key);
   else

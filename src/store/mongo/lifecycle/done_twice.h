@@ -7,8 +7,8 @@
  * Each finding is a document in <messages>_keys, so that msg_doctor need not search the history:
  *
  *   {_id: "twice:<job id>", topic, node, other_node, until} */
-#ifndef MSG_MONGO_CONSUMER_DONE_TWICE_H
-#define MSG_MONGO_CONSUMER_DONE_TWICE_H
+#ifndef MSG_MONGO_LIFECYCLE_DONE_TWICE_H
+#define MSG_MONGO_LIFECYCLE_DONE_TWICE_H
 
 #include "store/admin.h"
 #include "store/mongo/catalog/settle_split.h"

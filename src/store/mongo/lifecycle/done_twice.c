@@ -1,4 +1,4 @@
-#include "store/mongo/consumer/done_twice.h"
+#include "store/mongo/lifecycle/done_twice.h"
 
 #include <string.h>
 
@@ -90,7 +90,7 @@ static int note_job(void *arg, const bson_t *doc, msg_err *err) {
                         .sent_ms = m.timestamp_ms,
                         .finished_ms = msg_mongo_get_int(doc, "sq.at", 0)};
   const msg_oid ids[] = {m.id, m.origin}; /* A dead letter may have moved before it was redriven. */
-  for (const msg_oid *id = ids; done.key && id < ids + 2; id++)
+  for (const msg_oid *id = ids; done.key && done.topic && id < ids + 2; id++)
     for (size_t i = msg_oid_place(l->at, l->n, sizeof *l->at, id);
          rc == MSG_OK && i < l->n && msg_oid_cmp(&l->at[i].id, id) == 0; i++)
       rc = note_done(&l->at[i], &done, err);
