@@ -164,6 +164,7 @@ static int open_list(msg_connection *c, const char *target, const msg_settings *
     store->queue_id = queue_id;
     assert_int_equal(msg_registry_add(target, store, &store, err), MSG_OK);
   }
+  assert_int_equal(msg_health_open(store, settings, err), MSG_OK);
   assert_int_equal(open_session(store, NULL, "msg", settings, &o->session, err), MSG_OK);
   assert_int_equal(msg_node_open(store, settings, &o->node, err), MSG_OK);
   last_opened = o->node;

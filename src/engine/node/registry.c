@@ -51,7 +51,8 @@ static void ref_locked(entry *e) {
 
 static entry *find_key_locked(const char *key, int process) {
   for (entry *e = entries; e; e = e->next)
-    if (e->process == process && (e->refs > 0 || e->close_at_ms > msg_clock_mono_ms()) && e->key && strcmp(e->key, key) == 0)
+    if (e->process == process && (e->refs > 0 || e->close_at_ms > msg_clock_mono_ms()) && e->key &&
+        strcmp(e->key, key) == 0)
       return e;
   return NULL;
 }
@@ -263,7 +264,7 @@ msg_policy_cache *msg_registry_policies(const msg_store *store) {
 
 void msg_registry_refresh_policies(const msg_store *store, const msg_settings *settings) {
   entry *e = entry_of(store);
-  msg_settings *copy = msg_alloc(sizeof *copy);
+  msg_settings *copy = e->keeper ? msg_alloc(sizeof *copy) : NULL;
   if (!copy || msg_settings_copy(copy, settings) != MSG_OK) {
     msg_free(copy);
     return;

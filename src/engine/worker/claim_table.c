@@ -199,7 +199,10 @@ void msg_renewal_note(const msg_claim_key *keys, size_t n, enum msg_claim_event 
     switch (event) {
     case MSG_CLAIM_COMMITTED: c->uncommitted = false; break;
     case MSG_CLAIM_SETTLING: c->settling = true; break;
-    case MSG_CLAIM_UNSETTLED: c->settling = false; break;
+    case MSG_CLAIM_UNSETTLED:
+      c->settling = false;
+      c->is_ack_in_doubt &= msg_store_has(c->owner->node->store, MSG_CAP_SERVER);
+      break;
     case MSG_CLAIM_UNSHARED:
       c->settling = false;
       c->ack = c->released ? ACK_NONE : ACK_WRITTEN;

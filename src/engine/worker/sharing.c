@@ -110,6 +110,13 @@ int msg_sharing_end(msg_node *node, msg_call *call, msg_claim_key **keys, size_t
   msg_global_unlock();
   if (rc == MSG_OK && (rc = msg_node_settle(node, call, &ack, s.items, s.finished, err)) == MSG_OK)
     rc = msg_node_settle(node, call, &release, s.items + s.finished, s.n - s.finished, err);
+  msg_global_lock();
+  for (size_t i = 0; rc != MSG_OK && msg_session_is_local(call->session) && i < s.finished; i++) {
+    claim *c = msg_claim_find_locked(&s.keys[i].id, s.keys[i].token, NULL);
+    if (c) /* A local write that fails leaves no doubt. */
+      c->is_ack_in_doubt = false;
+  }
+  msg_global_unlock();
   *keys = s.keys;
   *n = 0;
   for (size_t i = 0; rc == MSG_OK && i < s.n; i++)

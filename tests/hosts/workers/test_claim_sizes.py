@@ -346,6 +346,17 @@ class Protocol(Case):
         self.acknowledge([finished])
         self.assertEqual(self.runs(), [(n, 1, "done", n) for n in range(ahead[0]["value"])])
 
+    @support.local_only("On MongoDB, a rollback does not undo the acknowledgement.")
+    def test_an_acknowledgement_that_was_rolled_back_does_not_hide_a_cancellation(self):
+        self.fill()
+        with clock.paused():
+            finished, *_ = self.grow()
+            self.assertEqual((self.start(finished), self.finish(finished)), (1, 1))
+            for sql in "BEGIN", f"SELECT msg_cancel('{finished['id']}')", "ROLLBACK":
+                self.app.rows(sql)
+            self.assertEqual(self.worker().one("SELECT msg_cancel(?)", finished["id"]), 1)
+            self.assertEqual(self.me.one("SELECT msg_ack(?, ?)", finished["id"], finished["token"]), 0)
+
     def test_a_query_or_a_change_of_other_jobs_leaves_a_shared_claim_alone(self):
         self.fill()
         with clock.paused():

@@ -138,7 +138,7 @@ class Guarantees(Migrating):
             self.assertEqual(db.one("SELECT msg_ack(id, token) FROM msg_claim('work')"), 1)
             db.rows("SELECT * FROM msg_topics, msg_jobs")
         self.assertEqual(set(commands()), {("aggregate", "msg_keys")})
-        self.assertLessEqual(len(commands()), 2)  # The search for the layout may use a store of its own.
+        self.assertEqual(len(commands()), 1)
         self.assertNotIn("msg_leases", self.admin.collections(self.database))
 
 

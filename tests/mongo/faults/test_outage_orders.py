@@ -53,7 +53,8 @@ class OrdersCase(Case):
         return self.worker(path=os.path.join(self.directory, "other.db"))
 
     def stored(self):
-        return self.reader().rows("SELECT value FROM msg_jobs ORDER BY value")
+        with closing(self.reader()) as reader:
+            return [value for (value,) in reader.rows("SELECT value FROM msg_jobs ORDER BY value")]
 
 
 class Outage(OrdersCase):
@@ -65,7 +66,7 @@ class Outage(OrdersCase):
             order(shop, value, **options)
         self.assertEqual(shop.one("SELECT count(*) FROM msg_pending"), 4)
         self.server.is_up.set()
-        until(lambda: self.stored() == [(0,), (1,), (2,), (3,)])
+        until(lambda: self.stored() == [0, 1, 2, 3])
 
     def test_a_running_process_gives_up_its_questions(self):
         db = self.db(None, PATIENT)
@@ -121,7 +122,7 @@ class Outage(OrdersCase):
             self.request(value)
         self.assertEqual(self.in_child(lambda: len(self.request(4))), "fine: 24")
         self.server.is_up.set()
-        until(lambda: self.stored()[:4] == [(0,), (1,), (2,), (3,)])
+        until(lambda: self.stored()[:4] == [0, 1, 2, 3])
 
 
 class Healthy(OrdersCase):
