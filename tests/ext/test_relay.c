@@ -14,6 +14,8 @@
 #include "base/thread.h"
 #include "engine/node/node_int.h"
 #include "engine/outbox/record.h"
+#include "engine/outbox/relay_state.h"
+#include "engine/outbox/relays.h"
 #include "ext/transaction/nodes.h"
 #include "store/health.h"
 #include "store/local/db/host.h"
@@ -177,6 +179,23 @@ static int open_list(msg_connection *c, const char *target, const msg_settings *
 
 static const char *path;
 
+/* Stops the relays that have outlived their connections, as the end of their processes would. */
+static void end_closed_processes(void) {
+  for (msg_relay *r = NULL; (r = msg_relays_next(r, NULL));) {
+    msg_mutex_lock(r->backlog.mtx);
+    r->stop = r->stop || r->is_unused;
+    msg_cond_broadcast(r->backlog.changed);
+    while (r->is_unused && !r->stopped)
+      msg_cond_wait_until(r->backlog.changed, r->backlog.mtx, MSG_NEVER);
+    msg_mutex_unlock(r->backlog.mtx);
+  }
+}
+
+static void close_and_exit(sqlite3 *db) {
+  host_close(db);
+  end_closed_processes();
+}
+
 static int setup(void **state) {
   (void)state;
   msg_mutex_lock(mtx);
@@ -231,7 +250,7 @@ static const char *delivered(void) {
 static int64_t stored_rows(void) {
   sqlite3 *db = host_plain(path, 0);
   int64_t n = host_int(db, "SELECT count(*) FROM msg_store_outbox");
-  host_close(db);
+  close_and_exit(db);
   return n;
 }
 
@@ -247,7 +266,7 @@ static void a_commit_delivers_once_and_cleans_up_later(void **state) {
   send_and_flush(db, 2);
   assert_string_equal(delivered(), "1 2");
   assert_int_equal(stored_rows(), 1);
-  host_close(db);
+  close_and_exit(db);
   assert_int_equal(stored_rows(), 0);
 }
 
@@ -271,7 +290,7 @@ static void a_node_learns_of_a_broadcast_that_only_the_receipt_reports(void **st
     assert_int_equal(puts_for(last_opened), lost + 1);
   }
   assert_int_equal(applies, 2);
-  host_close(db);
+  close_and_exit(db);
 }
 
 static void connections_in_a_row_share_one_receipt(void **state) {
@@ -279,7 +298,7 @@ static void connections_in_a_row_share_one_receipt(void **state) {
   for (int i = 1; i <= 3; i++) {
     sqlite3 *db = open_node(0, "");
     send_with_row(db, i);
-    host_close(db);
+    close_and_exit(db);
   }
   assert_string_equal(delivered(), "1 2 3");
   assert_true(msg_oid_is_zero(&remote.receipts[1].writer));
@@ -307,7 +326,7 @@ static void a_failed_commit_delivers_nothing(void **state) {
   away = false;
   UNTIL(strcmp(host_text(db, "%s", send), "none") == 0);
   assert_string_equal(delivered(), "1");
-  host_close(db);
+  close_and_exit(db);
 }
 
 static void a_busy_commit_is_recorded_once(void **state) {
@@ -325,11 +344,11 @@ static void a_busy_commit_is_recorded_once(void **state) {
   host_run(db, "ROLLBACK TO b");
   assert_int_equal(host_int(db, "SELECT msg_flush()"), 0);
   assert_int_equal(applies, 0);
-  host_close(reader);
+  close_and_exit(reader);
   host_run(db, "COMMIT");
   assert_string_equal(delivered(), "1 3");
   assert_int_equal(stored_rows(), 2);
-  host_close(db);
+  close_and_exit(db);
 }
 
 static void a_large_insert_goes_in_parts(void **state) {
@@ -338,7 +357,7 @@ static void a_large_insert_goes_in_parts(void **state) {
   host_run(db,
            "WITH RECURSIVE n(i) AS (VALUES (0) UNION ALL SELECT i + 1 FROM n WHERE i < 2999)"
            " INSERT INTO msg_messages(topic, value, key) SELECT 't', i, 'k' || (i %% 2500) FROM n");
-  host_close(db);
+  close_and_exit(db);
   assert_int_equal(applies, 3);
   assert_int_equal(remote.n, 2500);
   for (size_t i = 0; i < remote.n; i++)
@@ -363,7 +382,7 @@ static void threads_and_competing_relays_keep_commit_order(void **state) {
   for (int i = 0; i < THREADS; i++)
     msg_thread_join(threads[i]);
   for (int i = 0; i < THREADS; i++)
-    host_close(dbs[i]);
+    close_and_exit(dbs[i]);
   assert_int_equal(remote.n, THREADS * EACH);
   for (size_t i = 0; i < remote.n; i++)
     assert_int_equal(remote.values[i], i);
@@ -393,14 +412,14 @@ static void deferred_commits_share_a_delivery_that_a_direct_send_follows(void **
   UNTIL(applies == 1);
   sqlite3 *second = open_node(0, PATIENT);
   send_with_row(second, 2);
-  host_close(second);
+  close_and_exit(second);
   send_with_row(db, 3);
   assert_string_equal(delivered(), "");
   hangs = false;
   host_run(db, "BEGIN; SELECT msg_enqueue('t', 4); COMMIT");
   assert_string_equal(delivered(), "1 2 3 4");
   assert_int_equal(applies, 3);
-  host_close(db);
+  close_and_exit(db);
 }
 
 static void one_of_several_connections_that_close_at_once_waits(void **state) {
@@ -438,10 +457,10 @@ static void a_thread_waits_for_the_relays_of_short_lived_connections(void **stat
   for (int i = 0; i < EACH; i++) {
     sqlite3 *db = open_node(0, "");
     send_with_row(db, i);
-    host_close(db);
+    close_and_exit(db);
   }
   msg_thread_join(thread);
-  host_close(direct);
+  close_and_exit(direct);
   assert_int_equal(remote.n, 2 * EACH);
   for (size_t i = 0, next = 0; i < remote.n; i++)
     assert_true(remote.values[i] == -1 || remote.values[i] == (int64_t)next++);
@@ -454,7 +473,7 @@ static void nobody_waits_for_a_deferred_commit_in_an_outage(void **state) {
   away = true;
   send_with_row(db, 1);
   UNTIL(msg_health_get(msg_node_store(last_opened)) == MSG_HEALTH_DOWN);
-  host_close(db);
+  close_and_exit(db);
   assert_int_equal(stored_rows(), 1);
 }
 
@@ -466,10 +485,10 @@ static void an_idle_node_delivers_what_another_left(void **state) {
   away = true;
   sqlite3 *db = open_node(1, OFFLINE);
   host_run(db, "SELECT msg_send('t', 1); SELECT msg_send('t', 2)");
-  host_close(db);
+  close_and_exit(db);
   away = false;
   UNTIL(strcmp(delivered(), "1 2") == 0);
-  host_close(idle);
+  close_and_exit(idle);
 }
 
 /* The second node learns the queue's id only after it has committed rows of its own. */
@@ -483,7 +502,7 @@ static void rows_of_a_former_address_keep_their_place(void **state) {
   sqlite3 *db = open_node(1, OFFLINE);
   for (int i = 1; i <= 5; i++)
     send_with_row(i % 2 ? former : db, i);
-  host_close(former);
+  close_and_exit(former);
   assert_int_equal(host_int(db, "SELECT count(*) FROM msg_pending"), 2);
   msg_node_store(last_opened)->queue_id = 7;
   assert_int_equal(host_int(db, "SELECT count(*) FROM msg_pending"), 5);
@@ -491,7 +510,7 @@ static void rows_of_a_former_address_keep_their_place(void **state) {
   away = false;
   UNTIL(host_int(db, "SELECT msg_flush()") == 0);
   assert_string_equal(delivered(), "1 2 3 4 5 6");
-  host_close(db);
+  close_and_exit(db);
   assert_int_equal(stored_rows(), 0);
 }
 
@@ -500,11 +519,12 @@ static void an_exclusively_locked_file_has_its_outbox(void **state) {
   away = true;
   sqlite3 *db = open_node(0, OFFLINE);
   host_run(db, "PRAGMA locking_mode = EXCLUSIVE; SELECT msg_send('t', 1); SELECT msg_close()");
+  end_closed_processes();
   away = false;
   host_run(db, "SELECT msg_open('list:1')");
   send_with_row(db, 2);
   assert_string_equal(delivered(), "1 2");
-  host_close(db);
+  close_and_exit(db);
 }
 
 /* --- syncing the file ---------------------------------------------------------------------- */
@@ -581,7 +601,7 @@ static void the_relay_syncs_what_a_commit_has_not(void **state) {
     assert_string_equal(delivered(), "1 2");
     assert_int_equal(relay_syncs, 2 * CASES[i].syncs);
     assert_true(relay_syncs == 0 || delivered_at_sync == 1);
-    host_close(db);
+    close_and_exit(db);
   }
 }
 
@@ -607,7 +627,7 @@ static void the_relay_syncs_the_deletion_of_a_journal(void **state) {
     send_and_flush(db, 1);
     assert_string_equal(delivered(), "1");
     assert_int_equal(folder_syncs, i == 0);
-    host_close(db);
+    close_and_exit(db);
   }
 }
 #endif
@@ -623,7 +643,7 @@ static void an_attached_file_is_synced_by_its_own_setting(void **state) {
   flush(db);
   assert_string_equal(delivered(), "1");
   assert_int_equal(relay_syncs, 1);
-  host_close(db);
+  close_and_exit(db);
 }
 
 static void rows_wait_for_a_sync_that_succeeds_in_any_process(void **state) {
@@ -642,8 +662,8 @@ static void rows_wait_for_a_sync_that_succeeds_in_any_process(void **state) {
   assert_int_equal(host_int(other, "SELECT msg_flush()"), 0);
   assert_string_equal(delivered(), "1 2");
   assert_true(relay_syncs > 0);
-  host_close(other);
-  host_close(db);
+  close_and_exit(other);
+  close_and_exit(db);
 }
 
 /* --- refusals and discards ----------------------------------------------------------------- */
@@ -655,7 +675,7 @@ static void a_refused_batch_is_kept_and_blocks_nothing(void **state) {
   host_run(db, "SELECT msg_send('t', value) FROM json_each('[1, 666, 3]')");
   away = false;
   assert_int_equal(host_int(db, "SELECT msg_flush()"), 1);
-  host_close(db);
+  close_and_exit(db);
   db = open_node(1, "");
   send_with_row(db, 4);
   UNTIL(strcmp(delivered(), "1 3 4") == 0);
@@ -664,7 +684,7 @@ static void a_refused_batch_is_kept_and_blocks_nothing(void **state) {
   refuses_poison = false;
   assert_int_equal(host_int(db, "SELECT msg_flush()"), 0);
   assert_string_equal(delivered(), "1 3 4 666");
-  host_close(db);
+  close_and_exit(db);
   assert_int_equal(stored_rows(), 0);
 }
 
@@ -676,11 +696,11 @@ static void a_discard_reaches_the_relay_of_another_process(void **state) {
   host_run(db, "BEGIN; DELETE FROM msg_pending; ROLLBACK; DELETE FROM msg_pending WHERE value = 1");
   UNTIL(host_int(db, "SELECT min(attempts) FROM msg_pending") > 0);
   host_run(shell, "DELETE FROM msg_pending WHERE value = 3");
-  host_close(shell);
+  close_and_exit(shell);
   away = false;
   UNTIL(delivered()[0]);
   assert_string_equal(delivered(), "2 4");
-  host_close(db);
+  close_and_exit(db);
 }
 
 static void a_read_only_node_delivers_nothing(void **state) {
@@ -688,11 +708,11 @@ static void a_read_only_node_delivers_nothing(void **state) {
   away = true;
   sqlite3 *db = open_node(0, OFFLINE);
   send_with_row(db, 1);
-  host_close(db);
+  close_and_exit(db);
   away = false;
   db = open_node(1, "\"read_only\": true");
   assert_int_equal(host_int(db, "SELECT count(*) FROM msg_pending"), 1);
-  host_close(db);
+  close_and_exit(db);
   assert_string_equal(delivered(), "");
 }
 
@@ -706,9 +726,7 @@ static void close_does_not_wait_for_a_store_that_hangs(void **state) {
   host_close(db);
   assert_int_equal(closes, 0);
   hangs = false;
-  /* A later open or close joins the thread and releases its store. */
-  int opens = 0;
-  UNTIL((host_close(open_node(1, "")), closes > ++opens));
+  UNTIL(closes == 1); /* The relay goes on without a connection, and then releases its store. */
   assert_string_equal(delivered(), "1");
 }
 

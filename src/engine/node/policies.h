@@ -7,33 +7,8 @@
 #ifndef MSG_ENGINE_FLOW_POLICIES_H
 #define MSG_ENGINE_FLOW_POLICIES_H
 
-#include <stdatomic.h>
-
-#include "base/thread.h"
 #include "engine/node/node.h"
-#include "store/policy_set.h"
-
-enum { MSG_POLICIES_MAX = 1000, MSG_POLICIES_REFRESH_MS = 1000 };
-
-typedef struct msg_policy_cache {
-  atomic_int refs;
-  msg_mutex *mtx; /* It guards replacing the members below, and taking a reference to `set`. */
-  msg_policies *_Atomic set;
-  _Atomic int64_t due_ms;  /* The monotonic time of the next read; 0 before the first. */
-  _Atomic int64_t read_ms; /* The wall-clock time of the last read. */
-  atomic_uint generation;
-  atomic_bool is_forbidden; /* The server has refused the last read. */
-  atomic_bool is_refreshed; /* See msg_registry_refresh_policies. */
-} msg_policy_cache;
-
-/** Returns an empty copy with one reference, or NULL if memory is out. */
-msg_policy_cache *msg_policy_cache_new(void);
-/** Gives up a node's reference. NULL is allowed. */
-void msg_policy_cache_release(msg_policy_cache *cache);
-
-/** Reads a server's policies if they are due, and returns the monotonic time for the next call. */
-int64_t msg_policy_cache_refresh(msg_policy_cache *cache, msg_store *store,
-                                 const msg_settings *settings);
+#include "engine/node/policy_cache.h"
 
 /** Get the node's policies for a call that is about to write. Release *out afterwards. A buffered
  *  call gets the last known set if the server is unreachable or the node is offline. */

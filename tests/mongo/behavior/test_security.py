@@ -59,7 +59,8 @@ class Rights(OwnServer):
             self.skipTest("libmongoc 2 does not show that a connection has failed.")
         self.fail_point({"times": 1}, failCommands=["saslContinue"], appName="late sqlite-msg",
                         blockConnection=True, blockTimeMS=12000)  # Opening waits 10 s for a reply.
-        self.assertFails("msg: UNAVAILABLE", db.one, "SELECT msg_open(?)", os.environ["SHOP"] + "&appName=late")
+        self.assertFails("msg: UNAVAILABLE", db.one, "SELECT msg_open(?, ?)", os.environ["SHOP"] + "&appName=late",
+                         json.dumps({"outbox": False}))  # With an outbox, the node would open without the server.
 
     @costly
     def test_a_login_that_times_out_is_no_wrong_password(self):

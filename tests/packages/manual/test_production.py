@@ -204,8 +204,8 @@ class UnderGunicorn(Case):
         command = [sys.executable, "-m", "gunicorn", f"--bind=fd://{door.fileno()}", "--no-control-socket"]
         command += ["--log-level=error", "--workers=2", *options, "shop:app"]
         environment = {**os.environ, "MSG_TARGET": proxy.target}
-        server = self.enterContext(subprocess.Popen(command, cwd=self.folder, env=environment, pass_fds=[door.fileno()]))
-        self.addCleanup(server.terminate)
+        server = subprocess.Popen(command, cwd=self.folder, env=environment, pass_fds=[door.fileno()])
+        self.addCleanup(self.enterContext(server).terminate)
 
         def order(_: int) -> int:
             return request("POST", door.getsockname()[1], f"/orders/{item}")[0]
