@@ -299,8 +299,9 @@ class Connections(Counting):
         self.assertFails("FULL", self.node().enqueue, "t")
 
     @support.fresh_database
-    def test_indexes_are_checked_again_after_the_last_close(self):
+    def test_indexes_are_checked_again_once_the_process_has_forgotten_the_queue(self):
         for _ in range(2):
+            clock.skip(support.LINGER_MS)
             self.admin.run(self.database, {"drop": "msg"})
             with contextlib.closing(self.node()) as db:
                 db.enqueue("t")
@@ -328,12 +329,12 @@ class Connections(Counting):
 
 
 class Announcements(Counting):
-    def test_msg_open_announces_also_under_the_write_lock(self):
-        self.start()
-        with contextlib.closing(support.connect(self.path)) as db:
-            db.execute("BEGIN IMMEDIATE")
-            [(node,)] = db.execute("SELECT msg_open()")
-            self.assertIn(node, self.participants())
+    def test_under_the_write_lock_only_a_named_node_or_the_first_one_announces(self):
+        for options, announces in ("{}", True), ("{}", False), ('{"sender_id": "named"}', True):
+            with self.subTest(options), contextlib.closing(support.connect(self.path)) as db:
+                db.execute("BEGIN IMMEDIATE")
+                [(node,)] = db.execute("SELECT msg_open(NULL, ?)", [options])
+                self.assertEqual(node in self.participants(), announces)
 
     def test_an_unannounced_node_is_announced_by_another_call(self):
         me = self.start()
@@ -341,7 +342,7 @@ class Announcements(Counting):
         before = self.participants()
         db = self.unannounced()
         db.execute(COMPLETE, self.claim(me))
-        db.execute("SELECT msg_enqueue('next', 0)").fetchall()
+        db.execute("SELECT msg_listen('next')").fetchall()
         self.assertEqual(len(self.participants() - before), 1)
 
     def test_the_last_connection_of_a_named_worker_withdraws_it(self):
