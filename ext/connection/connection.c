@@ -8,6 +8,7 @@
 #include "engine/dispatch/producer.h"
 #include "engine/monitor/monitor.h"
 #include "engine/monitor/traffic.h"
+#include "engine/node/registry.h"
 #include "engine/worker/renewal.h"
 #include "ext/connection/files.h"
 #include "ext/connection/intake.h"
@@ -19,14 +20,27 @@ static int64_t last_serial;
 
 /* --- life ---------------------------------------------------------------------------------- */
 
-/* Our threads allocate through SQLite. If one of them held the allocator's mutex at a fork, every
- * call of SQLite would hang in the child. */
+/* Our threads allocate through SQLite, also after the last connection has closed. If one of them
+ * held the allocator's mutex at a fork, every call of SQLite would hang in the child. Another copy
+ * of this library may have taken the mutex for the same fork, so the wait is limited. */
 static void hold_allocator(bool before_fork) {
+  enum { WAIT_MS = 1000 };
+  static sqlite3_mutex *held; /* The global lock guards this. */
+  if (!before_fork) {
+    sqlite3_mutex_leave(held);
+    held = NULL;
+    return;
+  }
+  if (!connections && msg_registry_is_empty_locked())
+    return;
   sqlite3_mutex *mutex = sqlite3_mutex_alloc(SQLITE_MUTEX_STATIC_MEM);
-  if (before_fork)
-    sqlite3_mutex_enter(mutex);
-  else
-    sqlite3_mutex_leave(mutex);
+  const int64_t deadline_ms = msg_clock_mono_ms() + WAIT_MS;
+  while (sqlite3_mutex_try(mutex) != SQLITE_OK) {
+    if (msg_clock_mono_ms() >= deadline_ms)
+      return;
+    msg_clock_sleep_ms(1);
+  }
+  held = mutex;
 }
 
 int msg_connection_new(sqlite3 *db, msg_connection **out, msg_err *err) {

@@ -280,6 +280,10 @@ void msg_registry_refresh_policies(const msg_store *store, const msg_settings *s
   msg_gate_move(e->changed);
 }
 
+bool msg_registry_is_empty_locked(void) {
+  return !entries;
+}
+
 void msg_registry_ref(msg_store *store) {
   msg_registry_cursor(store);
 }

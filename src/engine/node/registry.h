@@ -20,6 +20,8 @@ struct msg_copier *msg_registry_copier(const msg_store *store);
 struct msg_policy_cache *msg_registry_policies(const msg_store *store);
 /** From now on, a thread reads those policies once a second, with a copy of these settings. */
 void msg_registry_refresh_policies(const msg_store *store, const msg_settings *settings);
+/** Tells whether the process has no store, and so none of their threads. Hold the global lock. */
+bool msg_registry_is_empty_locked(void);
 /** One more reference. */
 void msg_registry_ref(msg_store *store);
 /** Give a reference back; the last closes the store. Blocks: up to 2 s when a thread of it has to

@@ -333,7 +333,7 @@ class Announcements(Counting):
         for options, announces in ("{}", True), ("{}", False), ('{"sender_id": "named"}', True):
             with self.subTest(options), contextlib.closing(support.connect(self.path)) as db:
                 db.execute("BEGIN IMMEDIATE")
-                [(node,)] = db.execute("SELECT msg_open(NULL, ?)", [options])
+                [(node,)] = db.execute("SELECT msg_open(?, ?)", [support.target_of(self.path), options])
                 self.assertEqual(node in self.participants(), announces)
 
     def test_an_unannounced_node_is_announced_by_another_call(self):
