@@ -85,6 +85,7 @@ struct msg_store {
   _Atomic int64_t queue_id;
   /* The engine sets these two when it reads policies, and never clears them. */
   atomic_bool has_read_policies, has_seen_fair_groups;
+  atomic_bool is_watch_stopping; /* A watch that is still opening may give up with MSG_SHUTDOWN. */
   atomic_bool has_announced; /* The store has accepted a node of this process as a participant. */
   atomic_bool has_claimed_members; /* A claim of this process has returned a member of a set. */
 };

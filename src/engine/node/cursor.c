@@ -83,6 +83,7 @@ static void start_locked(msg_cursor *c, const msg_settings *settings, void (*fol
     c->settings = copy;
     c->backoff_ms = msg_cursor_tuned.backoff_first_ms;
     c->state = MSG_CURSOR_STARTING;
+    c->store->is_watch_stopping = false;
     rc = msg_thread_start(&c->thread, "msg-cursor", follow, c, &err);
   } else {
     msg_err_nomem(&err);
@@ -124,6 +125,7 @@ void msg_cursor_request_stop(msg_cursor *c) {
   msg_mutex_lock(c->mtx);
   if (c->state == MSG_CURSOR_STARTING || c->state == MSG_CURSOR_RUNNING) {
     c->state = MSG_CURSOR_STOPPING;
+    c->store->is_watch_stopping = true;
     watch = pin_locked(c);
     msg_cond_broadcast(c->control);
     wake_all_locked(c);

@@ -160,7 +160,7 @@ static bool watch_once(msg_cursor *c) {
   msg_watch *watch = NULL, *lanes = NULL;
   why.rc = open_watch(c, &watch, &lanes, &why);
   if (why.rc != MSG_OK)
-    return note_failure(c, &why);
+    return why.rc != MSG_SHUTDOWN && note_failure(c, &why);
   c->opened_mono_ms = msg_clock_mono_ms();
   if (!publish(c, watch)) {
     watch->ops->watch_close(watch);

@@ -309,11 +309,8 @@ uint64_t msg_backlog_committed(msg_backlog *b, msg_entries *added, const msg_row
   const uint64_t before = b->last_serial;
   if (discarded->n > 0)
     drop_locked(b, discarded, true, before);
-  const bool adds = added->first != NULL;
   append_locked(b, added);
   uint64_t serial = b->last_serial;
-  if (adds)
-    b->own_serial = serial;
   /* The commit has also synced all earlier ones. If another thread has loaded its rows first, the
    * newest entry may belong to a later commit. */
   if (is_synced && serial > before)

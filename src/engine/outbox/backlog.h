@@ -80,7 +80,6 @@ typedef struct msg_backlog {
   uint64_t member_serial;   /* This is the serial of the last entry that adds to a set. */
   uint64_t complex_serial;  /* This is the serial of the last entry that is not plain. */
   uint64_t change_serial;   /* This is the serial of the last entry that is not a send. */
-  uint64_t own_serial;      /* The last commit of this process ends with this entry. */
   uint64_t deferred_serial; /* The last deferred commit (relay.h) ends with this entry. */
   uint64_t synced_serial;   /* The rows of the entries up to this serial are on the disk. */
   uint64_t aliases;         /* The table's scope had this member at the last load. */

@@ -11,7 +11,7 @@
  * A deferred commit returns before its rows are delivered. Instead, the next call of the process
  * that could miss those rows waits for them, or else the relay's last user or the exit.
  *
- * A relay outlives its last user while entries that its process has committed are waiting. */
+ * A relay outlives its last user while entries are waiting. */
 #ifndef MSG_ENGINE_OUTBOX_RELAY_H
 #define MSG_ENGINE_OUTBOX_RELAY_H
 

@@ -48,10 +48,9 @@ static inline bool msg_relay_can_combine_locked(const msg_relay *r) {
          r->backlog.waiting.first->serial > r->backlog.complex_serial;
 }
 
-/** A relay without users goes on until it has delivered what its process has committed. */
+/** A relay without users goes on as long as it has entries that it can deliver. */
 static inline bool msg_relay_is_done_locked(const msg_relay *r) {
-  const msg_entry *first = r->backlog.waiting.first;
-  return r->is_unused && (!first || first->serial > r->backlog.own_serial);
+  return r->is_unused && (!r->backlog.waiting.first || r->backlog.file.read_only);
 }
 
 /** Delivers until the relay is stopped or done. */

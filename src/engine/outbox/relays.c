@@ -203,7 +203,8 @@ void msg_relay_finish(msg_relay *relay) {
   msg_global_unlock();
   if (!last)
     return;
-  if (!msg_relay_await_deferred(relay) && msg_health_get(relay->store) == MSG_HEALTH_UP)
+  /* If the server may be away, the thread goes on alone, and only the exit waits for it. */
+  if (msg_health_get(relay->store) == MSG_HEALTH_UP && !msg_relay_await_deferred(relay))
     msg_relay_wait(relay, MSG_ALL_ENTRIES, MSG_RELAY_BRIEFLY, CLOSE_MS, NULL, NULL);
   msg_mutex_lock(b->mtx);
   bool delivered = relay->deliveries > 0;
@@ -221,7 +222,7 @@ void msg_relay_release(msg_relay *relay) {
   /* If two connections close at once, msg_relay_finish takes neither for the last. */
   const bool is_last = --relay->users == 0;
   msg_global_unlock();
-  if (is_last)
+  if (is_last && msg_health_get(relay->store) == MSG_HEALTH_UP)
     msg_relay_await_deferred(relay);
   msg_global_lock();
   msg_mutex_lock(relay->backlog.mtx);

@@ -124,6 +124,16 @@ class Outage(OrdersCase):
         self.server.is_up.set()
         until(lambda: self.stored()[:4] == [0, 1, 2, 3])
 
+    def test_a_process_also_delivers_what_an_earlier_one_has_left(self):
+        self.db().close()
+        self.server.is_up.clear()
+        earlier = self.worker()
+        order(earlier, 1)
+        earlier.kill()
+        self.db().close()
+        self.server.is_up.set()
+        until(lambda: self.stored() == [1])
+
 
 class Healthy(OrdersCase):
     def test_a_slow_server_gives_exact_answers(self):
@@ -152,7 +162,7 @@ class Healthy(OrdersCase):
         reader.rows("INSERT INTO msg_policies(topic, high_water, on_full) VALUES ('t', 1, 'reject')")
         reader.close()
         self.server.commands.clear()
-        until(lambda: sum(each.collection == "sq.records.msg" and b"policy" in each.body for each in self.server.commands) > 1)
+        until(lambda: sum(b"policy/" in each.body for each in self.server.commands) > 1)
         self.assertFails("FULL", order, db, 1)
         self.assertEqual(db.one("SELECT value FROM msg_stats WHERE name = 'policy_reads'"), 1)
 

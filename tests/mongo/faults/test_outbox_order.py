@@ -11,7 +11,7 @@ from harness import Between, Case, main, scaled
 TOPICS = "a", "b"
 QUERIES = (
     "SELECT topic, value, state, key, priority FROM msg_jobs ORDER BY value",
-    "SELECT topic, ready, delayed, blocked, claimed, dead FROM msg_topics WHERE ready + delayed + blocked + claimed + dead",
+    "SELECT topic, ready, delayed, blocked, claimed, dead FROM msg_topics WHERE depth + dead",
     "SELECT o.value, j.state FROM orders o LEFT JOIN msg_jobs j ON j.id = o.job ORDER BY 1",
     "SELECT value, msg_status(job) ->> 'state' FROM orders ORDER BY value DESC LIMIT 2",
     "SELECT name, unfinished, waiting FROM msg_sets ORDER BY 1",

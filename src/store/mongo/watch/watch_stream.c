@@ -150,6 +150,10 @@ static int aggregate(msg_mongo_stream *s, const char *collection, const char *lo
   int rc = find_start(s, collection, err);
   if (rc != MSG_OK)
     return rc;
+  /* A short process would wait two round trips to open and close a stream that nobody reads. Only
+   * the stream of a watch has `locks`. */
+  if (locks && s->store->base.is_watch_stopping)
+    return msg_err_set(err, MSG_SHUTDOWN, "watch: it was stopped before it had opened");
   msg_auto_bson *command = new_command(s, options, match, project);
   bson_t reply;
   bson_iter_t events;
