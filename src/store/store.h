@@ -37,9 +37,9 @@ enum {
   /* `put` and `apply` are all or nothing, also beside others; else what was done before a failure
    * may stay */
   MSG_CAP_WHOLE = 1u << 5,
-  /* The store is a server. It has connect, has_unwritten, validate, validate_reason, check_subscription,
-   * copy_events, admin.warning, watch_split, and unanswered, join and layout_warning in
-   * membership. */
+  /* The store is a server. It has connect, has_unwritten, validate, validate_reason,
+   * check_subscription, copy_events, admin.warning, watch_split, and unanswered, join and
+   * layout_warning in membership. */
   MSG_CAP_SERVER = 1u << 6,
   MSG_CAP_SEEN_SOON = 1u << 7,     /* Its sessions have seen_soon and still_unseen. */
   MSG_CAP_ASK_LISTENERS = 1u << 8, /* Its sessions have membership.ask_listeners. */
@@ -52,8 +52,8 @@ enum {
 struct msg_store_ops {
   void (*store_close)(msg_store *); /* after every session and watch of it was closed */
   /** Connects a store that was opened without the network. It must succeed before any other I/O,
-   *  costs nothing afterwards, and may add capabilities. See msg_session for `is_optional`. Only with
-   *  MSG_CAP_SERVER. */
+   *  costs nothing afterwards, and may add capabilities. See msg_session for `is_optional`.
+   *  Only with MSG_CAP_SERVER. */
   int (*connect)(msg_store *, bool is_optional, msg_err *);
   /** Tells whether store_close would still have to write something. Only with MSG_CAP_SERVER. */
   bool (*has_unwritten)(msg_store *);

@@ -8,8 +8,8 @@
 int msg_relay_acquire(msg_store *store, const msg_settings *settings, const msg_outbox_ops *ops,
                       const msg_outbox_file *file, const msg_address *address, msg_relay **out,
                       msg_err *err);
-/** The last user waits for the deferred commits, and stops the thread if that is done. A thread that
- *  waits for the network is joined later. */
+/** The last user waits for the deferred commits, and stops the thread if that is done. A thread
+ *  that waits for the network is joined later. */
 void msg_relay_release(msg_relay *relay);
 /** Before the file is closed: gives the last user's backlog a moment to drain, then cleans up. */
 void msg_relay_finish(msg_relay *relay);

@@ -28,21 +28,15 @@ static const char *describe(msg_operation operation) {
 #define EVERYTHING "sTSWCEGX ........ required others own"
 #define NOTHING    "........ ........ - -"
 
-#define OP(name, ...)                                                                              \
-  { .kind = MSG_OPERATION_##name __VA_OPT__(, ) __VA_ARGS__ }
-#define MESSAGE(...)                                                                               \
-  &(msg_message) {                                                                                 \
-    __VA_ARGS__                                                                                    \
-  }
-#define JOB(...) MESSAGE(.exclusive = true __VA_OPT__(, ) __VA_ARGS__)
-#define SENDS(m)                                                                                   \
-  .unit = &(msg_unit) {                                                                            \
-    .puts = &(msg_put){.message = (m)}, .put_count = 1                                             \
-  }
-#define SETTLES(name)                                                                              \
-  .unit = &(msg_unit) {                                                                            \
-    .settles = &(struct msg_unit_settle){.how.verb = MSG_SETTLE_##name}, .settle_count = 1         \
-  }
+/* clang-format off */
+#define OP(name, ...) {.kind = MSG_OPERATION_##name __VA_OPT__(, ) __VA_ARGS__}
+#define ON(name, u, ...) OP(name, .unit = (u) __VA_OPT__(, ) __VA_ARGS__)
+#define MESSAGE(...)  (&(msg_message){__VA_ARGS__})
+#define JOB(...)      MESSAGE(.exclusive = true __VA_OPT__(, ) __VA_ARGS__)
+#define SENDS(m)      (&(msg_unit){.puts = &(msg_put){.message = (m)}, .put_count = 1})
+#define SETTLES(name) (&(msg_unit){.settle_count = 1,                                              \
+                       .settles = &(struct msg_unit_settle){.how.verb = MSG_SETTLE_##name}})
+/* clang-format on */
 
 static void each_operation_follows_its_rows(void **) {
   msg_put two_keys[] = {{.message = JOB(.key = "a")}, {.message = JOB(.key = "b")}};
@@ -67,34 +61,34 @@ static void each_operation_follows_its_rows(void **) {
       {OP(KEY, .keyed = JOB(.key = "a")),          "........ ........ now others key"},
       {OP(KEY, .keyed = JOB(.key = "a", .keeps = true)),
                                                    "..SW.... ........ now others key"},
-      {OP(COMMIT, SENDS(JOB(.group = "g"))),       "........ .TSW.EG. - others"},
-      {OP(COMMIT, SENDS(JOB(.id_given = true))),   EVERYTHING},
+      {ON(COMMIT, SENDS(JOB(.group = "g"))),       "........ .TSW.EG. - others"},
+      {ON(COMMIT, SENDS(JOB(.id_given = true))),   EVERYTHING},
 
-      {OP(WRITE, SETTLES(EXTEND)),                 NOTHING},
-      {OP(WRITE, SETTLES(EXTEND), .settles_member = true),
+      {ON(WRITE, SETTLES(EXTEND)),                 NOTHING},
+      {ON(WRITE, SETTLES(EXTEND), .settles_member = true),
                                                    NOTHING},
-      {OP(WRITE, SETTLES(ACK)),                    "........ .TSW.EG. recent process members"},
-      {OP(WRITE, SETTLES(ACK), .has_claimed_members = true),
+      {ON(WRITE, SETTLES(ACK)),                    "........ .TSW.EG. recent process members"},
+      {ON(WRITE, SETTLES(ACK), .has_claimed_members = true),
                                                    "........ .TSW.EG. now process members"},
-      {OP(WRITE, SETTLES(RELEASE)),                "........ .TSW.EG. now process members"},
-      {OP(WRITE, SETTLES(REJECT)),                 "........ .TSW.EG. now process members"},
-      {OP(WRITE, SETTLES(ACK), .settles_member = true),
+      {ON(WRITE, SETTLES(RELEASE)),                "........ .TSW.EG. now process members"},
+      {ON(WRITE, SETTLES(REJECT)),                 "........ .TSW.EG. now process members"},
+      {ON(WRITE, SETTLES(ACK), .settles_member = true),
                                                    EVERYTHING},
       {OP(WRITE, .unit = &(msg_unit){.signal_count = 1}),
                                                    EVERYTHING},
 
-      {OP(WRITE, SENDS(JOB())),                    "........ ........ - process"},
-      {OP(WRITE, SENDS(MESSAGE())),                "........ ........ - process own"},
-      {OP(WRITE, SENDS(MESSAGE(.in_answer_to = {{1}}))),
+      {ON(WRITE, SENDS(JOB())),                    "........ ........ - process"},
+      {ON(WRITE, SENDS(MESSAGE())),                "........ ........ - process own"},
+      {ON(WRITE, SENDS(MESSAGE(.in_answer_to = {{1}}))),
                                                    "........ ........ - process"},
-      {OP(WRITE, SENDS(JOB(.key = "a"))),          ".....E.. ........ now process key"},
-      {OP(WRITE, SENDS(JOB(.id_given = true))),    ".....E.. ........ recent process"},
-      {OP(WRITE, SENDS(JOB(.group = "g"))),        EVERYTHING},
-      {OP(WRITE, SENDS(JOB(.keeps = true))),       EVERYTHING},
-      {OP(WRITE, SENDS(JOB(.replaces = true))),    EVERYTHING},
-      {OP(WRITE, SENDS(JOB(.part_of = "s"))),      EVERYTHING},
-      {OP(WRITE, SENDS(JOB(.wait_for = "s"))),     EVERYTHING},
-      {OP(WRITE, SENDS(JOB()), .is_offline = true),
+      {ON(WRITE, SENDS(JOB(.key = "a"))),          ".....E.. ........ now process key"},
+      {ON(WRITE, SENDS(JOB(.id_given = true))),    ".....E.. ........ recent process"},
+      {ON(WRITE, SENDS(JOB(.group = "g"))),        EVERYTHING},
+      {ON(WRITE, SENDS(JOB(.keeps = true))),       EVERYTHING},
+      {ON(WRITE, SENDS(JOB(.replaces = true))),    EVERYTHING},
+      {ON(WRITE, SENDS(JOB(.part_of = "s"))),      EVERYTHING},
+      {ON(WRITE, SENDS(JOB(.wait_for = "s"))),     EVERYTHING},
+      {ON(WRITE, SENDS(JOB()), .is_offline = true),
                                                    EVERYTHING},
       {OP(WRITE, .unit = &(msg_unit){.puts = two_keys, .put_count = 2}),
                                                    EVERYTHING},
