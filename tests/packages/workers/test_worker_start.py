@@ -1,5 +1,6 @@
 """A process of the worker commands that starts while MongoDB is unreachable."""
 
+import json
 import os
 import re
 import signal
@@ -27,10 +28,14 @@ WAITING = "The worker process cannot start yet: msg: UNAVAILABLE"
 class MongoDB(Case):
     target = MONGODB
 
-    def start_in_outage(self, *command, topic, value, **environment):
-        """Let the command run a job, and then replace its process during an outage. Return the new one's id."""
+    def start_in_outage(self, *command, topic, value, outbox=False, **environment):
+        """Let the command run a job, and then replace its process during an outage. Return the new one's id.
+
+        Only a process with an outbox can open its queue then.
+        """
         self.proxy, self.db, self.job = Proxy(self), self.connect(), (topic, value)
-        environment["MSG_TARGET"] = self.proxy.target
+        options = json.loads(os.environ.get("MSG_OPTIONS", "{}")) | {"outbox": outbox}
+        environment.update(MSG_TARGET=self.proxy.target, MSG_OPTIONS=json.dumps(options))
         with open(self.folder / "log", "w") as log:
             self.supervisor = subprocess.Popen(
                 [sys.executable, "-m", *command], cwd=self.folder, env=os.environ | environment, stderr=log
@@ -40,13 +45,13 @@ class MongoDB(Case):
         self.run_job()
         self.proxy.down.set()
         os.kill(self.child(), signal.SIGKILL)
-        until(lambda: WAITING in self.log() or "Traceback" in self.log())
+        until(lambda: ("UNAVAILABLE" if outbox else WAITING) in self.log() or "Traceback" in self.log())
         self.assertNotIn("Traceback", self.log())
         return self.child()
 
-    def start_tasks_in_outage(self):
+    def start_tasks_in_outage(self, outbox=False):
         (self.folder / "shop.py").write_text(APPLICATION)
-        return self.start_in_outage("sqlite_msg", "worker", "shop:tasks", topic="tasks.echo", value={})
+        return self.start_in_outage("sqlite_msg", "worker", "shop:tasks", topic="tasks.echo", value={}, outbox=outbox)
 
     def child(self):
         pid = self.supervisor.pid
@@ -69,6 +74,13 @@ class MongoDB(Case):
         child = self.start_tasks_in_outage()
         until(lambda: self.log().count(f"Connecting in {child}\n") >= 3)
         self.check_that_it_goes_on(child)
+
+    @costly
+    def test_a_process_whose_file_knows_the_queue_starts_and_then_waits(self):
+        child = self.start_tasks_in_outage(outbox=True)
+        self.proxy.down.clear()
+        self.run_job()
+        self.assertEqual((self.child(), self.log().count(WAITING)), (child, 0), self.log())
 
     @costly
     def test_a_process_of_django_waits_too(self):

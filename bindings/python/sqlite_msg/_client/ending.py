@@ -19,6 +19,8 @@ def note_supervised() -> None:
 
 def ends_normally() -> bool:
     """Tell whether this process is known to run its exit handlers after SIGTERM. Its forked children are not."""
+    if not hasattr(signal, "SIGTERM"):
+        return False
     if (processes := sys.modules.get("multiprocessing.process")) and processes.parent_process():
         return False
     # A worker of gunicorn has a method of its own as the handler, unless it leaves the signal to an ASGI server.
