@@ -10,7 +10,7 @@ import sqlite_msg
 from installed import MONGODB, column, needs
 from proxy import Proxy
 from sqlite_msg import _admin as admin
-from sqlite_msg.web import create_app
+from sqlite_msg.web import _guards, create_app
 from test_incidents import Operator, hidden_fields
 from test_web import form, link, text
 from web_support import markup
@@ -255,13 +255,20 @@ class MongoDB(Local):
                 self.assertRegex(self.said(action, "--all"), f"{past} 1 job.\n.*1 job had finished or changed")
             self.assertEqual(self.state(revived), "claimed")
 
-    def press_in_outage(self, page, button, command):
-        """Press a button on a server that fails at the first such command, and return the text of the answer."""
+    def dashboard_behind_proxy(self):
         proxy, file = Proxy(self), self.folder / f"{os.urandom(4).hex()}.db"
         file.touch()
         settings = {**self.settings, "write_timeout_ms": 500}
-        client = create_app(file, proxy.target, write=True, behind_login=True, **settings).test_client()
+        return proxy, create_app(file, proxy.target, write=True, behind_login=True, **settings).test_client()
+
+    def press_in_outage(self, page, button, command, has_reached_server=True):
+        """Press a button on a server that fails at the first such command, and return the text of the answer."""
+        proxy, client = self.dashboard_behind_proxy()
         address, fields = form(client.get(page).text, button)
+        if not has_reached_server:
+            proxy, client = self.dashboard_behind_proxy()
+            client.set_cookie(_guards._COOKIE, fields["csrf_token"])
+            proxy.down.set()
         proxy.countdown = [f"\x02{command}\0".encode()]
         response = client.post(address, data=fields)
         self.assertEqual(response.status_code, 503)
@@ -271,8 +278,10 @@ class MongoDB(Local):
     def test_pause_and_run_now_say_what_an_outage_has_left(self):
         sqlite_msg.schedule(self.db, "sales", "@every 1000h", "report", 1)
         sqlite_msg.enqueue(self.db, "t", 1)
+        # The queue fails to open only in a process that has never reached the server.
+        self.assertIn("Nothing was changed.", self.press_in_outage("/", "Pause", "update", has_reached_server=False))
         for page, button, command, said in (
-            ("/", "Pause", "update", "Nothing was changed."),  # This command opens the queue.
+            ("/", "Pause", "update", "Nothing was changed for 't'."),  # This command announces the node.
             ("/", "Pause", "find", "Nothing was changed for 't'."),
             ("/", "Pause", "insert", "The change stays in the file's outbox"),
             ("/schedules", "Pause", "find", "The schedule was not changed."),
