@@ -90,7 +90,7 @@ class Outage(Shop):
         self.begin_outage()
         for number in 2, 3, 4:
             self.commit_sale(db, number)
-        self.assertEqual(len(self.find({"topic": "t"})), 1)
+        self.assertEqual([each["value"] for each in self.find({"topic": "t"})], ["1"])
         self.end_outage(db)
         self.assert_sold([1, 2, 3, 4])
 
