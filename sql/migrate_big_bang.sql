@@ -97,9 +97,9 @@ DELETE FROM msg_schedules WHERE node = 'old' AND name IN migrate_arrived;
 COMMIT;
 
 -- A moved event makes no jobs. On MongoDB, claims first make those that the events of other clients still lack.
--- The script claims until a claim adds no job. If that takes more than 30 claims, or if the doctor then finds any event
--- without its jobs, the events stay and count as left. So does a delayed event without jobs, which gets them when it
--- falls due.
+-- The script claims until a claim adds no job, and at least five times while the doctor finds an event without its jobs.
+-- If that takes more than 30 claims, or if such an event remains, the events stay and count as left. So does a delayed
+-- event without jobs, which gets them when it falls due.
 DROP TABLE IF EXISTS temp.migrate_subscribed;
 CREATE TEMP TABLE migrate_subscribed AS SELECT DISTINCT name FROM msg_subscriptions WHERE (SELECT same FROM migrate_same) = 0;
 CREATE TEMP VIEW IF NOT EXISTS migrate_subscribed_event AS
@@ -120,7 +120,10 @@ CREATE TEMP TABLE migrate_copying AS
     UNION ALL
     -- The mention of `claims` makes SQLite count again for each row.
     SELECT claims + 1, (SELECT total(depth + dead) FROM msg_topics WHERE topic IN migrate_subscribed AND claims NOT NULL), jobs
-    FROM progress WHERE CASE WHEN jobs <> jobs_before AND claims < 30 THEN msg_claim('migrate.probe', 1, 1000, 2000) IS NULL END)
+    FROM progress
+    WHERE CASE WHEN claims < 30 AND (jobs <> jobs_before
+                                     OR claims < 5 AND EXISTS (SELECT 1 FROM msg_doctor WHERE item = 'events without jobs' AND claims NOT NULL))
+               THEN msg_claim('migrate.probe', 1, 1000, 2000) IS NULL END)
   SELECT jobs <> jobs_before AS unfinished FROM progress ORDER BY claims DESC LIMIT 1;
 DROP TABLE IF EXISTS temp.migrate_listed;
 CREATE TEMP TABLE migrate_listed AS SELECT id FROM migrate_event;

@@ -41,6 +41,7 @@ typedef struct msg_opened {
   bool all_rights;                   /* it forbids us nothing, as far as that could be asked */
   bool query_only;                   /* PRAGMA query_only is on */
   bool read_only;                    /* by the setting of that name */
+  bool was_queried;                  /* See msg_statement_continues. */
   char *schema;                      /* local: schema of the messages; NULL else. Owned */
   struct msg_host *host;             /* the adapter's; NULL where nothing is lent */
   msg_running_job *running;          /* while the handler of msg_work or msg_serve runs */

@@ -12,6 +12,18 @@ bool msg_statement_writes(const msg_connection *c) {
   return stmt != NULL;
 }
 
+/* A new statement may have the address and the counters of a finalized one. Only a counter that we
+ * have reset tells the two apart. */
+bool msg_statement_continues(msg_connection *c, msg_opened *o) {
+  for (sqlite3_stmt *s = NULL; (s = sqlite3_next_stmt(c->db, s));)
+    if (sqlite3_stmt_busy(s) && sqlite3_stmt_status(s, SQLITE_STMTSTATUS_RUN, true) > 0)
+      for (msg_opened *each = c->nodes; each; each = each->next)
+        each->was_queried = false;
+  const bool continues = o->was_queried;
+  o->was_queried = true;
+  return continues;
+}
+
 static void begin_next(msg_statement *s) {
   *s = (msg_statement){.serial = s->serial + 1, .cursors = s->cursors};
 }

@@ -16,6 +16,10 @@ typedef struct msg_statement {
 /** Tells whether a writing statement of the host is running, of which our writes are a part. */
 bool msg_statement_writes(const msg_connection *c);
 
+/** Tells whether no statement has started since the last call for this node, and so whether the
+ *  caller is a further query of the same statement. */
+bool msg_statement_continues(msg_connection *c, msg_opened *o);
+
 /** xOpen calls this. It returns whether a writing statement has opened the cursor, in which case
  *  xClose must call msg_statement_leave. */
 bool msg_statement_join(msg_connection *c);

@@ -236,14 +236,16 @@ static bool is_server_optional(const msg_opened *o, enum msg_call_kind kind, msg
 }
 
 /* A send waits here before it gets its time. What a call writes passes the barrier again. */
-static int follow_outbox(const msg_opened *o, enum msg_call_kind kind, const msg_call *call,
-                         msg_err *err) {
+static int follow_outbox(msg_connection *c, msg_opened *o, enum msg_call_kind kind,
+                         const msg_call *call, msg_err *err) {
   msg_operation operation = {};
   switch (kind) {
   case MSG_CALL_OPEN:
   case MSG_CALL_SETTLE: return MSG_OK; /* The call may be a renewal. */
   case MSG_CALL_READ:
-  case MSG_CALL_PEEK: operation.kind = MSG_OPERATION_QUERY; break;
+  case MSG_CALL_PEEK:
+    operation = (msg_operation){MSG_OPERATION_QUERY, .is_repeated = msg_statement_continues(c, o)};
+    break;
   case MSG_CALL_SCAN:
   case MSG_CALL_POLL:
   case MSG_CALL_WRITE:
@@ -280,7 +282,7 @@ int msg_connection_call(msg_connection *c, msg_opened *o, enum msg_call_kind kin
   }
   out->buffered = o->channel && (plan.actions & MSG_DO_BUFFER);
   out->offline = out->buffered && msg_channel_offline(o->channel);
-  if (o->channel && !out->buffered && (rc = follow_outbox(o, kind, out, err)) != MSG_OK)
+  if (o->channel && !out->buffered && (rc = follow_outbox(c, o, kind, out, err)) != MSG_OK)
     return rc;
   if (o->intake && (plan.actions & MSG_DO_MOVE_INTAKE)) {
     out->move_intake = o->intake->move;

@@ -138,14 +138,15 @@ static void remember(msg_browse_table *t, msg_opened *o) {
 }
 
 /* A statement that changes jobs must not miss one, or act on an outdated state. */
-static int await_outbox(msg_browse *b, const msg_opened *o, const msg_call *call, msg_err *err) {
+static int await_outbox(msg_browse *b, msg_opened *o, const msg_call *call, msg_err *err) {
   if (!o->channel || b->awaited == o)
     return MSG_OK;
   b->awaited = o;
   bool edits = b->is_writer;
   const int rc = edits ? MSG_OK : msg_browse_is_cancelling(b, &edits, err);
-  const msg_operation scan = {.kind = edits && !o->read_only ? MSG_OPERATION_UNLISTED
-                                                             : MSG_OPERATION_SCAN};
+  const msg_operation scan = {
+      .kind = edits && !o->read_only ? MSG_OPERATION_UNLISTED : MSG_OPERATION_SCAN,
+      .is_repeated = msg_statement_continues(((msg_table *)b->base.pVtab)->c, o)};
   return rc == MSG_OK ? msg_barrier_wait(o->channel, call, scan, err) : rc;
 }
 

@@ -91,8 +91,7 @@ struct msg_session {
   /* The engine sets these two for a host's session on a server. See msg_health_check. */
   bool (*holds_write_lock)(const void *caller);
   const void *caller;
-  bool
-      is_optional; /* While the engine sets this, the caller can do without the server: health.h. */
+  bool is_optional;     /* While the engine sets this, the caller can do without the server. */
   bool checks_commit;   /* While the engine sets this, write_timeout_ms applies to reads too. */
   bool repeats_timeout; /* The engine sets this while it repeats a delivery that has timed out. */
   /* While the engine sets this, the marks of `seen` and `seen_soon` wait for `end_hold`. */

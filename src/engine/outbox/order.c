@@ -68,9 +68,9 @@ msg_outbox_order msg_outbox_order_of(const msg_operation *op) {
   /* A worker would otherwise wait at each claim for the deliveries of every sender on its file. */
   case MSG_OPERATION_CALL: return (msg_outbox_order){.awaits = MSG_AWAITS_PROCESS};
   case MSG_OPERATION_QUERY:
-    return (msg_outbox_order){.load = MSG_LOAD_NOW, .awaits = MSG_AWAITS_FILE};
   case MSG_OPERATION_SCAN:
-    return (msg_outbox_order){MSG_LOAD_NOW, MSG_AWAITS_FILE, .own_rows = true};
+    return (msg_outbox_order){op->is_repeated ? MSG_LOAD_NOTHING : MSG_LOAD_NOW, MSG_AWAITS_FILE,
+                              .own_rows = op->kind == MSG_OPERATION_SCAN};
   case MSG_OPERATION_WRITE: return order_of_write(op);
   case MSG_OPERATION_ANSWER:
     return (msg_outbox_order){.awaits = MSG_AWAITS_PROCESS, .own_rows = true};

@@ -31,6 +31,7 @@ typedef struct msg_operation {
   const msg_oid *job;
   const msg_message *keyed;
   const struct msg_relay *file;
+  bool is_repeated;    /* The same statement has made a query or a scan before. */
   bool removes;        /* The server removes `job` at once. */
   bool settles_member; /* A job that the unit settles is known to be a member of a set. */
   /* msg_barrier_wait fills in the remaining facts. */

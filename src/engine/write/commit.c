@@ -409,7 +409,7 @@ void msg_txn_commit(msg_txn *txn) {
     const msg_write *w = txn->buffer.at[i];
     if (w->record.kind == MSG_RECORD_EDIT && w->record.edit.removes)
       msg_revision_note_removal(&w->record.message.id);
-    if (delivered && w->record.change.kind)
+    if (delivered && w->record.kind == MSG_RECORD_CHANGE)
       delivered = msg_route_changed(w->channel->node, w->channel->session, &w->record.change,
                                     &err) == MSG_OK;
   }

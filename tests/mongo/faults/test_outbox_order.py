@@ -5,6 +5,7 @@ import os
 import random
 import sqlite3
 import time
+import unittest
 
 from harness import Between, Case, main, scaled
 
@@ -16,6 +17,12 @@ QUERIES = (
     "SELECT value, msg_status(job) ->> 'state' FROM orders ORDER BY value DESC LIMIT 2",
     "SELECT name, unfinished, waiting FROM msg_sets ORDER BY 1",
 )
+THREAD_IO = "/proc/thread-self/io"
+
+
+def thread_reads():
+    with open(THREAD_IO, encoding="ascii") as counters:
+        return next(int(line.split()[1]) for line in counters if line.startswith("syscr:"))
 
 
 class SlowRelay(Between):
@@ -109,6 +116,21 @@ class Order(Case):
         for seed in range(scaled(8)):
             with self.subTest(seed=seed):
                 self.assertEqual(self.results(seed, True), self.results(seed, False))
+
+    @unittest.skipUnless(os.path.exists(THREAD_IO), "Only Linux counts the reads of a thread.")
+    def test_each_run_of_a_statement_reads_the_file_once(self):
+        db = self.db()
+        db.enqueue("a")
+
+        def count_reads(calls):
+            before = thread_reads()
+            db.rows("SELECT count(msg_policy(value)) FROM json_each(?)", json.dumps(["a"] * calls))
+            return thread_reads() - before
+
+        count_reads(1)
+        idle = -thread_reads() + thread_reads()
+        self.assertGreater(count_reads(1), idle)
+        self.assertLess(count_reads(500), 100)
 
 
 if __name__ == "__main__":

@@ -53,6 +53,8 @@ static void each_operation_follows_its_rows(void **) {
       {OP(CALL),                                   "........ ........ - process"},
       {OP(QUERY),                                  "........ ........ now file"},
       {OP(SCAN),                                   "........ ........ now file own"},
+      {OP(QUERY, .is_repeated = true),             "........ ........ - file"},
+      {OP(SCAN, .is_repeated = true),              "........ ........ - file own"},
       {OP(ANSWER),                                 "........ ........ - process own"},
       {OP(CLAIM),                                  "........ .TSW.EG. - -"},
       {OP(CLAIM, .is_offline = true),              "........ .TSW.EG. now -"},
