@@ -29,6 +29,7 @@ struct msg_connection {
   } files;
   int refs;
   int depth;               /* verbs running inside one another */
+  int handlers;            /* This many SQL handlers are running in their savepoints. */
   int up;                  /* connected tables of ours, eponymous ones included */
   bool owner_up;           /* msg_owner is connected: statements may be kept */
   bool temp_up;            /* temp.msg_outbox is connected: the temp tables exist */

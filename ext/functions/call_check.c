@@ -2,43 +2,22 @@
 
 #include "base/mem.h"
 #include "ext/connection/state.h"
-#include "ext/host/program.h"
+#include "ext/functions/functions.h"
 #include "ext/host/sql_text.h"
 
 /* Older versions merge even a MATERIALIZED expression into the query, unless it has an OFFSET. */
 #define MATERIALIZED_SINCE 3039000
-
-struct sorter {
-  int cursor;
-  size_t calls_before; /* The program had this many calls when it opened the sorter. */
-  bool has_limit;
-};
 
 struct tally {
   const char *function;
   int written, compiled;
 };
 
-/* The last call of a function, which may be a condition of a loop. */
-struct condition {
-  const char *function;
-  int result;       /* This register holds the call's result. */
-  int skip_address; /* The test of that result jumps here. This is 0 before the test. */
-  bool is_followed; /* Something else jumps there too, after the test. */
-};
-
 typedef struct check {
   const char *sql;
-  msg_side_effect_lookup lookup;
   msg_receiver receiver;
-  msg_dropped_rows dropped;
+  msg_lost_rows rows;
   int claim_count;
-  size_t calls;
-  const char *last_function; /* This is NULL if the last call was to the receiver. */
-  bool follows_limit;        /* The previous instruction has counted a limit down. */
-  struct condition condition;
-  struct sorter *sorters;
-  size_t sorter_count, sorter_cap;
   struct tally *tallies;
   size_t tally_count, tally_cap;
   msg_err refusal;
@@ -48,80 +27,52 @@ static const char *offset_advice(void) {
   return sqlite3_libversion_number() < MATERIALIZED_SINCE ? " LIMIT -1 OFFSET 0" : "";
 }
 
-/* --- messages that the statement drops ----------------------------------------------------- */
+/* --- lost rows ----------------------------------------------------------------------------- */
 
-static int refuse_dropping(check *k, const char *cause) {
-  const char *name = k->receiver.name;
-  if (k->receiver.key_columns)
-    msg_err_set(&k->refusal, MSG_MISUSE,
-                "%s: the jobs that %s drops would stay leased: select id or token too, so that "
-                "they are given back",
-                name, cause);
-  else
-    msg_err_set(&k->refusal, MSG_MISUSE,
-                "%s: the messages that %s drops would count as received: select them all, or, to "
-                "discard the others, write WITH received AS MATERIALIZED (SELECT * FROM "
-                "%s(...)%s) SELECT ... FROM received",
-                name, cause, name, offset_advice());
-  return SQLITE_ABORT;
+static int refuse_call(const char *name, enum msg_loss loss, msg_err *err) {
+  if (loss == MSG_LOSS_SORTED)
+    return msg_err_set(err, MSG_MISUSE,
+                       "%s: SQLite would call it for more rows than ORDER BY with LIMIT shows: "
+                       "choose the rows first, as in SELECT %s(...) FROM (SELECT ... ORDER BY ... "
+                       "LIMIT ...)",
+                       name, name);
+  if (loss == MSG_LOSS_DROPPED)
+    return msg_err_set(err, MSG_MISUSE,
+                       "%s: SQLite would call it for rows that a later condition, join or OFFSET "
+                       "drops: call it in the select list of the outermost query, as in SELECT "
+                       "%s(...) FROM ... WHERE ...",
+                       name, name);
+  return msg_err_set(err, MSG_MISUSE,
+                     "%s: it would also send for a row that %s: write INSERT INTO ... SELECT ..., "
+                     "%s(...), and skip duplicates with WHERE NOT EXISTS (...) instead of OR "
+                     "IGNORE or ON CONFLICT; or end the statement with RETURNING %s(...)",
+                     name,
+                     loss == MSG_LOSS_DUPLICATE ? "fails as a duplicate" : "the statement skips",
+                     name, name);
 }
 
-static int check_dropping(check *k, const msg_instruction *in) {
-  bool found = false;
-  const int rc = msg_dropped_rows_visit(&k->dropped, &k->receiver, in, &found);
-  return found ? refuse_dropping(k, "a condition or join") : rc;
-}
-
-/* --- calls under a sort with a limit ------------------------------------------------------- */
-
-static int refuse_sort(check *k) {
-  if (!k->last_function && !k->receiver.key_columns)
-    return refuse_dropping(k, "ORDER BY with LIMIT");
-  if (k->last_function)
-    msg_err_set(&k->refusal, MSG_MISUSE,
-                "%s: SQLite would call it for more rows than ORDER BY with LIMIT shows: choose the "
-                "rows first, as in SELECT %s(...) FROM (SELECT ... ORDER BY ... LIMIT ...)",
-                k->last_function, k->last_function);
-  else
-    msg_err_set(
-        &k->refusal, MSG_MISUSE,
-        "msg_claim: it could lease more jobs than ORDER BY with LIMIT shows: give the number "
-        "as the claim's count and drop LIMIT, or choose the jobs first, as in WHERE id IN "
-        "(SELECT id FROM msg_jobs WHERE topic = ... AND state = 'ready' ORDER BY ... LIMIT "
-        "...)");
-  return SQLITE_ABORT;
-}
-
-/* A sorter with a limit is an ephemeral index. Before each insert, IfNotZero counts the limit down,
- * and Last finds the row to drop. Sort then begins the output. */
-static int check_sorters(check *k, const msg_instruction *in) {
-  const bool sets_limit = k->follows_limit && msg_instruction_is(in, "Last");
-  k->follows_limit = msg_instruction_is(in, "IfNotZero");
-  if (msg_instruction_is(in, "OpenEphemeral")) {
-    if (msg_grow(&k->sorters, &k->sorter_cap, k->sorter_count + 1, sizeof *k->sorters) != MSG_OK)
-      return SQLITE_NOMEM;
-    k->sorters[k->sorter_count++] = (struct sorter){in->p1, k->calls, false};
-  }
-  if (!sets_limit && !msg_instruction_is(in, "Sort"))
-    return SQLITE_OK;
-  for (size_t i = k->sorter_count; i-- > 0;) {
-    struct sorter *s = &k->sorters[i];
-    if (s->cursor != in->p1)
-      continue;
-    s->has_limit |= sets_limit;
-    return !sets_limit && s->has_limit && k->calls > s->calls_before ? refuse_sort(k) : SQLITE_OK;
-  }
-  return SQLITE_OK;
+static int refuse_scan(msg_receiver r, enum msg_loss loss, msg_err *err) {
+  const char *cause =
+      loss == MSG_LOSS_SORTED ? "ORDER BY with LIMIT" : "a condition, join or OFFSET";
+  if (!r.key_columns)
+    return msg_err_set(err, MSG_MISUSE,
+                       "%s: the messages that %s drops would count as received: select them all, "
+                       "or, to discard the others, write WITH received AS MATERIALIZED (SELECT * "
+                       "FROM %s(...)%s) SELECT ... FROM received",
+                       r.name, cause, r.name, offset_advice());
+  if (loss != MSG_LOSS_SORTED)
+    return msg_err_set(err, MSG_MISUSE,
+                       "msg_claim: the jobs that %s drops would stay leased: select id or token "
+                       "too, so that they are given back",
+                       cause);
+  return msg_err_set(err, MSG_MISUSE,
+                     "msg_claim: it could lease more jobs than ORDER BY with LIMIT shows: give the "
+                     "number as the claim's count and drop LIMIT, or choose the jobs first, as in "
+                     "WHERE id IN (SELECT id FROM msg_jobs WHERE topic = ... AND state = 'ready' "
+                     "ORDER BY ... LIMIT ...)");
 }
 
 /* --- copied calls -------------------------------------------------------------------------- */
-
-/* Each branch of UNION ALL, of an upsert's RETURNING and of a window rightly has its own copy of a
- * call. These instructions end such a branch. */
-static bool ends_branch(const msg_instruction *in) {
-  static const char *const ENDS[] = {"ResultRow", "Yield", "Insert", "VUpdate", "AggValue", NULL};
-  return msg_instruction_is_among(in, ENDS);
-}
 
 /* SQLite may copy a common table expression to each of its uses. No branch needs its own claim. */
 static int count_claim(check *k) {
@@ -159,85 +110,62 @@ static int count_call(check *k, const char *function) {
   return SQLITE_ABORT;
 }
 
-/* --- calls before other conditions --------------------------------------------------------- */
-
-/* A row that fails a condition jumps to the instruction that advances the loop. So does a row for
- * which the inner loop of a join finds no partner. */
-static int check_conditions(check *k, const msg_instruction *in) {
-  static const char *const TESTS[] = {"If", "IfNot", "IsNull", "NotNull", "Eq", "Ne",
-                                      "Lt", "Le",    "Gt",     "Ge",      NULL};
-  static const char *const SEARCHES[] = {"Rewind", "Last",     "VFilter", "SeekRowid",
-                                         "SeekGE", "SeekGT",   "SeekLE",  "SeekLT",
-                                         "Filter", "NotFound", NULL};
-  static const char *const ADVANCES[] = {"Next", "Prev", "VNext", NULL};
-  struct condition *c = &k->condition;
-  if (!c->function)
-    return SQLITE_OK;
-  const bool is_test = msg_instruction_is_among(in, TESTS);
-  if (c->skip_address == 0)
-    c->skip_address = is_test && (in->p1 == c->result || in->p3 == c->result) ? in->p2 : 0;
-  else if (in->p2 == c->skip_address)
-    c->is_followed |= is_test || msg_instruction_is_among(in, SEARCHES);
-  if (in->address != c->skip_address)
-    return SQLITE_OK;
-  if (!c->is_followed || !msg_instruction_is_among(in, ADVANCES)) {
-    *c = (struct condition){0};
-    return SQLITE_OK;
-  }
-  msg_err_set(&k->refusal, MSG_MISUSE,
-              "%s: SQLite would call it in WHERE for rows that a later condition or join drops: "
-              "call it in the select list, as in SELECT %s(...) FROM ... WHERE ...",
-              c->function, c->function);
-  return SQLITE_ABORT;
-}
-
 /* --- statements ---------------------------------------------------------------------------- */
 
 static int check_instruction(void *arg, const msg_instruction *in) {
   check *k = arg;
-  const char *function = msg_instruction_is(in, "Function") ? k->lookup(in->p4) : NULL;
-  int rc = k->receiver.table ? check_dropping(k, in) : SQLITE_OK;
-  if (rc != SQLITE_OK)
+  msg_side_effect effect =
+      msg_instruction_is(in, "Function") ? msg_function_side_effect(in->p4) : (msg_side_effect){};
+  if (msg_instruction_is_on(in, "VOpen", k->receiver.table))
+    effect = (msg_side_effect){k->receiver.name, .is_table = true};
+  /* Each branch of UNION ALL, of an upsert's RETURNING and of a window rightly has its own copy of
+   * a call. These instructions end such a branch. */
+  if (msg_instruction_is(in, "ResultRow Yield Insert VUpdate AggValue"))
+    for (size_t i = 0; i < k->tally_count; i++)
+      k->tallies[i].compiled = 0;
+  const int rc = msg_lost_rows_add(&k->rows, in, effect);
+  if (rc != SQLITE_OK || !effect.name || in->is_in_trigger)
     return rc;
-  if (function || msg_instruction_is_on(in, "VOpen", k->receiver.table)) {
-    k->calls++;
-    k->last_function = function;
-    if (function && !k->condition.is_followed)
-      k->condition = (struct condition){function, .result = in->p3};
-    return in->is_in_trigger ? SQLITE_OK : function ? count_call(k, function) : count_claim(k);
-  }
-  for (size_t i = 0; i < k->tally_count && ends_branch(in); i++)
-    k->tallies[i].compiled = 0;
-  rc = check_conditions(k, in);
-  return rc == SQLITE_OK ? check_sorters(k, in) : rc;
+  return effect.is_table ? count_claim(k) : count_call(k, effect.name);
 }
 
-static int check_statement(msg_connection *c, sqlite3_stmt *running, msg_side_effect_lookup lookup,
-                           msg_receiver receiver, msg_err *err) {
-  check k = {
-      .sql = sqlite3_sql(running), .lookup = lookup, .receiver = receiver, .refusal = MSG_ERR_INIT};
+/* The verdict is false for a statement that is safe only if its failure causes a rollback. */
+static int check_statement(msg_connection *c, sqlite3_stmt *running, msg_receiver receiver,
+                           msg_err *err) {
+  const bool *verdict = msg_verdict_find(c, running, receiver.table);
+  const bool failure_rolls_back = c->handlers > 0 || sqlite3_get_autocommit(c->db);
+  if (verdict && (*verdict || failure_rolls_back))
+    return MSG_OK;
+  check k = {.sql = sqlite3_sql(running),
+             .receiver = receiver,
+             .rows.key_columns = receiver.key_columns,
+             .refusal = MSG_ERR_INIT};
   msg_program program = {0};
   if (msg_sql_selects_only_values(k.sql)) /* This spares each send of a script an EXPLAIN. */
     return msg_verdict_add(c, running, receiver.table, 0, true, err);
-  const int code = msg_program_visit(c->db, running, &program, check_instruction, &k);
-  msg_dropped_rows_clear(&k.dropped);
-  msg_free(k.sorters);
+  int code = msg_program_visit(c->db, running, &program, check_instruction, &k);
+  if (code == SQLITE_OK)
+    code = msg_lost_rows_finish(&k.rows);
+  msg_free(k.rows.program);
   msg_free(k.tallies);
+  const enum msg_loss loss = k.rows.loss;
   if (k.refusal.rc != MSG_OK)
     return msg_err_set(err, k.refusal.rc, "%s", k.refusal.text);
   if (code == SQLITE_NOMEM)
     return msg_err_nomem(err);
   if (code == SQLITE_INTERRUPT)
     return msg_sqlite_fail(c->db, code, "nested statement", err);
-  return msg_verdict_add(c, running, receiver.table, program.schemas, true, err);
+  if (loss == MSG_LOSS_NONE || (loss == MSG_LOSS_DUPLICATE && failure_rolls_back))
+    return msg_verdict_add(c, running, receiver.table, program.schemas, !loss, err);
+  return k.rows.cause.is_table ? refuse_scan(receiver, loss, err)
+                               : refuse_call(k.rows.cause.name, loss, err);
 }
 
-int msg_call_check(msg_connection *c, msg_side_effect_lookup lookup, msg_receiver receiver,
-                   msg_err *err) {
+int msg_call_check(msg_connection *c, msg_receiver receiver, msg_err *err) {
   int rc = MSG_OK;
   for (sqlite3_stmt *s = sqlite3_next_stmt(c->db, NULL); s && rc == MSG_OK;
        s = sqlite3_next_stmt(c->db, s))
-    if (sqlite3_stmt_busy(s) && sqlite3_sql(s) && !msg_verdict_find(c, s, receiver.table))
-      rc = check_statement(c, s, lookup, receiver, err);
+    if (sqlite3_stmt_busy(s) && sqlite3_sql(s))
+      rc = check_statement(c, s, receiver, err);
   return rc;
 }

@@ -20,6 +20,7 @@ enum {
   TAKES_VALUE = SQLITE_SUBTYPE,
   GIVES_JSON = SQLITE_RESULT_SUBTYPE,
   ACTS = 0x40000000, /* It sends, receives, settles or edits. SQLite does not get this flag. */
+  SENDS = ACTS | 0x20000000, /* It does not get this one either. */
   DIRECT = SQLITE_DIRECTONLY /* a hostile schema must not consume, block or reconfigure */
 };
 
@@ -39,21 +40,21 @@ static const msg_function FUNCTIONS[] = {
     {"msg_create_tables", 0, 0, DIRECT | GIVES_JSON, 0, msg_run_create_tables,
      "msg_create_tables()",
      "Creates the node's missing tables in the file, and returns the names of all."},
-    {"msg_send", 2, 3, ACTS | TAKES_VALUE, MSG_VERB_SEND, msg_run_send,
+    {"msg_send", 2, 3, SENDS | TAKES_VALUE, MSG_VERB_SEND, msg_run_send,
      "msg_send(topic, value [, options])",
      "Broadcasts a message to every listener, and returns its id."},
-    {"msg_enqueue", 2, 3, ACTS | TAKES_VALUE, MSG_VERB_ENQUEUE, msg_run_send,
+    {"msg_enqueue", 2, 3, SENDS | TAKES_VALUE, MSG_VERB_ENQUEUE, msg_run_send,
      "msg_enqueue(topic, value [, options])", "Adds a job for one worker, and returns its id."},
     {"msg_duplicate_of", 2, 2, 0, MSG_VERB_ENQUEUE, msg_run_duplicate_of,
      "msg_duplicate_of(topic, options)",
      "Returns the id of an earlier job with the key in the options, or NULL."},
-    {"msg_call", 3, 4, ACTS | DIRECT | TAKES_VALUE | GIVES_JSON, MSG_VERB_CALL, msg_run_call,
+    {"msg_call", 3, 4, SENDS | DIRECT | TAKES_VALUE | GIVES_JSON, MSG_VERB_CALL, msg_run_call,
      "msg_call(topic, value, timeout_ms [, options])",
      "Calls one responder and returns its answer, or fails with REMOTE or NO_ANSWER."},
-    {"msg_request", 3, 4, ACTS | DIRECT | TAKES_VALUE | GIVES_JSON, MSG_VERB_REQUEST,
+    {"msg_request", 3, 4, SENDS | DIRECT | TAKES_VALUE | GIVES_JSON, MSG_VERB_REQUEST,
      msg_run_request, "msg_request(topic, value, timeout_ms [, options])",
      "Sends a request, and returns the first answer or NULL, or fails with REMOTE."},
-    {"msg_reply", 2, 3, ACTS | TAKES_VALUE, MSG_VERB_REPLY, msg_run_reply,
+    {"msg_reply", 2, 3, SENDS | TAKES_VALUE, MSG_VERB_REPLY, msg_run_reply,
      "msg_reply(id, value [, options])", "Answers a message, and returns the id of the answer."},
     {"msg_await", 0, 3, ACTS | DIRECT | GIVES_JSON, 0, msg_run_await,
      "msg_await([topic [, timeout_ms [, max]]])",
@@ -187,12 +188,12 @@ static const msg_function FUNCTIONS[] = {
      "Returns the next tick of a schedule, in milliseconds since 1970."},
 };
 
-const char *msg_function_with_side_effect(const char *call) {
+msg_side_effect msg_function_side_effect(const char *call) {
   const size_t length = strcspn(call, "(");
   for (const msg_function *f = FUNCTIONS; f < FUNCTIONS + sizeof FUNCTIONS / sizeof *f; f++)
     if ((f->flags & ACTS) && strncmp(f->name, call, length) == 0 && !f->name[length])
-      return f->name;
-  return NULL;
+      return (msg_side_effect){f->name, .sends = (f->flags & SENDS) == SENDS};
+  return (msg_side_effect){};
 }
 
 static int check_and_run(const msg_function *function, msg_invocation *in, msg_err *err) {
@@ -201,9 +202,7 @@ static int check_and_run(const msg_function *function, msg_invocation *in, msg_e
                        "%s: called from within itself %d times: look for a trigger that calls it "
                        "on a table of the messages",
                        in->name, DEPTH_MAX);
-  int rc = function->flags & ACTS
-               ? msg_call_check(in->c, msg_function_with_side_effect, (msg_receiver){0}, err)
-               : MSG_OK;
+  int rc = function->flags & ACTS ? msg_call_check(in->c, (msg_receiver){0}, err) : MSG_OK;
   return rc == MSG_OK ? function->run(in, err) : rc;
 }
 
@@ -228,7 +227,7 @@ static void run(sqlite3_context *ctx, int argc, sqlite3_value **argv) {
 }
 
 static int register_arity(msg_connection *c, const msg_function *f, int argc) {
-  int flags = f->flags & ~ACTS;
+  int flags = f->flags & ~SENDS;
   if (sqlite3_libversion_number() < RESULT_SUBTYPE_SINCE)
     flags &= ~SQLITE_RESULT_SUBTYPE;
   msg_registration *r = msg_registration_new(c, f);

@@ -2,6 +2,7 @@
 #ifndef MSG_EXT_FUNCTIONS_H
 #define MSG_EXT_FUNCTIONS_H
 
+#include "ext/functions/lost_rows.h"
 #include "ext/transaction/calls.h"
 
 /* One evaluation. All borrowed for its length. */
@@ -26,8 +27,8 @@ typedef struct msg_function {
   const char *usage, *summary; /* The table msg_help shows these. */
 } msg_function;
 
-/** This is the msg_side_effect_lookup of call_check.h. */
-const char *msg_function_with_side_effect(const char *call);
+/** Takes a call as EXPLAIN shows it, such as "msg_send(2)". */
+msg_side_effect msg_function_side_effect(const char *call);
 
 /* open.c */
 int msg_run_open(msg_invocation *in, msg_err *err);

@@ -4,14 +4,16 @@
 
 #include "ext/host/sql_text.h"
 
-bool msg_instruction_is(const msg_instruction *in, const char *opcode) {
-  return strcmp(in->opcode, opcode) == 0;
+bool msg_opcode_is(const char *opcode, const char *names) {
+  const size_t length = strlen(opcode);
+  for (const char *at = names; (at = strstr(at, opcode)); at++)
+    if ((at == names || at[-1] == ' ') && (!at[length] || at[length] == ' '))
+      return true;
+  return false;
 }
 
-bool msg_instruction_is_among(const msg_instruction *in, const char *const *opcodes) {
-  while (*opcodes && !msg_instruction_is(in, *opcodes))
-    opcodes++;
-  return *opcodes != NULL;
+bool msg_instruction_is(const msg_instruction *in, const char *opcodes) {
+  return msg_opcode_is(in->opcode, opcodes);
 }
 
 bool msg_instruction_is_on(const msg_instruction *in, const char *opcode,
@@ -38,7 +40,6 @@ static int read_instruction(sqlite3_stmt *explain, msg_instruction *in) {
 
 int msg_program_visit(sqlite3 *db, sqlite3_stmt *running, msg_program *out,
                       msg_program_visitor visit, void *arg) {
-  static const char *const OPENING[] = {"OpenRead", "OpenWrite", "ReopenIdx", "Program", NULL};
   /* A PRAGMA acts as soon as it is compiled, even after EXPLAIN. */
   if (sqlite3_strnicmp(msg_sql_skip_space(sqlite3_sql(running)), "PRAGMA", 6) == 0)
     return SQLITE_ERROR;
@@ -48,7 +49,7 @@ int msg_program_visit(sqlite3 *db, sqlite3_stmt *running, msg_program *out,
   int rc = sql ? sqlite3_prepare_v2(db, sql, -1, &stmt, NULL) : SQLITE_NOMEM;
   while (rc == SQLITE_OK && (rc = sqlite3_step(stmt)) == SQLITE_ROW &&
          (rc = read_instruction(stmt, &in)) == SQLITE_OK) {
-    out->opens = out->opens || msg_instruction_is_among(&in, OPENING);
+    out->opens = out->opens || msg_instruction_is(&in, "OpenRead OpenWrite ReopenIdx Program");
     out->results += msg_instruction_is(&in, "ResultRow");
     if (msg_instruction_is(&in, "Transaction"))
       out->schemas |= UINT64_C(1) << (in.p1 & 63);

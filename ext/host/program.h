@@ -23,9 +23,9 @@ typedef struct msg_instruction {
   const char *opcode, *p4; /* Neither is NULL. */
 } msg_instruction;
 
-bool msg_instruction_is(const msg_instruction *in, const char *opcode);
-/** The list of opcodes ends with NULL. */
-bool msg_instruction_is_among(const msg_instruction *in, const char *const *opcodes);
+/** Both take one or more names of opcodes, which are separated by spaces. */
+bool msg_opcode_is(const char *opcode, const char *names);
+bool msg_instruction_is(const msg_instruction *in, const char *opcodes);
 /** Tells whether the instruction has this opcode, and works on this virtual table. */
 bool msg_instruction_is_on(const msg_instruction *in, const char *opcode,
                            const sqlite3_vtab *table);

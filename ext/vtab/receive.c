@@ -5,7 +5,7 @@
  * stepped to; all at once only if a LIMIT says how many will be. LIMIT never gives more rows than
  * count or max do without it. A claim keeps only the jobs whose id or token the statement has read,
  * unless it uses neither column (transaction/unread.h). Other statements that would drop rows are
- * refused (functions/dropped_rows.h). */
+ * refused (functions/lost_rows.h). */
 #include <string.h>
 
 #include "base/mem.h"
@@ -460,7 +460,7 @@ static int check_statement(const msg_receive_table *t, msg_err *err) {
     return MSG_OK;
   for (int i = 0; t->form->claims && i < ALL_FIELDS; i++)
     receiver.key_columns |= (uint64_t)(key_bit(FIELDS[i]) != 0) << i;
-  return msg_call_check(t->table.c, msg_function_with_side_effect, receiver, err);
+  return msg_call_check(t->table.c, receiver, err);
 }
 
 static int receive_filter(sqlite3_vtab_cursor *cursor, int bits, const char *plan, int argc,

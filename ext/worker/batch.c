@@ -85,7 +85,9 @@ static int handle(msg_worker *w, msg_job *j, msg_open_batch *batch, msg_err *err
   j->run.unshare_arg = batch;
   msg_value_clear(&j->result);
   w->c->last_native_error = 0;
+  w->c->handlers++;
   rc = msg_handler_run(&w->handler, j->m, &j->run_value, wants_result ? &j->result : NULL, err);
+  w->c->handlers--;
   w->sql_has_failed = rc != MSG_OK;
   w->o->running = NULL;
   if (batch->failure.rc != MSG_OK) /* That is not the fault of this job. */
