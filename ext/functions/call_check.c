@@ -29,42 +29,43 @@ static const char *offset_advice(void) {
 
 /* --- lost rows ----------------------------------------------------------------------------- */
 
+static const char *cause_of(enum msg_loss loss) {
+  return loss == MSG_LOSS_SORTED ? "ORDER BY with LIMIT" : "a condition, join or OFFSET";
+}
+
 static int refuse_call(const char *name, enum msg_loss loss, msg_err *err) {
-  if (loss == MSG_LOSS_SORTED)
+  if (loss == MSG_LOSS_SORTED || loss == MSG_LOSS_DROPPED)
     return msg_err_set(err, MSG_MISUSE,
-                       "%s: SQLite would call it for more rows than ORDER BY with LIMIT shows: "
-                       "choose the rows first, as in SELECT %s(...) FROM (SELECT ... ORDER BY ... "
-                       "LIMIT ...)",
-                       name, name);
-  if (loss == MSG_LOSS_DROPPED)
-    return msg_err_set(err, MSG_MISUSE,
-                       "%s: SQLite would call it for rows that a later condition, join or OFFSET "
-                       "drops: call it in the select list of the outermost query, as in SELECT "
-                       "%s(...) FROM ... WHERE ...",
-                       name, name);
-  return msg_err_set(err, MSG_MISUSE,
-                     "%s: it would also send for a row that %s: write INSERT INTO ... SELECT ..., "
-                     "%s(...), and skip duplicates with WHERE NOT EXISTS (...) instead of OR "
-                     "IGNORE or ON CONFLICT; or end the statement with RETURNING %s(...)",
-                     name,
-                     loss == MSG_LOSS_DUPLICATE ? "fails as a duplicate" : "the statement skips",
-                     name, name);
+                       "%s: SQLite would also call it for the rows that %s drops: choose the rows "
+                       "first, and call it in the select list of the outermost query, as in SELECT "
+                       "%s(...) FROM (SELECT ... %s)",
+                       name, cause_of(loss), name,
+                       loss == MSG_LOSS_SORTED ? "ORDER BY ... LIMIT ..." : "WHERE ...");
+  return msg_err_set(
+      err, MSG_MISUSE,
+      loss == MSG_LOSS_DUPLICATE
+          ? "%s: inside a transaction, its message would outlive a row that fails as a duplicate: "
+            "write INSERT INTO ... SELECT ..., %s(...) instead of VALUES, with WHERE NOT EXISTS "
+            "(...) to skip duplicates, or add a RETURNING clause"
+          : "%s: it would also send for a row that the statement skips: write INSERT INTO ... "
+            "SELECT ..., %s(...) WHERE NOT EXISTS (...) without OR IGNORE or ON CONFLICT, or call "
+            "it in RETURNING",
+      name, name);
 }
 
 static int refuse_scan(msg_receiver r, enum msg_loss loss, msg_err *err) {
-  const char *cause =
-      loss == MSG_LOSS_SORTED ? "ORDER BY with LIMIT" : "a condition, join or OFFSET";
   if (!r.key_columns)
-    return msg_err_set(err, MSG_MISUSE,
-                       "%s: the messages that %s drops would count as received: select them all, "
-                       "or, to discard the others, write WITH received AS MATERIALIZED (SELECT * "
-                       "FROM %s(...)%s) SELECT ... FROM received",
-                       r.name, cause, r.name, offset_advice());
+    return msg_err_set(
+        err, MSG_MISUSE,
+        "%s: the messages that %s drops would count as received: select them all, "
+        "with LEFT JOIN for other tables, or, to discard the others, write WITH "
+        "received AS MATERIALIZED (SELECT * FROM %s(...)%s) SELECT ... FROM received",
+        r.name, cause_of(loss), r.name, offset_advice());
   if (loss != MSG_LOSS_SORTED)
     return msg_err_set(err, MSG_MISUSE,
                        "msg_claim: the jobs that %s drops would stay leased: select id or token "
                        "too, so that they are given back",
-                       cause);
+                       cause_of(loss));
   return msg_err_set(err, MSG_MISUSE,
                      "msg_claim: it could lease more jobs than ORDER BY with LIMIT shows: give the "
                      "number as the claim's count and drop LIMIT, or choose the jobs first, as in "

@@ -30,7 +30,7 @@ typedef struct msg_vertex {
 typedef struct walk {
   msg_lost_rows *p;
   int origin;
-  bool writes, must_store, has_journal, has_yielded, is_out_of_memory;
+  bool writes, must_store, has_yielded, is_out_of_memory;
   /* `join` is 0, or stands for the LEFT JOIN that has found no partner so far. */
   struct position {
     int address, join;
@@ -86,7 +86,7 @@ static bool never_drops(const walk *w, const vertex *v) {
     FOR_EACH (i, "Integer", v->p1)
       if (at(p, i)->p1 == 0)
         return true;
-  if (is(v, "Found") && is(call, "VFilter")) /* DISTINCT has shown an equal row. */
+  if (is(v, "Found")) /* DISTINCT has shown an equal row. */
     return is(at(p, here + 2), "IdxInsert") && at(p, here + 2)->p1 == v->p1;
   /* UPDATE asks whether it has found its row, and seeks it again after a trigger or REPLACE. */
   for (int i = here; is(v, "NotExists NotFound IsNull") && i < v->p2; i++) {
@@ -113,6 +113,13 @@ static bool always_jumps(const walk *w, const vertex *v) {
         return true;
   /* A call that runs only once has already done so. */
   return is(v, "Once") && w->here.address < w->origin && w->origin < v->p2;
+}
+
+/* An empty inner table may end the outer loop too, which loses its row as going on would. */
+static int jump_target(const walk *w, const vertex *v) {
+  const vertex *last = at(w->p, v->p2 - 1);
+  return v->p2 - (is(v, "Rewind Last IfEmpty") && is(last, "Next Prev VNext") &&
+                  last->p2 <= w->here.address);
 }
 
 /* --- the walk ------------------------------------------------------------------------------ */
@@ -153,10 +160,18 @@ static void pass_output(walk *w, const vertex *v) {
       if (is(at(p, i - 1), "IfNotZero"))
         lose(w, MSG_LOSS_SORTED);
   /* With a trigger or RETURNING, INSERT ... SELECT first copies its rows into a temporary table. */
-  if (w->must_store && is(opening, "OpenEphemeral") && opening->p1 == v->p1 &&
+  const int rewind = find(p, "Rewind", v->p1, 0);
+  if (w->must_store && rewind && is(opening, "OpenEphemeral") && opening->p1 == v->p1 &&
       is(opening + 1, "Yield"))
-    FOR_EACH (i, "Rewind", v->p1)
-      go(w, i + 1);
+    go(w, rewind + 1);
+}
+
+/* A statement can undo its own writes if it may write several rows, or has a trigger or RETURNING. */
+static bool has_journal(const walk *w) {
+  bool has = w->p->is_trigger || w->has_yielded;
+  for (const vertex *v = at(w->p, w->origin); !has && v < w->p->program + w->p->length; v++)
+    has = is(v, "Program ResultRow") || (is(v, "Next Prev") && v->p2 <= w->origin);
+  return has;
 }
 
 static void pass_end(walk *w, const vertex *v) {
@@ -165,7 +180,7 @@ static void pass_end(walk *w, const vertex *v) {
                             v->p1 == SQLITE_CONSTRAINT_UNIQUE || v->p1 == SQLITE_CONSTRAINT_ROWID;
   if (w->must_store && (!fails || v->p2 == HALT_FAIL))
     lose(w, MSG_LOSS_UNSTORED);
-  else if (w->must_store && is_duplicate && v->p2 == HALT_ABORT && !w->has_journal)
+  else if (w->must_store && is_duplicate && v->p2 == HALT_ABORT && !has_journal(w))
     lose(w, MSG_LOSS_DUPLICATE);
   if (is(v, "HaltIfNull"))
     go(w, w->here.address + 1);
@@ -212,7 +227,7 @@ static void follow_control(walk *w, const vertex *v) {
   } else {
     go(w, next);
     if (branches && !never_drops(w, v))
-      go(w, v->p2);
+      go(w, jump_target(w, v));
   }
 }
 
@@ -234,15 +249,13 @@ static void visit(walk *w, const vertex *v) {
   }
 }
 
-static void walk_from(walk *w, int origin, msg_side_effect effect, int last_with_journal) {
+static void walk_from(walk *w, int origin, msg_side_effect effect) {
   msg_lost_rows *p = w->p;
-  *w = (walk){p,
-              origin,
-              w->writes,
-              .must_store = effect.sends && w->writes,
-              .has_journal = p->is_trigger || origin < last_with_journal,
-              .todo = w->todo,
-              .todo_cap = w->todo_cap};
+  w->origin = origin;
+  w->must_store = effect.sends && w->writes;
+  w->has_yielded = false;
+  w->here.join = 0;
+  w->loss = MSG_LOSS_NONE;
   for (go(w, origin + 1); w->todo_count > 0 && !w->is_out_of_memory;) {
     w->here = w->todo[--w->todo_count];
     vertex *v = &p->program[w->here.address];
@@ -264,8 +277,7 @@ static void walk_from(walk *w, int origin, msg_side_effect effect, int last_with
 
 /* --- programs ------------------------------------------------------------------------------ */
 
-/* In a trigger, a Trace begins each statement. A SELECT there has no output at all. A statement has
- * a journal of its own if it can write several rows, or has a trigger or RETURNING. */
+/* In a trigger, a Trace begins each statement, and a SELECT has no output at all. */
 int msg_lost_rows_finish(msg_lost_rows *p) {
   for (int i = (int)p->length - 1; i > 0; i--) {
     vertex *v = &p->program[i];
@@ -276,17 +288,14 @@ int msg_lost_rows_finish(msg_lost_rows *p) {
   walk w = {.p = p};
   for (int start = 1, end; (size_t)start < p->length; start = end + 1) {
     bool has_output = w.writes = false;
-    int last_with_journal = 0;
     for (end = start; (size_t)end < p->length && !is(at(p, end), "Trace"); end++) {
       w.writes |= is(at(p, end), "OpenWrite");
       has_output |= is(at(p, end), "OpenWrite ResultRow VUpdate Program");
-      last_with_journal = is(at(p, end), "Yield Program ResultRow Next") ? end : last_with_journal;
     }
     for (int i = start; has_output && i < end && !w.is_out_of_memory; i++) {
-      const msg_side_effect effect = at(p, i)->effect;
-      const int origin = effect.is_table ? find(p, "VFilter", at(p, i)->p1, 0) : i;
-      if (effect.name && origin)
-        walk_from(&w, origin, effect, last_with_journal);
+      const vertex *v = at(p, i), *named = is(v, "VFilter") ? at(p, find(p, "VOpen", v->p1, 0)) : v;
+      if (named->effect.name && !is(v, "VOpen"))
+        walk_from(&w, i, named->effect);
     }
   }
   msg_free(w.todo);

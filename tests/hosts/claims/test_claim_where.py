@@ -33,25 +33,25 @@ class ClaimWhere(Case):
             with self.subTest(condition):
                 db.rows("DELETE FROM msg_locks")
                 wanted = db.column(f"SELECT value FROM model WHERE {condition} ORDER BY priority")
-                self.assertEqual(db.column(f"SELECT value FROM {CLAIM} WHERE {condition}"), wanted)
+                self.assertEqual(db.column(f"SELECT value, id FROM {CLAIM} WHERE {condition}"), wanted)
                 self.assertEqual(self.leased(db), wanted)
 
     @stores_differ
     def test_count_and_limit_apply_to_the_matches(self):
         db = self.db("me")
         self.fill(db, *range(9))
-        self.assertEqual(db.column("SELECT value FROM msg_claim('t*') WHERE value > ?", 4), [5])
-        self.assertEqual(db.column(f"SELECT value FROM {CLAIM} WHERE value > 4 LIMIT 2"), [6, 7])
+        self.assertEqual(db.column("SELECT value, id FROM msg_claim('t*') WHERE value > ?", 4), [5])
+        self.assertEqual(db.column(f"SELECT value, id FROM {CLAIM} WHERE value > 4 LIMIT 2"), [6, 7])
         self.assertEqual(db.one("SELECT sum(attempts) FROM msg_jobs"), 3)
         db.rows("DELETE FROM msg_locks")
-        self.assertEqual(db.column(f"SELECT value FROM {CLAIM} WHERE attempts = 2"), [5, 6, 7])
+        self.assertEqual(db.column(f"SELECT value, id FROM {CLAIM} WHERE attempts = 2"), [5, 6, 7])
 
     @stores_differ
     def test_a_join_shares_the_count_and_keeps_affinity(self):
         db = self.db("me")
         self.fill(db, "1", "2", "3", "4")
         db.con.executescript("CREATE TEMP TABLE w(n INT); INSERT INTO w VALUES (2), (3), (2), (4)")
-        found = db.column("SELECT value FROM w LEFT JOIN msg_claim('t', 2) ON value = n")
+        found = db.column("SELECT value, id FROM w LEFT JOIN msg_claim('t', 2) ON value = n")
         self.assertEqual(found, ["2", "3", "2", None])
         self.assertEqual(self.leased(db), ["2", "3"])
 

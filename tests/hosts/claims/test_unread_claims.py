@@ -89,6 +89,7 @@ class RejectedJobs(Mail):
     def test_a_statement_that_uses_neither_id_nor_token_may_not_reject_jobs(self):
         for columns in "key", "value", "count(*)":
             for rest in (
+                "WHERE key = '2'",
                 "WHERE key + 0 = 2",
                 "WHERE key BETWEEN '0' AND '9' AND key + 0 = 2",
                 "WHERE value ->> 'kind' = 'bill'",
@@ -101,14 +102,14 @@ class RejectedJobs(Mail):
                     self.assertIn("select id or token", error)
         self.assertUntouched()
 
-    def test_conditions_that_are_tested_before_leasing_need_neither_id_nor_token(self):
+    def test_conditions_that_are_tested_before_leasing_lease_only_their_rows(self):
         for condition in (
             "key IN ('1', '3')",
             "key = '1' OR key = '3'",
             "key BETWEEN '1' AND '3' AND key <> '2'",
             "value LIKE '%bill%' AND renew = 1",
         ):
-            self.assertEqual(self.worker.column(f"SELECT key FROM {CLAIM} WHERE {condition}"), ["1", "3"])
+            self.assertEqual(self.worker.column(f"SELECT key, id FROM {CLAIM} WHERE {condition}"), ["1", "3"])
             self.assertEqual(self.jobs(), [READY, CLAIMED, READY, CLAIMED])
             self.release_all()
 

@@ -1,10 +1,11 @@
 """A function acts once for each row that a statement shows, or the statement fails before it changes anything."""
 # test-labels: one-layout
 
+import contextlib
 import random
 import sqlite3
 
-from support import Case, connect, local_only, main
+from support import Case, connect, local_only, main, stores_differ
 
 # SQLite 3.38 merges even a MATERIALIZED expression into the query, unless it has an OFFSET.
 KEPT = " LIMIT -1 OFFSET 0" if sqlite3.sqlite_version_info < (3, 39) else ""
@@ -189,7 +190,9 @@ class CallsInWhere(Shop):
             "SELECT id FROM orders WHERE msg_enqueue('t', id) <> '' AND total IN (SELECT id FROM sent)",
             "SELECT o.id FROM orders o CROSS JOIN sent s ON s.id = o.id WHERE msg_enqueue('t', o.id) NOTNULL",
             "SELECT o.id FROM orders o CROSS JOIN orders p ON p.id = o.total WHERE msg_enqueue('t', o.id) NOTNULL",
-            "DELETE FROM orders WHERE msg_enqueue('t', id) NOTNULL AND total > 5",
+            "SELECT id FROM orders WHERE msg_enqueue('t', id) NOTNULL AND msg_purge('other') = 0",
+            "SELECT id FROM orders WHERE length(msg_enqueue('t', id)) AND total > 5",
+            "SELECT job FROM (SELECT total, msg_enqueue('t', id) AS job FROM orders LIMIT 9) WHERE total > 5",
         ):
             with self.subTest(sql):
                 self.assertRefused(sql, "call it in the select list")
@@ -205,16 +208,82 @@ class CallsInWhere(Shop):
     def test_a_call_that_is_tested_last_works(self):
         for sql in (
             "SELECT id FROM orders WHERE total > 5 AND msg_enqueue('t', id) NOTNULL",
-            "SELECT id FROM orders WHERE total > 5 AND msg_enqueue('t', id) NOTNULL AND msg_purge('other') = 0",
             "SELECT (SELECT job FROM sent WHERE job > total) FROM orders "
             "WHERE total > 5 AND msg_enqueue('t', id) NOTNULL",
             "SELECT CASE WHEN msg_enqueue('t', id) NOTNULL AND total > 8 THEN 1 END FROM orders WHERE total > 5",
             "SELECT DISTINCT total > 0 FROM orders WHERE total > 5 AND msg_enqueue('t', id) NOTNULL",
-            "INSERT OR IGNORE INTO sent SELECT id, 1 FROM orders WHERE total > 5 AND msg_enqueue('t', id) NOTNULL",
+            "INSERT INTO sent SELECT id, 1 FROM orders WHERE total > 5 AND msg_enqueue('t', id) NOTNULL",
         ):
             with self.subTest(sql):
                 self.shop.rows(sql)
                 self.assertEqual(self.take_values(), [3, 5])
+
+
+@stores_differ
+class RowsWithJobs(Shop):
+    """An order arrives three times, and the program goes on after each error."""
+
+    VALUES = "INSERT INTO sent VALUES (7, msg_enqueue('t', 7))"
+
+    def deliver(self, sql):
+        for _ in range(3):
+            self.shop.rows("BEGIN")
+            with contextlib.suppress(sqlite3.IntegrityError):
+                self.shop.rows(sql)
+            self.shop.rows("COMMIT")
+
+    def assertOneJob(self):
+        self.assertEqual(self.shop.column("SELECT id FROM sent"), [7])
+        self.assertEqual(self.take_values(), [7])
+        self.shop.rows("DELETE FROM sent")
+
+    def test_each_advised_spelling_makes_one_job(self):
+        for sql in (
+            "INSERT INTO sent SELECT 7, msg_enqueue('t', 7)",
+            "INSERT INTO sent SELECT 7, msg_enqueue('t', 7) WHERE NOT EXISTS (SELECT 1 FROM sent WHERE id = 7)",
+            f"{self.VALUES} RETURNING id",
+            "INSERT OR IGNORE INTO sent(id) VALUES (7) RETURNING msg_enqueue('t', id)",
+        ):
+            with self.subTest(sql):
+                self.deliver(sql)
+                self.assertOneJob()
+
+    def test_a_send_for_a_row_that_may_be_skipped_is_refused(self):
+        for sql in (
+            self.VALUES.replace("INSERT", "INSERT OR IGNORE"),
+            f"{self.VALUES} ON CONFLICT DO NOTHING",
+            "INSERT OR FAIL INTO sent SELECT id, msg_enqueue('t', id) FROM orders",
+            "DELETE FROM orders WHERE msg_enqueue('t', id) NOTNULL AND total > 5",
+        ):
+            with self.subTest(sql):
+                self.assertRefused(sql, "INSERT INTO ... SELECT ..., msg_enqueue(...) WHERE NOT EXISTS (...)")
+
+    def test_values_that_may_be_a_duplicate_are_refused_only_inside_a_transaction(self):
+        for _ in range(2):
+            self.shop.rows(self.VALUES)
+            self.assertFails("UNIQUE", self.shop.rows, self.VALUES)
+            self.assertOneJob()
+            self.shop.rows("BEGIN")
+            self.assertRefused(self.VALUES, "INSERT INTO ... SELECT ..., msg_enqueue(...) instead of VALUES")
+            self.shop.rows("COMMIT")
+
+    def test_values_that_cannot_be_a_duplicate_run_inside_a_transaction(self):
+        self.deliver("INSERT INTO orders VALUES (NULL, msg_enqueue('t', 7))")
+        self.assertEqual(self.take_values(), [7, 7, 7])
+
+    def test_a_handler_may_insert_values_because_its_failure_rolls_back(self):
+        for _ in range(3):
+            self.shop.enqueue("webhook", max_attempts=1)
+        self.shop.rows("SELECT msg_work('webhook', ?, json_object('max', 3))", self.VALUES)
+        self.assertEqual(self.shop.one("SELECT msg_purge('webhook')"), 2)
+        self.assertOneJob()
+
+    def test_a_view_passes_its_rows_to_its_trigger(self):
+        self.shop.con.executescript("""
+            CREATE VIEW open_orders AS SELECT id, NULL AS job FROM orders WHERE total > 5;
+            CREATE TRIGGER note INSTEAD OF UPDATE ON open_orders BEGIN INSERT INTO sent VALUES (new.id, new.job); END;
+            UPDATE open_orders SET job = msg_enqueue('t', id)""")
+        self.assertEqual(self.take_values(), [3, 5])
 
 
 class Verdicts(Shop):

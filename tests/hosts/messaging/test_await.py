@@ -321,6 +321,10 @@ class Rows(support.Case):
                 "WHERE value IN (SELECT n FROM orders)",
                 "JOIN orders ON n = value",
                 "ORDER BY value DESC LIMIT 1",
+                "WHERE value NOT IN (SELECT n FROM orders)",
+                "WHERE EXISTS (SELECT 1 FROM orders WHERE n = value)",
+                "CROSS JOIN orders",
+                "LIMIT 2 OFFSET 1",
             ):
                 with self.subTest(table=table, rest=rest):
                     error = self.assertFails("MISUSE", a.rows, f"SELECT value FROM {table} {rest}")
@@ -339,7 +343,7 @@ class Rows(support.Case):
             f"SELECT count(*), count(*) FILTER (WHERE value > 5) FROM {news}",
             f"SELECT DISTINCT value FROM {news} ORDER BY 1",
             f"SELECT value, n FROM {news} LEFT JOIN orders ON n = value",
-            f"SELECT e.value FROM {news}, json_each(json_array(m.value)) e",
+            f"SELECT e.value FROM {news} LEFT JOIN json_each(json_array(m.value)) e",
             f"INSERT OR IGNORE INTO orders SELECT value FROM {news} RETURNING n",
         ):
             b.send("news", 1)
