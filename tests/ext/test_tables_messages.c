@@ -160,7 +160,8 @@ static void a_copy_keeps_what_its_sending_said(void **state) {
       "[\"dead\",\"you\",null,1001,5000,2000,null,\"dead\",7,\"no\",null]");
   assert_string_equal(host_text(db, "SELECT group_concat(value) FROM msg_await('t', 0, 10)"),
                       "new");
-  assert_int_equal(host_int(db, "SELECT attempts FROM msg_claim('t', 1) WHERE value = 'old'"), 4);
+  assert_int_equal(host_int(db, "SELECT attempts, id FROM msg_claim('t', 1) WHERE value = 'old'"),
+                   4);
 }
 
 static void update_adds_to_who_has_seen_it(void **state) {

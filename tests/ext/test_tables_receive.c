@@ -105,11 +105,13 @@ static void an_await_whose_rows_would_be_dropped_is_refused(void **state) {
   assert_int_equal(unseen(), 10);
 }
 
-static void offset_keeps_limit_away(void **state) {
+static void an_offset_that_would_skip_messages_is_refused(void **state) {
   (void)state;
   broadcast(6);
-  assert_int_equal(host_int(db, "SELECT value FROM msg_await('news', 0) LIMIT 1 OFFSET 2"), 3);
-  assert_int_equal(unseen(), 3);
+  host_fails(db, SQLITE_ERROR, "would count as received",
+             "SELECT value FROM msg_await('news', 0) LIMIT 1 OFFSET 2");
+  assert_int_equal(host_int(db, "SELECT value FROM msg_await('news', 0) LIMIT 1 OFFSET 0"), 1);
+  assert_int_equal(unseen(), 5);
 }
 
 static void await_without_a_topic_takes_everything_listened_to(void **state) {
@@ -264,6 +266,20 @@ static void a_statement_that_acts_on_unshown_rows_is_refused(void **state) {
              "SELECT msg_cancel(id) FROM msg_jobs ORDER BY value LIMIT 1");
   host_fails(db, SQLITE_ERROR, "MISUSE: msg_cancel",
              "SELECT \"msg_cancel\"(id) AS n FROM msg_jobs WHERE n /* msg_cancel(");
+  host_run(db, "CREATE TABLE sent(id INTEGER PRIMARY KEY AUTOINCREMENT, job);"
+               "CREATE TRIGGER more AFTER UPDATE ON sent BEGIN"
+               " SELECT 1; INSERT OR IGNORE INTO sent VALUES (1, msg_enqueue('work', 1)); END;"
+               "BEGIN");
+  host_fails(db, SQLITE_ERROR, "fails as a duplicate",
+             "INSERT INTO sent VALUES (1, msg_enqueue('work', 1))");
+  host_fails(db, SQLITE_ERROR, "the statement skips",
+             "INSERT OR IGNORE INTO sent SELECT 1, msg_enqueue('work', 1) RETURNING id");
+  host_fails(db, SQLITE_ERROR, "the statement skips",
+             "UPDATE sent SET job = 1 WHERE id IN (SELECT msg_purge('work'))");
+  host_fails(db, SQLITE_ERROR, "would stay leased",
+             "SELECT DISTINCT value FROM (SELECT value FROM msg_claim('work', 3) LIMIT 3)"
+             " LEFT JOIN sent ON id = value OR id = value + 1 WHERE job IS NULL");
+  host_run(db, "COMMIT");
   assert_int_equal(host_int(db, "SELECT count(*) FROM msg_jobs WHERE state = 'ready'"), 3);
 }
 
@@ -457,7 +473,7 @@ int main(void) {
       TEST(a_row_is_seen_when_it_is_stepped_to),
       TEST(limit_bounds_an_await),
       TEST(an_await_whose_rows_would_be_dropped_is_refused),
-      TEST(offset_keeps_limit_away),
+      TEST(an_offset_that_would_skip_messages_is_refused),
       TEST(await_without_a_topic_takes_everything_listened_to),
       TEST(await_shows_the_whole_message),
       TEST(await_waits_for_the_first_row_only),

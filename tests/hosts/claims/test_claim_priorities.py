@@ -17,7 +17,7 @@ def add(db, topic, *priorities):
 
 
 def priorities(db, pattern, count=1, where=""):
-    return [priority for _, priority in db.rows(CLAIM + where, pattern, count)]
+    return db.column(CLAIM.replace("topic, priority", "priority, id") + where, pattern, count)
 
 
 def store_calls(db):

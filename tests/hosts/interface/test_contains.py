@@ -60,7 +60,7 @@ class Function(support.Case):
             for sql in (
                 "SELECT msg_contains(NULL, ?)",
                 *(
-                    f"SELECT 1 FROM {table} WHERE msg_contains(value, ?)"
+                    f"SELECT id FROM {table} WHERE msg_contains(value, ?)"
                     for table in ("msg_jobs", "msg_messages", "msg_runs", "msg_claim('t')")
                 ),
             ):
@@ -85,7 +85,7 @@ class Tables(support.Case):
             self.me.enqueue("t", value, map={"of": value})
 
     def test_a_claim_leaves_the_other_jobs_alone(self):
-        sql = "SELECT value FROM msg_claim('t', 9, '1h') WHERE MSG_CONTAINS({}, ?) LIMIT 1"
+        sql = "SELECT value, id FROM msg_claim('t', 9, '1h') WHERE MSG_CONTAINS({}, ?) LIMIT 1"
         self.assertEqual(self.me.column(sql.format("value"), '{"kind": "mail"}'), ['{"kind": "mail"}'])
         self.assertEqual(self.me.column(sql.format("map"), '{"of": null}'), [None])
         self.assertEqual(self.me.column("SELECT attempts FROM msg_jobs ORDER BY seq"), [0, 0, 1, 1, 0])
@@ -102,7 +102,7 @@ class Tables(support.Case):
     def test_a_replaced_like_sees_every_value(self):
         self.me.con.create_function("like", 2, lambda pattern, text: pattern in str(text).replace("ä", "a"))
         self.assertEqual(self.me.column("SELECT value FROM msg_jobs WHERE value LIKE 'Mail'"), ['{"kind": "Mäil"}'])
-        self.assertEqual(self.me.one("SELECT count(*) FROM msg_claim('t', 9) WHERE value LIKE 'Mail'"), 1)
+        self.assertEqual(self.me.one("SELECT count(id) FROM msg_claim('t', 9) WHERE value LIKE 'Mail'"), 1)
 
     def test_a_join_may_supply_the_argument(self):
         wanted = json.dumps([{"kind": "mail"}, {"kind": "fax"}, {"kind": "sms"}])

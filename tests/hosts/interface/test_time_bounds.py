@@ -82,7 +82,7 @@ class TimeBounds(support.Case):
                 if (table, column) == ("msg_claim('mail')", "until"):
                     continue  # A claim fails if it rejects all the jobs that it has leased.
                 for condition in "= ''", "IN ('7d', 1)":
-                    self.assertEqual(self.n.rows(f"SELECT 1 FROM {table} WHERE {column} {condition}"), [])
+                    self.assertEqual(self.n.rows(f"SELECT * FROM {table} WHERE {column} {condition}"), [])
                 self.assertEqual(self.n.rows(f"SELECT * FROM {table} WHERE {column} = ?", "7d"), [])
 
     def test_a_delete_changes_nothing_for_any_text(self):

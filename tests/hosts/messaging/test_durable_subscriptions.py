@@ -138,9 +138,9 @@ class Jobs(SubscriptionCase):
     def test_a_condition_on_the_event_leases_only_what_it_selects(self):
         self.subscribe()
         ids = [self.n.send(topic, topic) for topic in ("order.a", "order.b", "order.c")]
-        sql = "SELECT value FROM msg_claim('billing') WHERE event_id = ?"
+        sql = "SELECT value, id FROM msg_claim('billing') WHERE event_id = ?"
         self.assertEqual(self.n.column(sql, ids[2]), ["order.c"])
-        sql = "SELECT value FROM msg_claim('billing', 9) WHERE event_topic GLOB '*b'"
+        sql = "SELECT value, id FROM msg_claim('billing', 9) WHERE event_topic GLOB '*b'"
         self.assertEqual(self.n.column(sql), ["order.b"])
         self.assertEqual(self.n.column("SELECT state FROM msg_jobs WHERE event_topic = 'order.a'"), ["ready"])
         self.assertFails("read only", self.n.rows, "INSERT INTO msg_jobs(topic, event_id) VALUES ('t', 'x')")

@@ -274,13 +274,13 @@ class HalfWay(support.Case):
             self.assertEqual(self.waiting(), [])
             self.assertEqual(self.a.rows("SELECT * FROM app"), [])
 
-    def test_a_single_row_insert_that_fails_in_begin_keeps_its_send(self):
+    def test_a_single_row_insert_that_may_be_a_duplicate_is_refused_in_begin(self):
         self.a.rows("INSERT INTO app(note) VALUES ('x')")
         sql = "INSERT INTO app(note) VALUES (iif(msg_enqueue('work', 1) IS NULL, '', 'x'))"
         self.a.rows("BEGIN")
-        self.assertFails("UNIQUE constraint failed", self.a.rows, sql)
+        self.assertFails("fails as a duplicate", self.a.rows, sql)
         self.a.rows("COMMIT")
-        self.assertEqual(self.waiting(), [1])
+        self.assertEqual(self.waiting(), [])
 
     def test_in_autocommit_a_failed_single_row_insert_leaves_no_send(self):
         self.a.rows("INSERT INTO app(note) VALUES ('x')")

@@ -256,7 +256,7 @@ class Program:
     def work(self):
         """Makes a dead letter, or less often a claimed job. A claim sees only the committed queue."""
         name = self.job("ready")
-        yield self.step("rows", "SELECT msg FROM msg_claim('*') WHERE msg = :name", name=name)
+        yield self.step("rows", "SELECT msg, length(id) FROM msg_claim('*') WHERE msg = :name", name=name)
         # On MongoDB, 'keep' expects that the transaction will finish a job that its own node has claimed.
         has_key = any(job.name == name and job.key for job in self.local.jobs)
         if has_key or self.chance(0.7):

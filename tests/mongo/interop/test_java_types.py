@@ -199,7 +199,7 @@ class Rules(TypesCase):
         db.rows("CREATE TABLE handled(extra)")
         db.rows("""SELECT msg_work('t', 'INSERT INTO handled VALUES (:extra)', '{"max": 1}')""")
         read = ["SELECT extra FROM handled", "SELECT extra FROM msg_await('t', 0)", "SELECT msg_claim('t') -> 'extra'",
-                "SELECT extra FROM msg_claim('t', 9) WHERE extra NOT NULL"]
+                "SELECT extra, id FROM msg_claim('t', 9) WHERE extra NOT NULL"]
         self.assertEqual([json.loads(text) for sql in read for text in db.column(sql)], [extra] * 4)
 
     def test_extra_cannot_overwrite_a_field_or_hold_an_operator(self):

@@ -46,8 +46,8 @@ class PoppyDb(Case):
         n.rows("SELECT msg_enqueue('t', json_object('a', 1)), msg_enqueue('t', 2)")
         n.rows("""UPDATE msg_jobs SET value = json_set(value, '$.a', '$b'), map = '{"m":1}', topic = 'u'
                   WHERE msg_contains(value, '{"a": 1}')""")
-        claim = "SELECT value, map FROM msg_claim('u') WHERE value LIKE '%$b%'"
-        self.assertEqual(n.rows(claim), [('{"a":"$b"}', '{"m":1}')])
+        claim = "SELECT value, map, id FROM msg_claim('u') WHERE value LIKE '%$b%'"
+        self.assertEqual([row[:2] for row in n.rows(claim)], [('{"a":"$b"}', '{"m":1}')])
 
     def test_a_worker_on_multi_takes_the_jobs_for_it_and_those_for_everybody(self):
         n = self.node(layout="multi", sender_id="me")
