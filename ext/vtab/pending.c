@@ -85,7 +85,7 @@ static int discard(msg_table *t, const msg_value *row, msg_err *err) {
 }
 
 int msg_table_pending_register(msg_connection *c) {
-  static const msg_words STATES = {"state", state_word};
+  static const msg_words STATES = {.column = "state", .word = state_word};
   static const msg_snapshot_def DEFINITION = {
       .name = "msg_pending",
       .summary = "Lists the writes that wait in the outbox for MongoDB. DELETE discards one.",

@@ -16,8 +16,8 @@ static const char *outcome_word(int i) {
   return msg_outcome_name((enum msg_outcome)(MSG_OUTCOME_DONE + i));
 }
 
-const msg_words msg_state_words = {"state", state_word};
-const msg_words msg_outcome_words = {"outcome", outcome_word};
+const msg_words msg_state_words = {"state", state_word, outcome_word};
+const msg_words msg_outcome_words = {"outcome", outcome_word, state_word};
 
 /* --- values -------------------------------------------------------------------------------- */
 
@@ -45,16 +45,20 @@ static int refuse(const msg_words *words, const msg_value *v, msg_err *err) {
   return rc;
 }
 
+static bool is_among(const char *(*word)(int i), const msg_value *v, bool ignores_case) {
+  for (int i = 0; word && v->type == MSG_TEXT && word(i); i++)
+    if (v->n == strlen(word(i)) && (ignores_case ? sqlite3_stricmp : strcmp)(v->p, word(i)) == 0)
+      return true;
+  return false;
+}
+
 static int check_value(const msg_words *words, sqlite3_value *value, bool ignores_case,
                        msg_err *err) {
   msg_value v;
   const int rc = msg_value_read(value, &v, err);
-  if (rc != MSG_OK || v.type == MSG_NULL)
+  if (rc != MSG_OK || v.type == MSG_NULL || is_among(words->word, &v, ignores_case) ||
+      is_among(words->related, &v, ignores_case))
     return rc;
-  const char *word;
-  for (int i = 0; v.type == MSG_TEXT && (word = words->word(i)); i++)
-    if (v.n == strlen(word) && (ignores_case ? sqlite3_stricmp : strcmp)(v.p, word) == 0)
-      return MSG_OK;
   return refuse(words, &v, err);
 }
 

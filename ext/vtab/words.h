@@ -11,6 +11,8 @@
 typedef struct msg_words {
   const char *column;
   const char *(*word)(int i); /* Returns the valid word i, or NULL after the last one. */
+  /* A view may unite the column with one that has these words, so they pass too. It may be NULL. */
+  const char *(*related)(int i);
 } msg_words;
 
 extern const msg_words msg_state_words, msg_outcome_words;

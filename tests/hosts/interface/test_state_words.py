@@ -1,6 +1,8 @@
 """A comparison of a state or an outcome with a word that it never has fails, and a join with other words works."""
 
 # test-labels: one-layout
+import re
+
 import support
 
 STATES = "'ready', 'delayed', 'claimed', 'blocked', 'processed', 'dead' or 'expired'"
@@ -82,6 +84,36 @@ class StateWords(support.Case):
                 with self.subTest(source, word=word):
                     self.assertEqual(self.values(source.replace("$", "?1"), word), expected)
                     self.assertEqual(self.values(source.replace("$", self.n.one("SELECT quote(?)", word))), expected)
+
+    @support.stores_differ
+    def test_a_view_of_jobs_and_runs_takes_the_words_of_both(self) -> None:
+        self.n.rows(
+            "CREATE TEMP VIEW every_job AS SELECT value, state FROM msg_jobs UNION ALL SELECT value, outcome FROM msg_runs"
+        )
+        rows = self.n.rows("SELECT value, state FROM every_job")
+        self.n.rows("CREATE TABLE copy AS SELECT * FROM every_job")
+        self.assertCountEqual(rows, [(1, "done"), (2, "dead"), (2, "dead"), (3, "claimed"), (4, "ready")])
+        for term in (*TERMS, "@ NOT IN ($, 'dead')", "@ IN ($, 'done', 'ready')"):
+            where = f"WHERE {term.replace('@', 'state')}"
+            for word in re.findall(r"'(\w+)'", STATES + OUTCOMES):
+                with self.subTest(term, word=word):
+                    expected = self.values(f"copy {where}".replace("$", "?"), word)
+                    self.assertEqual(self.values(f"every_job {where}".replace("$", "?"), word), expected)
+                    self.assertEqual(self.values(f"every_job {where}".replace("$", f"'{word}'")), expected)
+        self.assertFails("compared with 'running'", self.values, "every_job WHERE state = 'running'")
+
+    @support.stores_differ
+    def test_a_word_of_the_other_table_matches_nothing_in_an_edit(self) -> None:
+        for sql, word, count in (
+            ("UPDATE msg_jobs SET priority = 1 WHERE state = ?", "done", 0),
+            ("UPDATE msg_jobs SET priority = 1 WHERE state <> ?", "done", 3),
+            ("DELETE FROM msg_runs WHERE outcome = ?", "ready", 0),
+            ("DELETE FROM msg_runs WHERE outcome IN (?, 'done')", "ready", 1),
+            ("DELETE FROM msg_jobs WHERE state IN (?, 'lost')", "done", 0),
+            ("DELETE FROM msg_jobs WHERE state IN (?, 'dead')", "done", 1),
+        ):
+            self.assertEqual(self.n.con.execute(sql, [word]).rowcount, count, sql)
+        self.assertEqual(self.values("msg_jobs"), [3, 4])
 
     def test_a_list_of_outcomes_keeps_the_other_terms_and_the_order(self) -> None:
         source = "msg_runs WHERE outcome IN ('dead', 'lost', 'done') AND topic = lower(?) AND finished_at > 5"
