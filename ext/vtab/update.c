@@ -2,6 +2,7 @@
 
 #include <string.h>
 
+#include "base/clock.h"
 #include "base/mem.h"
 #include "ext/host/values.h"
 #include "ext/vtab/columns.h"
@@ -18,8 +19,8 @@ typedef struct msg_scanned_columns {
   bool is_job, is_call, is_json;
 } scanned_columns;
 
-static int note_columns(const msg_browse *b, scanned_columns *out, msg_err *err) {
-  const msg_message *m = &b->m;
+static int note_columns(msg_connection *c, const msg_opened *o, const msg_message *m,
+                        scanned_columns *out, msg_err *err) {
   *out = (scanned_columns){.topic_refusal = msg_content_refusal(m, MSG_FIELD_TOPIC),
                            .value_refusal = msg_content_refusal(m, MSG_FIELD_VALUE),
                            .map_refusal = msg_content_refusal(m, MSG_FIELD_MAP),
@@ -27,9 +28,9 @@ static int note_columns(const msg_browse *b, scanned_columns *out, msg_err *err)
                            .is_job = m->exclusive,
                            .is_call = msg_rpc_is_call(m)};
   for (int column = 0; column < MSG_COLUMN_COUNT; column++) {
-    msg_value v = msg_column_extra_value(b->opened, m, column);
-    if (column < MSG_FIELD_COUNT && msg_field_value(((msg_table *)b->base.pVtab)->c, m,
-                                                    (enum msg_field)column, &v, err) != MSG_OK)
+    msg_value v = msg_column_extra_value(o, m, column);
+    if (column < MSG_FIELD_COUNT &&
+        msg_field_value(c, m, (enum msg_field)column, &v, err) != MSG_OK)
       return err->rc;
     out->hashes[column] = msg_value_hash(&v);
     msg_value_clear(&v);
@@ -49,8 +50,9 @@ int msg_update_rowid(sqlite3_vtab_cursor *cursor, sqlite3_int64 *out) {
     return SQLITE_OK;
   if (!row->columns && !(row->columns = msg_alloc(sizeof *row->columns)))
     return SQLITE_NOMEM;
-  return note_columns(b, row->columns, &err) == MSG_OK ? SQLITE_OK
-                                                       : msg_vtab_error(cursor->pVtab, &err);
+  const int rc =
+      note_columns(((msg_table *)cursor->pVtab)->c, b->opened, &b->m, row->columns, &err);
+  return rc == MSG_OK ? SQLITE_OK : msg_vtab_error(cursor->pVtab, &err);
 }
 
 /* Sets *out unless the UPDATE gives the column a value that differs from the scanned one. */
@@ -107,7 +109,9 @@ typedef struct change {
   msg_update update;
   msg_options options;
   bool adds_marks;
+  uint64_t effects; /* The UPDATE gives these columns new values, but cannot set them itself. */
 } change;
+static_assert(MSG_COLUMN_COUNT <= 64);
 
 /* The new content may be computed from the old, so the store must still have that. */
 static int read_content(change *w, int column, sqlite3_value *v, msg_err *err) {
@@ -147,9 +151,10 @@ static int read_change(change *w, int column, sqlite3_value *v, msg_err *err) {
   if (column == MSG_FIELD_PRIORITY || column == MSG_FIELD_DELIVER_AT || column == MSG_FIELD_TTL)
     return set_change(u, column, v, err);
   const char *state = column == MSG_FIELD_STATE ? (const char *)sqlite3_value_text(v) : NULL;
-  if (!state || strcmp(state, msg_state_name(MSG_STATE_READY)) != 0)
-    return refuse_change(msg_column_name(column), err);
-  u->makes_ready = row->state == MSG_STATE_DEAD || row->state == MSG_STATE_DELAYED;
+  if (state && strcmp(state, msg_state_name(MSG_STATE_READY)) == 0)
+    u->makes_ready = row->state == MSG_STATE_DEAD || row->state == MSG_STATE_DELAYED;
+  else
+    w->effects |= UINT64_C(1) << column;
   return MSG_OK;
 }
 
@@ -167,6 +172,27 @@ static int read_changes(change *w, sqlite3_value **columns, msg_err *err) {
     else if (rc == MSG_OK && (!is_same || (column == MSG_FIELD_TTL && renews)))
       rc = read_change(w, column, columns[column], err);
   }
+  return rc;
+}
+
+/* Any column may be assigned the value that the edit gives it anyway. */
+static int check_effects(msg_target *target, const change *w, sqlite3_value **columns,
+                         msg_err *err) {
+  const msg_message *before = w->row->scanned ? w->row->scanned : &target->m;
+  int rc = w->row->scanned ? MSG_OK : msg_target_read(target, err);
+  if (rc != MSG_OK)
+    return rc;
+  const msg_message after = msg_update_result(&w->update, before, msg_clock_now_ms());
+  scanned_columns result;
+  rc = note_columns(w->c, target->opened, &after, &result, err);
+  for (int column = 0; rc == MSG_OK && column < MSG_COLUMN_COUNT; column++) {
+    bool is_same = true;
+    if (w->effects >> column & 1)
+      rc = is_as_scanned(&result, column, columns[column], &is_same, err);
+    if (rc == MSG_OK && !is_same)
+      rc = refuse_change(msg_column_name(column), err);
+  }
+  msg_message_clear(&target->m);
   return rc;
 }
 
@@ -211,6 +237,8 @@ static int change_target(msg_browse_table *t, msg_target *target, sqlite3_value 
               .update = {.keeps_alive = !row->columns->is_call, .expect = target->expect}};
   msg_options_init(&w.options);
   int rc = read_changes(&w, columns, err);
+  if (rc == MSG_OK && w.effects)
+    rc = check_effects(target, &w, columns, err);
   if (rc == MSG_OK)
     rc = write_change(t, target, &w, columns[MSG_FIELD_PROCESSED_BY], err);
   msg_options_clear(&w.options);

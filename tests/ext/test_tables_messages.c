@@ -347,6 +347,15 @@ static void a_word_that_is_no_state_is_refused(void **state) {
              "SELECT * FROM msg_jobs WHERE state COLLATE NOCASE IN ('READY', 5)");
 }
 
+static void a_revival_may_name_its_effects(void **state) {
+  (void)state;
+  host_run(db, "SELECT msg_enqueue('t', 1); SELECT msg_reject(id, 'bad') FROM msg_claim('t')");
+  host_fails(db, SQLITE_ERROR, "column attempts", "UPDATE msg_jobs SET attempts = 0");
+  host_run(db, "UPDATE msg_jobs SET state = 'ready', attempts = 0, reason = NULL, value = 'new'");
+  assert_string_equal(host_text(db, "SELECT state || attempts || value FROM msg_jobs"),
+                      "ready0new");
+}
+
 static void an_id_that_is_taken_is_a_constraint(void **state) {
   (void)state;
   host_run(db, "INSERT INTO msg_messages(id, topic) VALUES ('0000000000000000000000aa', 't')");
@@ -619,6 +628,7 @@ int main(void) {
       TEST(insert_refuses),
       TEST(or_replace_replaces_unless_a_trigger_inherits_it),
       TEST(a_word_that_is_no_state_is_refused),
+      TEST(a_revival_may_name_its_effects),
       TEST(an_id_that_is_taken_is_a_constraint),
       TEST(insert_select_is_all_or_nothing),
       TEST(the_hosts_last_insert_rowid_stays),
