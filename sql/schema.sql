@@ -1,5 +1,6 @@
 -- schema.sql: the tables of the local store, version 1, as msg.so creates them. For reading only:
 -- msg makes and migrates them itself, and their inside may change with the version.
+-- This is the result of msg_create_tables(). Some features add triggers or an index when they are first used.
 CREATE TABLE msg_store(version INTEGER NOT NULL, store_id TEXT NOT NULL);
 CREATE TABLE msg_store_message( seq INTEGER PRIMARY KEY AUTOINCREMENT, id TEXT NOT NULL, queue TEXT NOT NULL, topic TEXT NOT NULL, state INTEGER NOT NULL, priority INTEGER NOT NULL, deliver_at INTEGER NOT NULL, due INTEGER, delete_at INTEGER, attempts INTEGER NOT NULL DEFAULT 0, grp TEXT, in_answer_to TEXT, moved INTEGER, sender TEXT NOT NULL, sender_host TEXT, exclusive INTEGER NOT NULL, timestamp INTEGER NOT NULL, ttl INTEGER NOT NULL, timing_out INTEGER NOT NULL, delete_after INTEGER, recipients TEXT, msg TEXT, value, json INTEGER, map TEXT, additional TEXT, key TEXT, reason TEXT, redriven INTEGER);
 CREATE UNIQUE INDEX msg_store_message_id ON msg_store_message(id);
@@ -25,3 +26,20 @@ CREATE TABLE msg_store_seen( queue TEXT NOT NULL, node TEXT NOT NULL, seq INTEGE
 CREATE TABLE msg_store_key( queue TEXT NOT NULL, topic TEXT NOT NULL, key TEXT NOT NULL, id TEXT NOT NULL, until INTEGER NOT NULL, PRIMARY KEY(queue, topic, key)) WITHOUT ROWID;
 CREATE INDEX msg_store_key_until ON msg_store_key(until);
 CREATE TABLE msg_store_node( queue TEXT NOT NULL, node TEXT NOT NULL, host TEXT, pid INTEGER, process TEXT, implementation TEXT, layout TEXT, automatic INTEGER NOT NULL, started_at INTEGER NOT NULL, last_seen INTEGER NOT NULL, PRIMARY KEY(queue, node)) WITHOUT ROWID;
+CREATE TABLE msg_store_counter(queue TEXT NOT NULL, figure INTEGER NOT NULL, topic TEXT NOT NULL, value INTEGER NOT NULL, PRIMARY KEY(queue, figure, topic)) WITHOUT ROWID;
+CREATE TABLE msg_store_depth(id INTEGER PRIMARY KEY, queue TEXT NOT NULL, topic TEXT NOT NULL, depth INTEGER NOT NULL, senders INTEGER NOT NULL, UNIQUE(queue, topic));
+CREATE TABLE msg_store_depth_sender(topic INTEGER NOT NULL, sender TEXT NOT NULL, depth INTEGER NOT NULL, PRIMARY KEY(topic, sender)) WITHOUT ROWID;
+CREATE TABLE msg_store_depth_message(topic INTEGER NOT NULL, seq INTEGER NOT NULL, sender TEXT NOT NULL, PRIMARY KEY(topic, seq), UNIQUE(topic, sender, seq)) WITHOUT ROWID;
+CREATE TRIGGER msg_store_depth_up AFTER INSERT ON msg_store_depth_message BEGIN INSERT INTO msg_store_depth_sender VALUES(new.topic, new.sender, 1) ON CONFLICT(topic, sender) DO UPDATE SET depth = depth + 1; UPDATE msg_store_depth SET depth = depth + 1, senders = senders + (SELECT depth = 1 FROM msg_store_depth_sender WHERE topic = new.topic AND sender = new.sender) WHERE id = new.topic; END;
+CREATE TRIGGER msg_store_depth_down AFTER DELETE ON msg_store_depth_message BEGIN UPDATE msg_store_depth SET depth = depth - 1, senders = senders - EXISTS (SELECT 1 FROM msg_store_depth_sender WHERE topic = old.topic AND sender = old.sender AND depth = 1) WHERE id = old.topic; DELETE FROM msg_store_depth_sender WHERE topic = old.topic AND sender = old.sender AND depth = 1; UPDATE msg_store_depth_sender SET depth = depth - 1 WHERE topic = old.topic AND sender = old.sender; END;
+CREATE TABLE msg_store_lapsed(until INTEGER NOT NULL, seq INTEGER NOT NULL, owner TEXT, token TEXT, since INTEGER, max_attempts INTEGER, attempts INTEGER, deliver_at INTEGER, redriven INTEGER, PRIMARY KEY(until, seq), UNIQUE(seq)) WITHOUT ROWID;
+CREATE TABLE msg_store_record(queue TEXT NOT NULL, kind TEXT NOT NULL, name BLOB NOT NULL, version INTEGER NOT NULL, body TEXT NOT NULL, PRIMARY KEY(queue, kind, name)) WITHOUT ROWID;
+CREATE TABLE msg_store_run(seq INTEGER PRIMARY KEY ON CONFLICT IGNORE, id TEXT, token TEXT, queue TEXT, topic TEXT, outcome INTEGER, attempt INTEGER, node TEXT, sent_at INTEGER, started_at INTEGER, finished_at INTEGER, json INTEGER, error TEXT, detail TEXT, result, value, UNIQUE(id, token) ON CONFLICT REPLACE, UNIQUE(queue, topic, outcome, finished_at, seq));
+CREATE TABLE msg_store_dependency(seq INTEGER PRIMARY KEY, queue TEXT NOT NULL, part_of TEXT, wait_for TEXT, runs_on_failure INTEGER NOT NULL, dead INTEGER NOT NULL, waiting INTEGER NOT NULL);
+CREATE INDEX msg_store_dependency_member ON msg_store_dependency(queue, part_of, dead) WHERE part_of NOT NULL;
+CREATE INDEX msg_store_dependency_waiter ON msg_store_dependency(queue, wait_for, waiting, runs_on_failure) WHERE wait_for NOT NULL;
+CREATE TABLE msg_store_undecided(queue TEXT NOT NULL, name TEXT NOT NULL, PRIMARY KEY(queue, name)) WITHOUT ROWID;
+CREATE TABLE msg_store_outbox(seq INTEGER PRIMARY KEY, destination TEXT NOT NULL, writer BLOB NOT NULL, batch INTEGER NOT NULL, created_at INTEGER NOT NULL, body BLOB NOT NULL);
+CREATE INDEX msg_store_outbox_destination ON msg_store_outbox(destination);
+CREATE TABLE msg_store_step(seq INTEGER PRIMARY KEY, id TEXT, sent_at INTEGER, name TEXT, token TEXT, recorded_at INTEGER, json INTEGER, result, UNIQUE(id, sent_at, name));
+CREATE TABLE msg_store_progress(id TEXT PRIMARY KEY, token TEXT, value TEXT) WITHOUT ROWID;

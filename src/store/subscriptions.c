@@ -5,7 +5,7 @@
 
 #include "base/mem.h"
 #include "base/str.h"
-#include "store/session.h"
+#include "store/store.h"
 
 typedef struct msg_subscription_row row;
 
@@ -65,7 +65,8 @@ static int load(msg_session *session, const msg_record_range *range, const msg_u
   }
   if (rc != MSG_OK || set->n == 0) {
     msg_subscriptions_release(set);
-    return rc == MSG_AUTH ? check_unreadable(unit, err) : rc;
+    /* On a server, the subscribers make the jobs that a sender could not. Nobody does in a file. */
+    return rc == MSG_AUTH && !msg_session_is_local(session) ? check_unreadable(unit, err) : rc;
   }
   qsort(set->rows, set->n, sizeof *set->rows, compare_names);
   *out = set;

@@ -22,8 +22,8 @@ typedef struct msg_subscriptions {
 } msg_subscriptions;
 
 /** Reads the subscriptions from the store, and adds those that `unit` is about to store, unless it
- *  is NULL. A user who may not read records gets the empty set, or MSG_AUTH if the unit has a
- *  grouped event. Release *out afterwards. */
+ *  is NULL. A user who may not read records gets the empty set, or MSG_AUTH if the store is local
+ *  or the unit has a grouped event. Release *out afterwards. */
 int msg_subscriptions_load(msg_session *session, const msg_unit *unit, msg_subscriptions **out,
                            msg_err *err);
 /** Has the server compute a digest of the subscriptions (records.h). Unless `out` is NULL, the same

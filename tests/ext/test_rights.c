@@ -288,6 +288,19 @@ static void ignored_columns_one_by_one(void **state) {
   host_close(db);
 }
 
+static void a_table_that_another_connection_creates_later(void **state) {
+  (void)state;
+  const char *path = filled();
+  sqlite3 *db = host_open(path), *other = host_open(path);
+  struct only o = {SQLITE_READ, "msg_store_record", "kind"};
+  sqlite3_set_authorizer(db, ignore_only, &o);
+  host_run(db, "SELECT msg_open(); SELECT msg_send('t', 2)");
+  host_run(other, "INSERT INTO msg_subscriptions(name, topic) VALUES ('billing', 't')");
+  host_fails(db, SQLITE_AUTH, "reading table msg_store_record", "SELECT msg_send('t', 3)");
+  host_close(db);
+  host_close(other);
+}
+
 /* The first verb makes the tables: then not half of them. */
 static void ignored_from_the_first_verb_on(void **state) {
   static int insert = SQLITE_INSERT;
@@ -328,6 +341,7 @@ int main(void) {
       cmocka_unit_test(ignored_updates),
       cmocka_unit_test(ignored_reads),
       cmocka_unit_test(ignored_columns_one_by_one),
+      cmocka_unit_test(a_table_that_another_connection_creates_later),
       cmocka_unit_test(ignored_from_the_first_verb_on),
       cmocka_unit_test(a_host_of_few_variables),
   };

@@ -96,8 +96,7 @@ class EventGroups(support.Case):
         publisher.con.set_authorizer(
             lambda _, table, *rest: sqlite3.SQLITE_DENY if table == "msg_store_record" else sqlite3.SQLITE_OK
         )
-        publisher.send("other")
-        self.assertFails("may not read the subscriptions", lambda: publisher.send("order.paid", group="a"))
+        self.assertFails("authorizer forbids", lambda: publisher.send("order.paid", group="a"))
         self.assertEqual(self.n.column("SELECT DISTINCT topic FROM msg_messages"), ["other"])
 
 

@@ -485,9 +485,8 @@ class File(History):
         self.me.con.setlimit(sqlite3.SQLITE_LIMIT_LENGTH, 20000)
         id = self.finish("r" * 15000, value="v" * 15000)
         self.assertEqual(self.status(id, "state", "truncated"), ("done", True))
-        for answer in (sqlite3.SQLITE_DENY, sqlite3.SQLITE_IGNORE):
-            self.me.con.set_authorizer(lambda *what, no=answer: no * (what[1] == "msg_store_run"))
-            self.assertIsNone(self.me.state(self.finish()))
+        self.me.con.set_authorizer(lambda *what: sqlite3.SQLITE_DENY * (what[1] == "msg_store_run"))
+        self.assertIsNone(self.me.state(self.finish()))
 
 
 if __name__ == "__main__":

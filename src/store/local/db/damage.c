@@ -17,7 +17,8 @@ const char *const msg_local_tables[] = {
 /* clang-format on */
 
 /* So many tables at the start of the list are of each kind. */
-enum { WITHOUT_DATA = 3, WORK_AS_COPY = 10, ALWAYS_NEEDED = 11 };
+enum { WITHOUT_DATA = 3, WORK_AS_COPY = 10 };
+static_assert(sizeof msg_local_tables / sizeof *msg_local_tables == MSG_LOCAL_STORE_TABLES + 2);
 
 static int note_data(msg_local_session *s, const char *table, msg_local_damage *out, msg_err *err) {
   char sql[64];
@@ -54,11 +55,11 @@ int msg_local_find_damage(msg_local_session *s, msg_local_damage *out, msg_err *
     msg_local_bind_text(stmt, 1, table);
     rc = msg_local_step(s, stmt, &row, err);
     bool exists = sqlite3_column_int(stmt, 0), copied = sqlite3_column_int(stmt, 1);
-    bool missing = !exists && (i < ALWAYS_NEEDED || sqlite3_column_int(stmt, 2));
+    bool missing = !exists && (i < MSG_LOCAL_NEEDED_TABLES || sqlite3_column_int(stmt, 2));
     msg_local_done(s, stmt);
     has_version |= exists && i == 0;
-    needed_tables += exists && i < ALWAYS_NEEDED;
-    out->needs_drop |= (copied && i >= WORK_AS_COPY) || (missing && i >= ALWAYS_NEEDED);
+    needed_tables += exists && i < MSG_LOCAL_NEEDED_TABLES;
+    out->needs_drop |= (copied && i >= WORK_AS_COPY) || (missing && i >= MSG_LOCAL_NEEDED_TABLES);
     if (!out->missing && (missing || copied)) {
       out->table = table;
       out->missing = missing;
@@ -76,12 +77,12 @@ int msg_local_find_damage(msg_local_session *s, msg_local_damage *out, msg_err *
 int msg_local_check_tables(msg_local_session *s, msg_local_damage *out, msg_err *err) {
   int rc = MSG_OK, found = 0;
   *out = (msg_local_damage){0};
-  for (int i = 0; rc == MSG_OK && i < ALWAYS_NEEDED; i++) {
+  for (int i = 0; rc == MSG_OK && i < MSG_LOCAL_NEEDED_TABLES; i++) {
     bool exists;
     rc = msg_local_has_table(s, msg_local_tables[i], &exists, err);
     found += exists;
   }
-  if (rc != MSG_OK || found == 0 || found == ALWAYS_NEEDED)
+  if (rc != MSG_OK || found == 0 || found == MSG_LOCAL_NEEDED_TABLES)
     return rc;
   rc = msg_local_find_damage(s, out, err);
   return rc == MSG_OK && out->table && out->filled ? msg_local_damage_error(s, out, err) : rc;

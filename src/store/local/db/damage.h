@@ -4,10 +4,10 @@
 
 #include "store/local/db/session.h"
 
-/* This list names all our tables, and ends with NULL. The store's own come first. The outbox
- * follows them, and is independent of the store. */
+/* This list names all our tables, and ends with NULL. The store's own come first, beginning with
+ * those that it always needs. The outbox follows them, and is independent of the store. */
 extern const char *const msg_local_tables[];
-enum { MSG_LOCAL_STORE_TABLES = 22 };
+enum { MSG_LOCAL_NEEDED_TABLES = 11, MSG_LOCAL_STORE_TABLES = 22 };
 
 typedef struct msg_local_damage {
   const char *table;  /* This table is damaged. If it is NULL, none is. */

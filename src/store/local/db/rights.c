@@ -4,165 +4,132 @@
 #include <string.h>
 
 #include "base/str.h"
-#include "store/local/db/host.h"
-#include "store/local/db/session.h"
-
-static const struct table {
-  const char *name, *columns;
-  int n;
-} TABLES[] = {
-    {"msg_store", "version,store_id", 2},
-    {"msg_store_message",
-     "seq,id,queue,topic,state,priority,deliver_at,due,delete_at,attempts,grp,sender,"
-     "sender_host,exclusive,timestamp,ttl,timing_out,delete_after,in_answer_to,recipients,msg,"
-     "value,"
-     "json,map,additional,key,reason,moved,redriven",
-     29},
-    {"msg_store_ready", "queue,topic,priority,deliver_at,seq", 5},
-    {"msg_store_claim", "seq,lease,attempts,owner,token,holder,since,messages,first,last", 10},
-    {"msg_store_holder", "process", 1},
-    {"msg_store_lane", "queue,node,exclusive,priority,deliver_at,seq,topic", 7},
-    {"msg_store_listener", "queue,node,pattern,start", 4},
-    {"msg_store_floor", "queue,node,topic,priority,pattern,floor", 6},
-    {"msg_store_seen", "queue,node,seq", 3},
-    {"msg_store_key", "queue,topic,key,id,until", 5},
-    {"msg_store_node",
-     "queue,node,host,pid,process,implementation,layout,automatic,started_at,last_seen", 10},
-};
-#define TABLE_COUNT (sizeof TABLES / sizeof TABLES[0])
-#define SEND_TABLES 2 /* A simple send reads only the first two. */
-
-/* ---- one statement ---- */
+#include "store/local/db/damage.h"
 
 /* What EXPLAIN of a text shows. */
 struct program {
-  bool forbidden;            /* SQLITE_DENY: whoever runs it is told */
-  bool missing;              /* no such table, or more variables than the host allows */
+  bool is_compiled, missing; /* The second means no such table, or too many variables. */
   int reads, binds, inserts; /* opcodes */
+  int results;               /* The statement returns so many columns. */
 };
 
-static bool is_compiled(const struct program *p) {
-  return !p->forbidden && !p->missing;
-}
+typedef struct inquiry {
+  sqlite3 *db;
+  const char *schema;
+  msg_rights rights; /* These are the authorizer's answers so far. */
+} inquiry;
 
-static void count(struct program *p, const char *opcode) {
-  p->reads += strcmp(opcode, "Column") == 0 || strcmp(opcode, "Rowid") == 0;
-  p->binds += strcmp(opcode, "Variable") == 0;
-  p->inserts += strcmp(opcode, "Insert") == 0 || strcmp(opcode, "IdxInsert") == 0;
-}
-
-static int prepare(sqlite3 *db, const char *schema, const char *sql, sqlite3_stmt **out,
-                   struct program *p, msg_err *err) {
-  int rc = sql ? sqlite3_prepare_v2(db, sql, -1, out, NULL) : SQLITE_NOMEM;
-  if (rc == SQLITE_OK)
-    return MSG_OK;
-  p->forbidden = rc == SQLITE_AUTH;
-  p->missing = rc == SQLITE_ERROR;
-  if (!is_compiled(p))
-    return MSG_OK;
-  return msg_local_error(db, schema, msg_show(schema).s, rc, "ask for rights", err);
-}
+/* ---- one statement ---- */
 
 /* Takes `sql`, made by sqlite3_mprintf; NULL: memory is out. */
-static int explain(sqlite3 *db, const char *schema, char *sql, struct program *p, msg_err *err) {
-  sqlite3_stmt *stmt = NULL;
-  *p = (struct program){};
-  int rc = prepare(db, schema, sql, &stmt, p, err), step = SQLITE_DONE;
-  while (rc == MSG_OK && stmt && (step = sqlite3_step(stmt)) == SQLITE_ROW) {
-    const char *opcode = (const char *)sqlite3_column_text(stmt, 1);
-    if (opcode)
-      count(p, opcode);
-    else
-      rc = msg_err_nomem(err);
-  }
-  if (rc == MSG_OK && step != SQLITE_DONE && step != SQLITE_ROW)
-    rc = msg_local_error(db, schema, msg_show(schema).s, step, "ask for rights", err);
-  sqlite3_finalize(stmt);
+static int prepare(inquiry *q, char *sql, sqlite3_stmt **out, struct program *p, msg_err *err) {
+  const int rc = sql ? sqlite3_prepare_v2(q->db, sql, -1, out, NULL) : SQLITE_NOMEM;
   sqlite3_free(sql);
+  *p = (struct program){.is_compiled = rc == SQLITE_OK, .missing = rc == SQLITE_ERROR};
+  q->rights.all &= rc != SQLITE_AUTH;
+  if (rc == SQLITE_OK || rc == SQLITE_AUTH || rc == SQLITE_ERROR)
+    return MSG_OK;
+  return msg_local_error(q->db, q->schema, msg_show(q->schema).s, rc, "ask for rights", err);
+}
+
+static int explain(inquiry *q, char *sql, struct program *p, msg_err *err) {
+  enum { OPCODE = 1, P2 = 3 };
+  sqlite3_stmt *stmt = NULL;
+  int rc = prepare(q, sql, &stmt, p, err), step = SQLITE_DONE;
+  const char *opcode;
+  while (stmt && (step = sqlite3_step(stmt)) == SQLITE_ROW &&
+         (opcode = (const char *)sqlite3_column_text(stmt, OPCODE))) {
+    p->reads += strcmp(opcode, "Column") == 0 || strcmp(opcode, "Rowid") == 0;
+    p->binds += strcmp(opcode, "Variable") == 0;
+    p->inserts += strcmp(opcode, "Insert") == 0 || strcmp(opcode, "IdxInsert") == 0;
+    p->results += strcmp(opcode, "ResultRow") == 0 ? sqlite3_column_int(stmt, P2) : 0;
+  }
+  if (step == SQLITE_ROW)
+    rc = msg_err_nomem(err);
+  else if (step != SQLITE_DONE)
+    rc = msg_local_error(q->db, q->schema, msg_show(q->schema).s, step, "ask for rights", err);
+  sqlite3_finalize(stmt);
   return rc;
 }
 
-/* ---- asking ---- */
+/* ---- one table ---- */
 
 static int ignored(const char *what, const char *table, msg_err *err) {
   return msg_err_set(err, MSG_AUTH,
-                     "the host's authorizer answers SQLITE_IGNORE to %s %s, so that SQLite leaves "
-                     "it out without a word: allow or deny the msg_store tables",
+                     "the host's authorizer answers SQLITE_IGNORE to %s table %s, so that SQLite "
+                     "leaves it out without a word: allow or deny the msg_store tables",
                      what, table);
 }
 
-/* Every column of every table in one statement: one a table would take as many times as long. */
-static int check_reading(sqlite3 *db, const char *schema, size_t tables, msg_rights *out,
-                         msg_err *err) {
-  struct program p;
-  int columns = 0;
-  sqlite3_str *sql = sqlite3_str_new(db);
-  for (size_t i = 0; i < tables; i++) {
-    sqlite3_str_appendf(sql, "%s\"%w\".%s", i ? " CROSS JOIN " : "EXPLAIN SELECT * FROM ", schema,
-                        TABLES[i].name);
-    columns += TABLES[i].n;
-  }
-  int rc = explain(db, schema, sqlite3_str_finish(sql), &p, err);
-  out->known = !p.missing;
-  out->all = out->all && !p.forbidden;
-  if (rc == MSG_OK && is_compiled(&p) && p.reads < columns)
-    return ignored("reading", "the messages' tables", err);
-  return rc;
+static char *statement(const inquiry *q, const char *start, const char *table, const char *end) {
+  return sqlite3_mprintf("%s \"%w\".%s%s", start, q->schema, table, end);
 }
 
-/* Without tables, only whether they may be made. */
-static int check_making(sqlite3 *db, const char *schema, msg_rights *out, msg_err *err) {
+static int check_reading(inquiry *q, const char *table, msg_err *err) {
   struct program p;
-  int rc = explain(db, schema, sqlite3_mprintf("EXPLAIN CREATE TABLE \"%w\".msg_store(x)", schema),
-                   &p, err);
-  out->all = !p.forbidden;
-  return rc;
+  const int rc = explain(q, statement(q, "EXPLAIN SELECT * FROM", table, ""), &p, err);
+  q->rights.known &= !p.missing;
+  return rc == MSG_OK && p.reads < p.results ? ignored("reading", table, err) : rc;
 }
 
-static char *update_all(sqlite3 *db, const char *schema, const struct table *t) {
-  sqlite3_str *sql = sqlite3_str_new(db);
-  sqlite3_str_appendf(sql, "EXPLAIN UPDATE \"%w\".%s SET ", schema, t->name);
-  for (const char *c = t->columns; *c; c += strcspn(c, ","), c += *c == ',')
-    sqlite3_str_appendf(sql, "%s\"%.*s\" = ?", c == t->columns ? "" : ",", (int)strcspn(c, ","), c);
-  return sqlite3_str_finish(sql);
+/* The names of the columns come from the table itself. */
+static int check_updating(inquiry *q, const char *table, msg_err *err) {
+  struct program p;
+  sqlite3_stmt *all = NULL;
+  int rc = prepare(q, statement(q, "SELECT * FROM", table, ""), &all, &p, err);
+  if (!all)
+    return rc;
+  const int columns = sqlite3_column_count(all);
+  char *sql = statement(q, "EXPLAIN UPDATE", table, " SET ");
+  for (int i = 0; sql && i < columns; i++)
+    sql = sqlite3_mprintf("%z%s\"%w\" = ?", sql, i ? "," : "", sqlite3_column_name(all, i));
+  sqlite3_finalize(all);
+  rc = explain(q, sql, &p, err);
+  return rc == MSG_OK && p.is_compiled && p.binds < columns ? ignored("updating", table, err) : rc;
 }
 
-static int check_writing(sqlite3 *db, const char *schema, const struct table *t, msg_rights *out,
-                         msg_err *err) {
+static int check_writing(inquiry *q, const char *table, msg_err *err) {
   struct program p;
-  int rc = explain(db, schema, update_all(db, schema, t), &p, err);
-  out->all = out->all && !p.forbidden;
-  if (rc == MSG_OK && is_compiled(&p) && p.binds < t->n)
-    return ignored("updating table", t->name, err);
-  if (rc == MSG_OK)
-    rc = explain(db, schema,
-                 sqlite3_mprintf("EXPLAIN INSERT INTO \"%w\".%s DEFAULT VALUES", schema, t->name),
-                 &p, err);
-  out->all = out->all && !p.forbidden;
-  if (rc == MSG_OK && is_compiled(&p) && p.inserts == 0)
-    return ignored("inserting into table", t->name, err);
-  return rc;
+  int rc = explain(q, statement(q, "EXPLAIN INSERT INTO", table, " DEFAULT VALUES"), &p, err);
+  if (rc == MSG_OK && p.is_compiled && p.inserts == 0)
+    return ignored("inserting into", table, err);
+  return rc == MSG_OK ? check_updating(q, table, err) : rc;
 }
 
-/* To DELETE, SQLITE_IGNORE means yes. */
-static int check_deleting(sqlite3 *db, const char *schema, const struct table *t, msg_rights *out,
-                          msg_err *err) {
-  struct program p;
-  int rc = explain(db, schema, sqlite3_mprintf("EXPLAIN DELETE FROM \"%w\".%s", schema, t->name),
-                   &p, err);
-  out->all = out->all && !p.forbidden;
-  return rc;
+/* ---- all tables ---- */
+
+static bool exists(const inquiry *q, const char *table) {
+  return sqlite3_table_column_metadata(q->db, q->schema, table, NULL, NULL, NULL, NULL, NULL,
+                                       NULL) != SQLITE_ERROR;
 }
 
 int msg_local_rights(sqlite3 *db, const char *schema, msg_rights *out, msg_err *err) {
-  *out = (msg_rights){.known = true, .all = true};
-  int rc = check_reading(db, schema, TABLE_COUNT, out, err);
-  if (rc == MSG_OK && !out->known)
-    return check_making(db, schema, out, err);
-  for (size_t i = 0; rc == MSG_OK && out->known && i < TABLE_COUNT; i++) {
-    rc = check_writing(db, schema, &TABLES[i], out, err);
-    if (rc == MSG_OK)
-      rc = check_deleting(db, schema, &TABLES[i], out, err);
+  inquiry q = {db, schema, {.known = true, .all = true}};
+  struct program p;
+  int rc = MSG_OK;
+  for (int i = 0; rc == MSG_OK && q.rights.known && i < MSG_LOCAL_STORE_TABLES; i++) {
+    const char *table = msg_local_tables[i];
+    if (i >= MSG_LOCAL_NEEDED_TABLES && !exists(&q, table))
+      continue;
+    rc = check_reading(&q, table, err);
+    if (rc == MSG_OK && q.rights.known && (rc = check_writing(&q, table, err)) == MSG_OK)
+      /* To DELETE, SQLITE_IGNORE means yes. */
+      rc = explain(&q, statement(&q, "EXPLAIN DELETE FROM", table, ""), &p, err);
+  }
+  if (rc == MSG_OK && !q.rights.known) /* Without tables, only ask whether they may be made. */
+    rc = explain(&q, statement(&q, "EXPLAIN CREATE TABLE", "msg_store", "(x)"), &p, err);
+  *out = q.rights;
+  return rc;
+}
+
+int msg_local_check_compiled(msg_local_session *s, const char *sql, msg_err *err) {
+  inquiry q = {.db = s->db, .schema = s->schema_raw};
+  int rc = MSG_OK;
+  for (int i = MSG_LOCAL_NEEDED_TABLES; rc == MSG_OK && i < MSG_LOCAL_STORE_TABLES; i++) {
+    const char *table = msg_local_tables[i];
+    if (strstr(sql, table) && exists(&q, table) && (rc = check_reading(&q, table, err)) == MSG_OK &&
+        strncmp(sql, "SELECT", strlen("SELECT")) != 0)
+      rc = check_writing(&q, table, err);
   }
   return rc;
 }
@@ -171,8 +138,10 @@ int msg_local_rights(sqlite3 *db, const char *schema, msg_rights *out, msg_err *
 
 int msg_local_defer_rights(msg_session *lent, msg_err *err) {
   msg_local_session *s = (msg_local_session *)lent;
+  inquiry q = {.db = s->db, .schema = s->schema_raw};
   s->rights_deferred = true;
-  return check_reading(s->db, s->schema_raw, SEND_TABLES, &(msg_rights){0}, err);
+  const int rc = check_reading(&q, "msg_store", err);
+  return rc == MSG_OK ? check_reading(&q, "msg_store_message", err) : rc;
 }
 
 int msg_local_require_rights(msg_local_session *s, msg_err *err) {
@@ -181,5 +150,5 @@ int msg_local_require_rights(msg_local_session *s, msg_err *err) {
 }
 
 int msg_local_check_insert(sqlite3_stmt *insert, const char *table, msg_err *err) {
-  return sqlite3_stmt_readonly(insert) ? ignored("inserting into table", table, err) : MSG_OK;
+  return sqlite3_stmt_readonly(insert) ? ignored("inserting into", table, err) : MSG_OK;
 }

@@ -23,11 +23,13 @@ static size_t slot_of(const msg_local_session *s, const char *sql) {
 static int prepare(msg_local_session *s, const char *sql, unsigned flags, sqlite3_stmt **out,
                    msg_err *err) {
   sqlite3_stmt *stmt = NULL;
-  int rc = msg_schema_prepare(s->db, s->schema, sql, flags, &stmt);
-  if (rc != SQLITE_OK)
-    return msg_local_fail(s, rc, s->what, err);
-  *out = stmt;
-  return MSG_OK;
+  const int code = msg_schema_prepare(s->db, s->schema, sql, flags, &stmt);
+  int rc = code == SQLITE_OK ? MSG_OK : msg_local_fail(s, code, s->what, err);
+  if (rc == MSG_OK && (s->own || (rc = msg_local_check_compiled(s, sql, err)) == MSG_OK))
+    *out = stmt;
+  else
+    sqlite3_finalize(stmt);
+  return rc;
 }
 
 static void check_out(msg_local_session *s, size_t at) {

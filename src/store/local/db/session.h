@@ -186,6 +186,9 @@ int msg_local_try_write(msg_local_session *s, const char *what, bool many, msg_l
 /** Call this before a send does more than insert a message and its row in msg_store_ready. It runs
  *  msg_local_rights if that was deferred. */
 int msg_local_require_rights(msg_local_session *s, msg_err *err);
+/** Asks about the tables of first use that `sql` names, which may be newer than the last
+ *  msg_local_rights. msg_local_stmt does this for each statement. The errors are the same. */
+int msg_local_check_compiled(msg_local_session *s, const char *sql, msg_err *err);
 /** Fails with MSG_AUTH if the host's authorizer has made SQLite compile the INSERT to nothing. */
 int msg_local_check_insert(sqlite3_stmt *insert, const char *table, msg_err *err);
 

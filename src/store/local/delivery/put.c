@@ -520,16 +520,6 @@ static int put_all(msg_local_session *s, void *arg, msg_err *err) {
   return rc == MSG_OK && b->counted ? msg_local_count_sent(s, b->items, b->n, err) : rc;
 }
 
-/* The session's set is also empty if an authorizer hides the subscriptions. */
-static int put_without_subscriptions(msg_local_session *s, struct batch *b, msg_err *err) {
-  const msg_unit unit = {.puts = b->items, .put_count = b->n};
-  msg_subscriptions *none = NULL;
-  int rc = msg_unit_first_grouped_event(&unit) ? msg_subscriptions_load(&s->base, &unit, &none, err)
-                                               : MSG_OK;
-  msg_subscriptions_release(none);
-  return rc == MSG_OK ? put_all(s, b, err) : rc;
-}
-
 static int put_work(msg_local_session *s, void *arg, msg_err *err) {
   struct batch *b = arg;
   bool has_broadcast = false;
@@ -543,7 +533,7 @@ static int put_work(msg_local_session *s, void *arg, msg_err *err) {
   msg_subscriptions *set = has_broadcast ? s->subscriptions.set : NULL;
   b->subscriptions = set;
   if (!set)
-    return put_without_subscriptions(s, b, err);
+    return put_all(s, b, err);
   set->refs++; /* A user's trigger on our table could send, and so replace the session's set. */
   if (b->atomic || !msg_subscriptions_match(set, NULL, b->items[0].message->topic))
     rc = put_all(s, b, err);

@@ -32,7 +32,7 @@ int msg_local_subscriptions_refresh(msg_local_session *s, int64_t now_ms, msg_er
       known->generation == fresh.generation)
     return MSG_OK;
   int rc = read_checksum(s, &fresh.checksum, err);
-  if (rc != MSG_OK && rc != MSG_AUTH) /* An authorizer that hides the records stops no send. */
+  if (rc != MSG_OK)
     return rc;
   if (fresh.checksum != known->checksum) {
     rc = msg_subscriptions_load(&s->base, NULL, &fresh.set, err);

@@ -116,10 +116,9 @@ int msg_local_steps_insert(msg_local_session *s, void *arg, msg_err *err) {
                             step->token, step->recorded_ms, (int64_t)step->result.json)) != MSG_OK)
     return rc;
   int code = msg_local_bind_value(stmt, sqlite3_bind_parameter_count(stmt), &step->result);
-  rc = code == SQLITE_OK ? msg_local_check_insert(stmt, "msg_store_step", err)
-                         : msg_local_fail(s, code, s->what, err);
-  if (rc == MSG_OK)
+  if (code == SQLITE_OK)
     return msg_local_run(s, stmt, err);
+  rc = msg_local_fail(s, code, s->what, err);
   msg_local_done(s, stmt);
   return rc;
 }
