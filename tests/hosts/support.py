@@ -43,6 +43,10 @@ WAKE_S = 9
 LINGER_MS = 10000  # A process keeps a queue on MongoDB this long after its last connection.
 HOUR_MS = 3600000  # A lease, lifetime or delay this long ends only when a test advances the clock.
 
+# The dynamic loader only warns if it cannot preload a library, so .ci/run also names the version that it expects.
+if os.environ.get("MSG_TEST_SQLITE", sqlite3.sqlite_version) != sqlite3.sqlite_version:
+    sys.exit(f"This run is for SQLite {os.environ['MSG_TEST_SQLITE']}, but Python has loaded {sqlite3.sqlite_version}.")
+
 # Commits are deferred only if SIGTERM has a handler. This one prints the stacks, and then lets the signal act.
 faulthandler.register(signal.SIGTERM, sys.__stderr__, chain=True)
 
