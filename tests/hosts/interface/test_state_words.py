@@ -87,9 +87,8 @@ class StateWords(support.Case):
 
     @support.stores_differ
     def test_a_view_of_jobs_and_runs_takes_the_words_of_both(self) -> None:
-        self.n.rows(
-            "CREATE TEMP VIEW every_job AS SELECT value, state FROM msg_jobs UNION ALL SELECT value, outcome FROM msg_runs"
-        )
+        both = "SELECT value, state FROM msg_jobs UNION ALL SELECT value, outcome FROM msg_runs"
+        self.n.rows(f"CREATE TEMP VIEW every_job AS {both}")
         rows = self.n.rows("SELECT value, state FROM every_job")
         self.n.rows("CREATE TABLE copy AS SELECT * FROM every_job")
         self.assertCountEqual(rows, [(1, "done"), (2, "dead"), (2, "dead"), (3, "claimed"), (4, "ready")])
