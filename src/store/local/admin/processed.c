@@ -8,8 +8,6 @@
 #include "base/str.h"
 #include "store/local/db/reading.h"
 
-static const char sql_floor[] = "SELECT floor FROM @.msg_store_floor WHERE queue = ?1 AND node = ?2"
-                                " AND topic = ?3 AND priority = ?4 AND pattern = ?5";
 static const char sql_marked[] =
     "SELECT 1 FROM @.msg_store_seen WHERE queue = ?1 AND node = ?2 AND seq = ?3";
 static const char sql_waiting[] = "SELECT " MSG_LOCAL_WAITING("?1");
@@ -40,20 +38,6 @@ void msg_local_takers_clear(msg_local_takers *t) {
   memset(t, 0, sizeof *t);
 }
 
-static int floor_of(msg_local_session *s, const msg_local_listener *l, const msg_message *m,
-                    int64_t *out, msg_err *err) {
-  *out = 0;
-  if (!msg_local_listener_match(l, m->topic))
-    return MSG_OK;
-  sqlite3_stmt *stmt = NULL;
-  int rc = msg_local_bound(s, sql_floor, &stmt, err, "tttit", s->queue, l->node, m->topic,
-                           (int64_t)m->priority, l->pattern);
-  if (rc == MSG_OK && (rc = msg_local_row(s, stmt, err)) == MSG_OK)
-    *out = sqlite3_column_int64(stmt, 0);
-  msg_local_done(s, stmt);
-  return rc == MSG_NOTFOUND ? MSG_OK : rc;
-}
-
 static int load(msg_local_session *s, msg_local_takers *t, msg_err *err) {
   msg_local_audience_clear(&t->listeners);
   int rc = msg_local_audience_load(s, NULL, &t->listeners, err);
@@ -82,7 +66,8 @@ static int read_floors(msg_local_session *s, msg_local_takers *t, const msg_mess
   f->priority = m->priority;
   int rc = MSG_OK;
   for (size_t i = 0; rc == MSG_OK && i < t->listeners.n; i++)
-    rc = floor_of(s, &t->listeners.at[i], m, &f->at[i], err);
+    if (msg_local_listener_match(&t->listeners.at[i], m->topic))
+      rc = msg_local_stored_floor(s, &t->listeners.at[i], m->topic, m->priority, &f->at[i], err);
   if (rc != MSG_OK) {
     msg_free(f->topic);
     msg_free(f);

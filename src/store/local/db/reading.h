@@ -75,10 +75,10 @@ int msg_local_advance_floor(msg_local_session *s, const char *node, const msg_li
 /** Reads a subscription's stored floor for one topic and priority, or 0 if it has none. */
 int msg_local_stored_floor(msg_local_session *s, const msg_local_listener *l, const char *topic,
                            int64_t priority, int64_t *out, msg_err *err);
-/** A pattern's listener is gone: so are its floors, and marks nobody needs. Inside a
- *  msg_local_write. */
+/** Replaces a pattern's floors by marks, so that no other pattern repeats what the node has
+ *  received. Call it inside a msg_local_write, before the pattern's listener is deleted. */
 int msg_local_forget_pattern(msg_local_session *s, const char *node, const char *pattern,
-                             int64_t now_ms, msg_err *err);
+                             msg_err *err);
 /** Every listener, floor and mark of a node. Inside a msg_local_write. */
 int msg_local_forget_node(msg_local_session *s, const char *node, msg_err *err);
 

@@ -134,7 +134,7 @@ static int raise_floor(msg_local_session *s, const msg_local_listener *l, const 
 static int compact_topic(msg_local_session *s, const char *node, const msg_local_audience *mine,
                          const struct mark *m, size_t n, int64_t now_ms, int64_t *left,
                          msg_err *err) {
-  int64_t passed = INT64_MAX;
+  int64_t passed = INT64_MAX, start = INT64_MAX;
   for (size_t i = 0; i < mine->n; i++) {
     int64_t one;
     if (!msg_local_listener_match(&mine->at[i], m->topic))
@@ -142,23 +142,18 @@ static int compact_topic(msg_local_session *s, const char *node, const msg_local
     int rc = raise_floor(s, &mine->at[i], m, now_ms, &one, err);
     if (rc != MSG_OK)
       return rc;
-    if (one < passed)
-      passed = one;
+    passed = one < passed ? one : passed;
+    start = mine->at[i].start < start ? mine->at[i].start : start;
   }
-  if (passed == INT64_MAX) { /* it does not listen: who does later has seen them */
-    *left += (int64_t)n;
-    return MSG_OK;
+  /* No floor records what the node received before its patterns began, so those marks stay. */
+  int rc = MSG_OK;
+  for (size_t i = 0; rc == MSG_OK && i < n; i++) {
+    if (m[i].seq <= start || m[i].seq > passed)
+      ++*left;
+    else
+      rc = msg_local_exec(s, sql_unmark, NULL, err, "tti", s->queue, node, m[i].seq);
   }
-  for (size_t i = 0; i < n; i++) {
-    if (m[i].seq > passed) {
-      *left += (int64_t)(n - i);
-      break;
-    }
-    int rc = msg_local_exec(s, sql_unmark, NULL, err, "tti", s->queue, node, m[i].seq);
-    if (rc != MSG_OK)
-      return rc;
-  }
-  return MSG_OK;
+  return rc;
 }
 
 static int compact_marks(msg_local_session *s, const char *node, struct marks *marks,
@@ -249,6 +244,12 @@ int msg_local_advance_floor(msg_local_session *s, const char *node, const msg_li
   return rc;
 }
 
+static const char sql_floors_to_marks[] =
+    "INSERT OR IGNORE INTO @.msg_store_seen(queue, node, seq) SELECT ?1, ?2, m.seq"
+    " FROM @.msg_store_floor AS f CROSS JOIN " LIVE " AND f.queue = ?1 AND f.node = ?2"
+    " AND f.pattern = ?3 AND m.queue = ?1 AND m.topic = f.topic AND m.priority = f.priority"
+    " AND m.sender <> ?2 AND m.seq <= f.floor AND m.seq > (SELECT start FROM @.msg_store_listener"
+    " WHERE queue = ?1 AND node = ?2 AND pattern = ?3)";
 static const char sql_forget_floors[] =
     "DELETE FROM @.msg_store_floor WHERE queue = ?1 AND node = ?2 AND pattern = ?3";
 static const char sql_forget_listeners[] =
@@ -259,9 +260,11 @@ static const char sql_forget_marks[] =
     "DELETE FROM @.msg_store_seen WHERE queue = ?1 AND node = ?2";
 
 int msg_local_forget_pattern(msg_local_session *s, const char *node, const char *pattern,
-                             int64_t now_ms, msg_err *err) {
-  int rc = msg_local_exec(s, sql_forget_floors, NULL, err, "ttt", s->queue, node, pattern);
-  return rc == MSG_OK ? msg_local_compact(s, node, now_ms, NULL, err) : rc;
+                             msg_err *err) {
+  int rc = msg_local_exec(s, sql_floors_to_marks, NULL, err, "ttt", s->queue, node, pattern);
+  return rc == MSG_OK
+             ? msg_local_exec(s, sql_forget_floors, NULL, err, "ttt", s->queue, node, pattern)
+             : rc;
 }
 
 int msg_local_forget_node(msg_local_session *s, const char *node, msg_err *err) {

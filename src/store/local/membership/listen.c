@@ -1,5 +1,4 @@
 /* listen.c - who listens to what. The hand-out itself: unseen.c, seen.c. */
-#include "base/clock.h"
 #include "base/str.h"
 #include "store/local/db/reading.h"
 #include "store/local/db/reset.h"
@@ -93,10 +92,10 @@ int msg_local_listen(msg_session *base, const msg_actor *actor, const char *patt
 static int unlisten_work(msg_local_session *s, void *arg, msg_err *err) {
   struct listen *l = arg;
   int64_t gone = 0;
-  int rc = msg_local_exec(s, sql_unlisten, &gone, err, "ttt", s->queue, l->node, l->pattern);
+  int rc = msg_local_forget_pattern(s, l->node, l->pattern, err);
+  if (rc == MSG_OK)
+    rc = msg_local_exec(s, sql_unlisten, &gone, err, "ttt", s->queue, l->node, l->pattern);
   l->known = gone > 0;
-  if (rc == MSG_OK && l->known)
-    rc = msg_local_forget_pattern(s, l->node, l->pattern, msg_clock_now_ms(), err);
   return rc;
 }
 

@@ -383,11 +383,11 @@ static void nothing_new_is_not_for_ever(void **state) {
     n += got;
   assert_int_equal(n, 600);
   assert_int_equal(a.session->ops->membership.unlisten(a.session, &a.actor, "t*", &a.err), MSG_OK);
-  listen(&a, "t*", true); /* begins anew: all that lives */
+  listen(&a, "t*", true); /* It catches up only on what it has not received. */
   n = 0;
   for (size_t got; (got = await(&a, "t*", 100)) > 0;)
     n += got;
-  assert_int_equal(n, 900);
+  assert_int_equal(n, 0);
 }
 
 /* What another session of the node began to listen to anew is not hidden by what this one
@@ -395,7 +395,8 @@ static void nothing_new_is_not_for_ever(void **state) {
 static void another_session_listens_anew(void **state) {
   (void)state;
   local_rig other;
-  listen(&a, "t*", true);
+  send(&b, "t", "missed", NULL);
+  listen(&a, "t*", false);
   send(&b, "t", "x", NULL);
   assert_int_equal(await(&a, "t*", 9), 1);
   assert_int_equal(await(&a, "t*", 9), 0);
