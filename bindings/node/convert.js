@@ -135,7 +135,9 @@ function encodeOptions(options = {}, defaults = {}) {
     const sqlName = sqlNameOf(name);
     // The receiver gets these as it gets the payload.
     if (["map", "additional", "extra"].includes(name)) toJson(value, `the option ${name}`, "plain");
-    return [sqlName, convertOption(sqlName, value)];
+    const converted = convertOption(sqlName, value);
+    // The extension takes a long delay without a unit for a timestamp.
+    return [sqlName, sqlName === "delay_ms" && isDate(value) ? `${converted}ms` : converted];
   });
   return toJson(Object.fromEntries(entries), "the options", "lenient");
 }

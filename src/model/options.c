@@ -327,6 +327,15 @@ static int check_value(enum key_id id, const msg_value *v, bool is_bool, msg_err
   return k->kind == KIND_ID ? check_id(k, v->p, err) : check_name(id, v->p, err);
 }
 
+static int check_delay(msg_value given, msg_err *err) {
+  msg_coerce_int("", &given); /* Without a name, text with a unit stays text. */
+  if (given.type != MSG_INT || given.i <= 3653 * INT64_C(86400000))
+    return MSG_OK;
+  return msg_err_set(err, MSG_INVALID,
+                     "option 'delay_ms' is above ten years and looks like a timestamp: give a time "
+                     "as deliver_at, or a long delay with a unit, such as '4000d'");
+}
+
 /* --- contradictions ------------------------------------------------------------------------ */
 
 static bool given(const msg_options *o, enum key_id id) {
@@ -470,6 +479,8 @@ int msg_options_set(msg_options *o, enum msg_verb verb, const char *key, const m
   if (rc != MSG_OK)
     return rc;
   rc = check_value(id, &value, is_bool, err);
+  if (rc == MSG_OK && id == KEY_DELAY)
+    rc = check_delay(*v, err);
   if (rc == MSG_OK)
     rc = check_against(o, verb, id, &value, err);
   return rc == MSG_OK ? apply(o, id, &value, err) : rc;

@@ -231,6 +231,10 @@ class Local(CommandCase):
         self.assertIn("--type blob", self.call("enqueue", "a", input=b"\xff", status=2))
         self.assertEqual(self.values(), ["-007", "two\nlínes", b"\xff\n", "x", "y"])
 
+    def test_a_delay_may_be_longer_than_ten_years(self) -> None:
+        self.call("enqueue", "a", "1", "--delay", "9000d")
+        self.assertEqual(column(self.db, "SELECT round((deliver_at - timestamp) / 864e5) FROM msg_jobs"), [9000])
+
     def follow(self, *arguments):
         """Start `tail` or `watch` on news.*, and return once it has printed all messages of news.ping."""
         process = self.start(*arguments, "news.*", bufsize=0)

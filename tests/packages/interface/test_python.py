@@ -117,6 +117,15 @@ class Local(Case):
             msg.enqueue_many(self.db, self.topic, "abc")
         self.assert_state([], ["delayed", "delayed"])
 
+    def test_a_computed_delay_may_be_long_but_a_timestamp_is_refused(self) -> None:
+        long = timedelta(days=9000)
+        for delay in long, datetime.now(timezone.utc) + long:
+            self.enqueue(1, delay_ms=delay)
+        days = "SELECT round((deliver_at - timestamp) / 864e5) FROM msg_jobs WHERE topic = ?"
+        self.assertEqual(column(self.db, days, self.topic), [9000, 9000])
+        with self.assertRaisesRegex(sqlite3.Error, "looks like a timestamp"):
+            self.enqueue(2, delay_ms=time.time() * 1000)
+
     def test_every_duration_may_be_a_timedelta(self):
         short = timedelta(milliseconds=5)
         msg.load(self.db, self.target, lease_ms=timedelta(minutes=1))

@@ -282,6 +282,11 @@ test("a snooze beyond the job's lifetime is reported", async () => {
   assert.match(errors.join("\n"), /^Error: The job is a dead letter, because it was postponed beyond its lifetime.*$/);
 });
 
+test("a Date may be more than ten years away", () => {
+  msg.enqueue(db, topic, 1, { delayMs: new Date(Date.now() + 9000 * 86_400_000) });
+  assert.deepEqual(jobs("round((deliver_at - timestamp) / 864e5)"), [9000]);
+});
+
 test("a timestamp is not taken for a duration", async () => {
   const id = msg.enqueue(db, topic, 1, { maxAttempts: 1 });
   assert.throws(() => msg.enqueue(db, topic, 2, { delayMs: Date.now() }), /more than ten years/);

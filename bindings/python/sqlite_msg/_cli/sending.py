@@ -21,7 +21,7 @@ def add_send_arguments(parser: argparse.ArgumentParser) -> None:
     parser.add_argument("--lines", action="store_true", help="send each line that is not empty, all or none")
     parser.add_argument("--type", choices=("text", "json", "blob"), default="text", help="default: text")
     parser.add_argument("--priority", metavar="N", help="lower goes first (default: 1000)")
-    parser.add_argument("--delay", dest="delay_ms", type=admin.parse_duration, metavar="DURATION", help="such as 2h")
+    parser.add_argument("--delay", dest="delay_ms", type=_delay, metavar="DURATION", help="such as 2h")
     parser.add_argument("--at", dest="deliver_at", type=_local_time, metavar="TIME", help="not before this local time")
     parser.add_argument("--ttl", dest="ttl_ms", type=admin.parse_duration, metavar="DURATION", help="the lifetime")
     parser.add_argument("--key", help="the key for de-duplication")
@@ -78,6 +78,11 @@ def all_or_nothing(db: admin.Database) -> Iterator[None]:
         signal.signal(signal.SIGINT, signal.SIG_IGN)
     if waiting := db.value("SELECT count(*) FROM msg_pending"):
         output.note(f"The outbox has yet to deliver {output.counted(waiting, 'message')}. Do not resend.")
+
+
+def _delay(text: str) -> str:
+    """Keep a unit, because the extension takes a long delay without one for a timestamp."""
+    return f"{admin.parse_duration(text)}ms"
 
 
 def _local_time(text: str) -> int:
