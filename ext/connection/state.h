@@ -37,6 +37,7 @@ struct msg_connection {
   uint64_t noisy;          /* hash of the last statement found unsafe for DDL */
   unsigned watches_import; /* see import.h */
   bool evicting;           /* msg_cache_sync is deleting rows, so triggers send no notices */
+  bool has_planned_jobs;   /* The xBestIndex of msg_jobs sets this. */
   /* The xUpdate of a table with msg_table_commit is running. */
   bool table_reports_commit;
   /* Our last error had this code as its cause. The host sees a locked table as SQLITE_BUSY. */

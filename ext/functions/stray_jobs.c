@@ -46,7 +46,8 @@ int msg_doctor_stray_jobs(msg_connection *c, msg_doctor_fn fn, void *arg, msg_er
    * pragma, SQLite would redirect the user's triggers and views to the new name. */
   char *advice = sqlite3_mprintf(
       "These rows are in an ordinary table named msg_jobs, where no worker sees them. "
-      "To enqueue them and keep a copy, run this as one line: "
+      "If msg_open has failed, repeat it before the last of these statements. "
+      "To enqueue the rows and keep a copy, run this as one line: "
       "PRAGMA legacy_alter_table = ON; ALTER TABLE main.msg_jobs RENAME TO %s; "
       "PRAGMA legacy_alter_table = OFF; "
       "INSERT INTO msg_jobs(%s) SELECT %s FROM main.%s;",

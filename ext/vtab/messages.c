@@ -5,6 +5,7 @@
  * msg_jobs has the same columns, of which JOB_COLUMNS are visible unless its declaration lists
  * others. It shows only the unfinished messages that have one owner, and its INSERT enqueues. */
 #include "base/mem.h"
+#include "ext/connection/state.h"
 #include "ext/convert/field.h"
 #include "ext/host/values.h"
 #include "ext/vtab/browse_write.h"
@@ -93,6 +94,7 @@ static int messages_connect(sqlite3 *db, void *aux, int argc, const char *const 
 
 static int messages_best_index(sqlite3_vtab *table, sqlite3_index_info *info) {
   unsigned char push[MSG_COLUMN_COUNT];
+  ((msg_table *)table)->c->has_planned_jobs |= ((msg_browse_table *)table)->jobs;
   for (int i = 0; i < MSG_COLUMN_COUNT; i++)
     push[i] = (unsigned char)((messages_table *)table)->order[i];
   return msg_plan_best(table, info, push, MSG_COLUMN_COUNT);

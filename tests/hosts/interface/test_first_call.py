@@ -76,13 +76,14 @@ class Import(Case):
         self.assertEqual(self.shell(csv, remedy, load, "SELECT * FROM msg_topics"), "")
         self.assertEqual([job["value"] for job in self.db().claims("t")], ["a", "b"])
 
-    def test_only_a_table_that_the_shell_just_made_is_an_error(self):
+    def test_only_a_table_that_the_shell_just_made_is_blamed_on_the_import(self):
         call, imported = "SELECT * FROM msg_topics", 'CREATE TABLE "msg_jobs"(\n"t", "a")'
         self.assertIn("main.msg_messages", self.shell("", imported.replace("jobs", "messages"), call))
-        self.assertEqual(self.shell("", "CREATE TABLE msg_jobs(x)", call, "DROP TABLE msg_jobs"), "")
+        self.assertEqual(self.shell("", call, "CREATE TABLE msg_jobs(x)", call, "DROP TABLE msg_jobs"), "")
         self.assertIn("enqueued nothing", self.shell("", imported, call))
-        self.assertEqual(self.shell("", call), "")
-        self.assertIn(("ordinary table", "msg_jobs"), self.db().rows("SELECT item, value FROM msg_doctor"))
+        self.assertIn("rename that table first", self.shell("", call))
+        reader = self.db(options={"read_only": True})
+        self.assertIn(("ordinary table", "msg_jobs"), reader.rows("SELECT item, value FROM msg_doctor"))
 
 
 if __name__ == "__main__":

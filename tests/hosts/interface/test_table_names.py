@@ -27,6 +27,7 @@ class TableNames(Case):
     def check(self, schema, kind, later):
         db = self.db(path=":memory:")
         db.rows("ATTACH ':memory:' AS other")
+        db.open()  # An ordinary table msg_jobs would keep the node from opening.
         for name in self.names(db):
             if later:
                 request = db.enqueue("t")

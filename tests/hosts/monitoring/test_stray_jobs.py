@@ -1,18 +1,22 @@
-"""The doctor's advice moves the rows of an ordinary table named msg_jobs to the queue."""
+"""An ordinary table named msg_jobs keeps a writable node from opening, and the doctor's advice moves its rows."""
 
 import json
 import os
 import subprocess
 
-from support import LAYOUT, MSG_SO, PATIENCE_S, SQLITE3, Case, main, stores_differ
+from support import LAYOUT, MSG_SO, PATIENCE_S, SQLITE3, Case, Db, local_only, main, stores_differ
 
 FINDING = "SELECT value, advice FROM msg_doctor WHERE item = 'jobs outside the queue'"
+REFUSAL = "msg: MISUSE: the database has an ordinary table msg_jobs"
 
 
 class StrayJobs(Case):
+    def reader(self) -> Db:
+        return self.db(options={"read_only": True})
+
     def follow_advice(self, rows: int) -> str:
         """Pastes the advice into a shell that continues after errors, and returns those errors."""
-        [(count, advice)] = self.db().rows(FINDING)
+        [(count, advice)] = self.reader().rows(FINDING)
         self.assertEqual(count, str(rows))
         script = f".load '{MSG_SO}'\n.timeout {PATIENCE_S * 1000}\n{advice.split('one line: ')[1]}\n"
         return subprocess.run(
@@ -34,7 +38,7 @@ class StrayJobs(Case):
             CREATE TRIGGER ship AFTER INSERT ON orders
             BEGIN INSERT INTO msg_jobs(topic, value) VALUES ('t', new.item); END;
         """)
-        rows = self.db().rows("SELECT * FROM msg_jobs")
+        rows = self.reader().rows("SELECT * FROM msg_jobs")
         self.assertEqual(self.follow_advice(2), "")
         db = self.db()
         db.rows("INSERT INTO orders VALUES ('tea')")
@@ -63,6 +67,46 @@ class StrayJobs(Case):
         self.assertEqual(self.db().rows("SELECT topic, value FROM msg_jobs"), [("t", 3)])
         self.assertEqual(self.db().rows("SELECT * FROM msg_jobs_copy"), [("t", 1), ("", 2)])
         self.assertEqual(self.db().rows("SELECT value FROM msg_messages"), [(3,)])
+
+    @stores_differ
+    def test_a_node_opens_once_the_table_is_renamed(self) -> None:
+        tool = self.plain()
+        tool.executescript("CREATE TABLE Msg_Jobs(topic, value); INSERT INTO msg_jobs VALUES ('t', 1)")
+        db = self.reader()
+        self.assertFails(REFUSAL, db.open, "writer")
+        self.assertEqual(db.rows("SELECT * FROM msg_topics"), [])
+        tool.execute("ALTER TABLE msg_jobs RENAME TO strays")
+        db.open("writer")
+        db.rows("INSERT INTO msg_jobs(topic, value) SELECT * FROM strays")
+        self.assertEqual(db.claim("t")["value"], 1)
+
+    @local_only("A connection of the tests opens its node on MongoDB at once.")
+    def test_the_default_node_is_refused_too_and_the_doctor_still_answers(self) -> None:
+        self.db().enqueue("t")
+        self.plain().execute("CREATE TABLE msg_jobs(topic, value)")
+        db = self.db()
+        self.assertFails(REFUSAL, db.claim, "t")
+        self.assertEqual(db.one(FINDING), "0")
+        unwritable = self.db(path=f"file:{self.path}?mode=ro", uri=True)
+        self.assertEqual(unwritable.column("SELECT topic FROM msg_messages"), ["t"])
+
+    def test_a_table_in_temp_or_an_attached_file_is_refused_too(self) -> None:
+        for schema in "temp", "other":
+            db = self.db()
+            db.con.executescript(f"ATTACH ':memory:' AS other; CREATE TABLE {schema}.msg_jobs(topic)")
+            self.assertFails(REFUSAL, db.open)
+
+    @local_only("A connection of the tests opens its node on MongoDB at once.")
+    def test_the_declared_table_opens_without_a_read_transaction(self) -> None:
+        other = self.db()
+        other.con.executescript("PRAGMA journal_mode = wal; CREATE VIRTUAL TABLE msg_jobs USING msg_jobs")
+        other.enqueue("t")
+        db = self.db()
+        db.con.executescript("BEGIN; SELECT msg_open('local', NULL, 0)")
+        other.enqueue("t")  # A snapshot from before this commit could not write.
+        db.rows("INSERT INTO msg_jobs(topic) VALUES ('t')")
+        db.rows("COMMIT")
+        self.assertEqual(len(db.claims("t")), 3)
 
     def test_other_tables_of_that_name_get_no_such_advice(self) -> None:
         db = self.db()

@@ -283,7 +283,10 @@ class Local(Queue):
     def test_a_table_of_the_user_does_not_take_the_place_of_ours(self):
         self.add("a", 1)
         self.app.executescript("CREATE TABLE msg_jobs(id); INSERT INTO msg_jobs VALUES (1), (2)")
-        self.assertEqual(act(self.open(write=True), "cancel", Filter()), 1)
+        with self.assertRaisesRegex(AdminError, "rename that table first"):
+            self.open(write=True)
+        self.assertEqual(self.open().value("SELECT count(*) FROM msg_jobs"), 1)
+        self.assertIn("ordinary table", [row["item"] for row in admin.doctor(self.open())])
         self.assertEqual(self.sql("SELECT count(*) FROM main.msg_jobs"), [(2,)])
         self.sql("CREATE TABLE msg_steps(x)")
         self.assertEqual(admin.steps(self.open(), "0" * 24), [])
