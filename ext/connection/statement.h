@@ -10,7 +10,9 @@
 typedef struct msg_statement {
   int64_t serial; /* This differs for each statement. */
   unsigned cursors;
-  bool has_written; /* xUpdate sets this when it changes or deletes a row. */
+  bool has_written;       /* xUpdate sets this when it changes or deletes a row. */
+  bool has_updated_file;  /* An UPDATE has changed a row of a local store. */
+  size_t buffered_writes; /* An UPDATE has added this many writes to the buffer for a server. */
 } msg_statement;
 
 /** Tells whether a writing statement of the host is running, of which our writes are a part. */

@@ -26,8 +26,6 @@ typedef struct msg_browse_table {
     size_t asked;         /* It has asked for so many distinct rowids. */
     bool is_unrestricted; /* The rows come from a scan that msg_safe_updates refuses. */
     bool has_one_id;      /* They were selected by `id =`. */
-    bool has_written;
-    size_t first_write; /* The buffer for a server had this length before its first write. */
   } writes;
 } msg_browse_table;
 

@@ -1,7 +1,5 @@
 #include "ext/vtab/browse_write.h"
 
-#include "engine/outbox/overlay.h"
-#include "engine/write/commit.h"
 #include "ext/connection/state.h"
 
 /* Through the node that the rows being written were read by; the current one where none was. */
@@ -37,10 +35,7 @@ static msg_expect expectation(const msg_target *target) {
 
 int msg_target_begin(msg_browse_table *t, sqlite3_value *rowid, const char *verb,
                      msg_target *target, msg_err *err) {
-  *target = (msg_target){.m = MSG_MESSAGE_INIT};
-  if (!t->writes.has_written)
-    t->writes.first_write = t->table.c->txn.buffer.n;
-  t->writes.has_written = true;
+  *target = (msg_target){};
   int rc = find_through(t, &target->opened, err);
   if (rc != MSG_OK || (rc = check_safe(t, verb, err)) != MSG_OK ||
       (rc = msg_connection_call(t->table.c, target->opened, MSG_CALL_WRITE, &target->call, err)) !=
@@ -52,21 +47,6 @@ int msg_target_begin(msg_browse_table *t, sqlite3_value *rowid, const char *verb
   target->row = row;
   target->expect = expectation(target);
   return MSG_OK;
-}
-
-int msg_target_read(msg_target *target, msg_err *err) {
-  msg_filter f;
-  msg_filter_init(&f);
-  f.bare = true; /* processed_by is costly, and a write does not need it. */
-  return msg_overlay_get(&target->call, f, &target->row->id, &target->m, err);
-}
-
-/* SQLite opens no savepoint for an UPDATE ... FROM, and so would not undo its earlier rows. */
-int msg_target_end(msg_browse_table *t, msg_target *target, int rc) {
-  msg_message_clear(&target->m);
-  if (rc != MSG_OK && rc != MSG_NOTFOUND && target->row)
-    msg_txn_rollback_to(&t->table.c->txn, t->writes.first_write);
-  return rc;
 }
 
 static int remove_target(const msg_connection *c, const msg_target *target, msg_err *err) {
@@ -87,5 +67,5 @@ static int remove_target(const msg_connection *c, const msg_target *target, msg_
 int msg_browse_remove(msg_browse_table *t, sqlite3_value *rowid, msg_err *err) {
   msg_target target;
   const int rc = msg_target_begin(t, rowid, "DELETE", &target, err);
-  return msg_target_end(t, &target, rc == MSG_OK ? remove_target(t->table.c, &target, err) : rc);
+  return rc == MSG_OK ? remove_target(t->table.c, &target, err) : rc;
 }

@@ -10,18 +10,13 @@ typedef struct msg_target {
   msg_call call;
   const msg_rowid *row;
   msg_expect expect;
-  msg_message m; /* Only msg_target_read fills this in. */
 } msg_target;
 
-/** Begins the write of a row, which msg_target_end must finish even after an error.
+/** Begins the write of a row.
  *  Errors: MSG_NOTFOUND if the rowid is unknown; MSG_MISUSE if it is not clear through which node
  *  the row was read, or msg_safe_updates refuses the statement. */
 int msg_target_begin(msg_browse_table *t, sqlite3_value *rowid, const char *verb,
                      msg_target *target, msg_err *err);
-/** Reads target->m. Errors: MSG_NOTFOUND if the message is gone. */
-int msg_target_read(msg_target *target, msg_err *err);
-/** Takes the result of the row's write, and returns that of xUpdate. */
-int msg_target_end(msg_browse_table *t, msg_target *target, int rc);
 
 /** Deletes one row. Errors: MSG_NOTFOUND if it is gone, or no longer as the statement saw it. */
 int msg_browse_remove(msg_browse_table *t, sqlite3_value *rowid, msg_err *err);

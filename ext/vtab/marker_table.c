@@ -92,7 +92,12 @@ static int marker_sync(sqlite3_vtab *vtab) {
   if (code != SQLITE_OK)
     return code;
   msg_err err = MSG_ERR_INIT;
-  err.rc = c->txn.prepare_rc = msg_txn_prepare(&c->txn, &err);
+  if (c->undo.spoiled)
+    msg_err_set(&err, MSG_MISUSE,
+                "the transaction is rolled back, because an UPDATE ... FROM of the queue failed "
+                "halfway: to continue after such an error, roll back to an earlier SAVEPOINT");
+  else
+    err.rc = c->txn.prepare_rc = msg_txn_prepare(&c->txn, &err);
   if (err.rc == MSG_OK && c->txn.channels) /* The local store checks its own writes. */
     err.rc = msg_files_check_locks(c, SQLITE_TXN_WRITE, &err);
   return err.rc == MSG_OK ? SQLITE_OK : msg_vtab_error(vtab, &err);

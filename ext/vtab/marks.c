@@ -1,5 +1,6 @@
 #include "ext/vtab/marks.h"
 
+#include "engine/outbox/overlay.h"
 #include "engine/receive/seen.h"
 #include "ext/convert/json.h"
 #include "ext/host/values.h"
@@ -24,18 +25,25 @@ int msg_marks_read(msg_connection *c, const msg_value *array, msg_texts *out, ms
   return msg_json_array(c, array, "column processed_by", add, out, err);
 }
 
-int msg_marks_add(msg_connection *c, const msg_target *target, sqlite3_value *array, msg_err *err) {
+int msg_marks_add(msg_connection *c, msg_target *target, sqlite3_value *array, msg_err *err) {
   msg_texts names = {0};
   msg_value text;
-  int rc = msg_value_read(array, &text, err);
+  msg_message m = MSG_MESSAGE_INIT;
+  msg_filter f;
+  msg_filter_init(&f);
+  f.bare = true; /* processed_by is costly, and a write does not need it. */
+  int rc = msg_overlay_get(&target->call, f, &target->row->id, &m, err);
+  if (rc == MSG_OK)
+    rc = msg_value_read(array, &text, err);
   if (rc == MSG_OK)
     rc = msg_marks_read(c, &text, &names, err);
-  if (rc == MSG_OK && names.n && target->m.exclusive)
+  if (rc == MSG_OK && names.n && m.exclusive)
     rc = msg_err_set(err, MSG_INVALID,
                      "column processed_by of an exclusive message: it has one owner, claim and "
                      "acknowledge it");
   for (size_t i = 0; rc == MSG_OK && i < names.n; i++)
-    rc = msg_seen_add_reader(target->opened->node, &target->call, &target->m, names.at[i], err);
+    rc = msg_seen_add_reader(target->opened->node, &target->call, &m, names.at[i], err);
   msg_texts_clear(&names);
+  msg_message_clear(&m);
   return rc;
 }

@@ -10,7 +10,7 @@
 int msg_marks_read(msg_connection *c, const msg_value *array, msg_texts *out, msg_err *err);
 /** Mark the message seen by every node that the JSON array names. Nobody is taken out: those who
  *  have seen it and are not named stay.
- *  Errors: MSG_INVALID no array of sender ids; the message is exclusive. */
-int msg_marks_add(msg_connection *c, const msg_target *target, sqlite3_value *array, msg_err *err);
+ *  Errors: MSG_INVALID no array of sender ids, or an exclusive message; MSG_NOTFOUND. */
+int msg_marks_add(msg_connection *c, msg_target *target, sqlite3_value *array, msg_err *err);
 
 #endif

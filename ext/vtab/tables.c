@@ -1,6 +1,7 @@
 #include "ext/vtab/tables.h"
 
 #include "base/mem.h"
+#include "engine/write/commit.h"
 #include "ext/connection/state.h"
 #include "ext/transaction/aside.h"
 #include "ext/vtab/restart.h"
@@ -152,14 +153,40 @@ int msg_table_commit(sqlite3_vtab *table) {
   return SQLITE_OK;
 }
 
+/* SQLite opens no savepoint for an UPDATE ... FROM of a virtual table. After a failure, we undo the
+ * buffered rows. Rows in the file forbid the commit, unless a savepoint undoes them after all. */
+static int update_row(sqlite3_vtab *table, int argc, sqlite3_value **argv, msg_table_write write,
+                      msg_err *err) {
+  msg_connection *c = ((msg_table *)table)->c;
+  msg_statement *s = &c->statement;
+  const size_t buffered = c->txn.buffer.n;
+  const int64_t changes = sqlite3_total_changes64(c->db);
+  const int conflict = sqlite3_vtab_on_conflict(c->db), rc = write(table, argc, argv, err);
+  s->buffered_writes += c->txn.buffer.n - buffered;
+  s->has_updated_file |=
+      rc == MSG_OK && c->txn.buffer.n == buffered && sqlite3_total_changes64(c->db) != changes;
+  if (rc == MSG_OK || rc == MSG_NOTFOUND ||
+      (rc == MSG_EXISTS && (conflict == SQLITE_IGNORE || conflict == SQLITE_FAIL)))
+    return rc;
+  msg_txn_rollback_to(&c->txn, c->txn.buffer.n - s->buffered_writes);
+  if (!s->has_updated_file || sqlite3_get_autocommit(c->db) || c->undo.spoiled)
+    return rc;
+  if (msg_undo_enter(c, c->nodes, NULL, NULL, 0, err) != MSG_OK)
+    return err->rc;
+  c->undo.spoiled = c->undo.n;
+  return rc;
+}
+
 int msg_table_update(sqlite3_vtab *table, int argc, sqlite3_value **argv, sqlite3_int64 *rowid,
                      msg_table_write write) {
   msg_connection *c = ((msg_table *)table)->c;
   msg_frame frame = msg_frame_enter(c);
   msg_err err = MSG_ERR_INIT;
   c->table_reports_commit = table->pModule->xCommit == msg_table_commit;
-  c->statement.has_written |= sqlite3_value_type(argv[0]) != SQLITE_NULL;
-  const int rc = write(table, argc, argv, &err);
+  const bool has_row = sqlite3_value_type(argv[0]) != SQLITE_NULL;
+  c->statement.has_written |= has_row;
+  const int rc = has_row && argc > 1 ? update_row(table, argc, argv, write, &err)
+                                     : write(table, argc, argv, &err);
   c->table_reports_commit = false;
   *rowid = frame.last_rowid;
   int code = msg_table_leave(table, &frame, rc == MSG_NOTFOUND ? MSG_OK : rc, &err);

@@ -212,9 +212,7 @@ static int write_change(msg_browse_table *t, msg_target *target, change *w, sqli
     u->expect.refused |= 1U << MSG_STATE_CLAIMED;
   if (u->ttl_ms > 0 && row->scanned && row->scanned->part_of)
     return msg_dependency_refuse_lifetime(row->scanned->part_of, err);
-  int rc = MSG_OK;
-  if (w->adds_marks && (rc = msg_target_read(target, err)) == MSG_OK)
-    rc = msg_marks_add(w->c, target, marks, err);
+  const int rc = w->adds_marks ? msg_marks_add(w->c, target, marks, err) : MSG_OK;
   if (rc != MSG_OK || !edits)
     return rc;
   const msg_edit edit = {.id = row->id, .update = *u};
@@ -250,7 +248,5 @@ int msg_update_row(msg_browse_table *t, sqlite3_value **argv, msg_err *err) {
   if (sqlite3_value_int64(argv[0]) != sqlite3_value_int64(argv[1]))
     return refuse_change("rowid", err);
   int rc = msg_target_begin(t, argv[0], "UPDATE", &target, err);
-  if (rc == MSG_OK)
-    rc = change_target(t, &target, argv + 2, err);
-  return msg_target_end(t, &target, rc);
+  return rc == MSG_OK ? change_target(t, &target, argv + 2, err) : rc;
 }

@@ -229,6 +229,24 @@ static void marks_of_who_never_came_go_with_their_messages(void **state) {
   host_close(other);
 }
 
+static void a_half_done_update_from_fails_the_commit(void **state) {
+  (void)state;
+  host_run(db, "INSERT INTO msg_jobs(topic) VALUES ('a'), ('b'); BEGIN");
+  host_fails(db, SQLITE_ERROR, "msg: INVALID",
+             "UPDATE msg_jobs SET priority = column2 FROM (VALUES ('a', 1), ('b', 'bad'))"
+             " WHERE topic = column1");
+  host_fails(db, SQLITE_ERROR, "msg: MISUSE: the transaction is rolled back", "COMMIT");
+  assert_int_equal(host_int(db, "SELECT min(priority) FROM msg_jobs"), 1000);
+}
+
+static void an_ordinary_table_msg_jobs_is_refused(void **state) {
+  (void)state;
+  host_run(db, "CREATE TABLE msg_jobs(topic)");
+  host_fails(db, SQLITE_ERROR, "msg: MISUSE: the database has an ordinary", "SELECT msg_open()");
+  host_run(db,
+           "DROP TABLE msg_jobs; CREATE VIRTUAL TABLE msg_jobs USING msg_jobs; SELECT msg_open()");
+}
+
 static void columns_override_options(void **state) {
   (void)state;
   host_run(db, "INSERT INTO msg_messages(topic, priority, recipients, ttl, options) VALUES ('t', "
@@ -622,6 +640,8 @@ int main(void) {
       TEST(marks_of_who_never_came_are_shown),
       TEST(marks_of_who_never_came_stay_with_a_new_priority),
       TEST(marks_of_who_never_came_go_with_their_messages),
+      TEST(a_half_done_update_from_fails_the_commit),
+      TEST(an_ordinary_table_msg_jobs_is_refused),
       TEST(columns_override_options),
       TEST(delete_at_ends_a_life),
       TEST(numbers_may_come_as_text),

@@ -85,7 +85,7 @@ class Store:
 
 class LocalStore(Store):
     def changes(self, sql, parameters):
-        """SQLite gives UPDATE ... FROM no savepoint, so on this store a failure would keep its earlier rows."""
+        """SQLite gives UPDATE ... FROM no savepoint, so on this store a failure would fail the commit."""
         if not (self.con.in_transaction and re.match(r"UPDATE .* FROM \(SELECT", sql)):
             return super().changes(sql, parameters)
         self.con.execute("SAVEPOINT statement")
