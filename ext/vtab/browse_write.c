@@ -1,5 +1,6 @@
 #include "ext/vtab/browse_write.h"
 
+#include "engine/outbox/overlay.h"
 #include "ext/connection/state.h"
 
 /* Through the node that the rows being written were read by; the current one where none was. */
@@ -47,6 +48,13 @@ int msg_target_begin(msg_browse_table *t, sqlite3_value *rowid, const char *verb
   target->row = row;
   target->expect = expectation(target);
   return MSG_OK;
+}
+
+int msg_target_read(msg_target *target, msg_message *out, msg_err *err) {
+  msg_filter f;
+  msg_filter_init(&f);
+  f.bare = true;
+  return msg_overlay_get(&target->call, f, &target->row->id, out, err);
 }
 
 static int remove_target(const msg_connection *c, const msg_target *target, msg_err *err) {

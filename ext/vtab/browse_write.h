@@ -17,6 +17,8 @@ typedef struct msg_target {
  *  the row was read, or msg_safe_updates refuses the statement. */
 int msg_target_begin(msg_browse_table *t, sqlite3_value *rowid, const char *verb,
                      msg_target *target, msg_err *err);
+/** Reads the row without processed_by, which is costly. Errors: MSG_NOTFOUND if it is gone. */
+int msg_target_read(msg_target *target, msg_message *out, msg_err *err);
 
 /** Deletes one row. Errors: MSG_NOTFOUND if it is gone, or no longer as the statement saw it. */
 int msg_browse_remove(msg_browse_table *t, sqlite3_value *rowid, msg_err *err);

@@ -1,6 +1,5 @@
 #include "ext/vtab/marks.h"
 
-#include "engine/outbox/overlay.h"
 #include "engine/receive/seen.h"
 #include "ext/convert/json.h"
 #include "ext/host/values.h"
@@ -29,10 +28,7 @@ int msg_marks_add(msg_connection *c, msg_target *target, sqlite3_value *array, m
   msg_texts names = {0};
   msg_value text;
   msg_message m = MSG_MESSAGE_INIT;
-  msg_filter f;
-  msg_filter_init(&f);
-  f.bare = true; /* processed_by is costly, and a write does not need it. */
-  int rc = msg_overlay_get(&target->call, f, &target->row->id, &m, err);
+  int rc = msg_target_read(target, &m, err);
   if (rc == MSG_OK)
     rc = msg_value_read(array, &text, err);
   if (rc == MSG_OK)

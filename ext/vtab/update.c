@@ -178,8 +178,9 @@ static int read_changes(change *w, sqlite3_value **columns, msg_err *err) {
 /* Any column may be assigned the value that the edit gives it anyway. */
 static int check_effects(msg_target *target, const change *w, sqlite3_value **columns,
                          msg_err *err) {
-  const msg_message *before = w->row->scanned ? w->row->scanned : &target->m;
-  int rc = w->row->scanned ? MSG_OK : msg_target_read(target, err);
+  msg_message stored = MSG_MESSAGE_INIT;
+  const msg_message *before = w->row->scanned ? w->row->scanned : &stored;
+  int rc = w->row->scanned ? MSG_OK : msg_target_read(target, &stored, err);
   if (rc != MSG_OK)
     return rc;
   const msg_message after = msg_update_result(&w->update, before, msg_clock_now_ms());
@@ -192,7 +193,7 @@ static int check_effects(msg_target *target, const change *w, sqlite3_value **co
     if (rc == MSG_OK && !is_same)
       rc = refuse_change(msg_column_name(column), err);
   }
-  msg_message_clear(&target->m);
+  msg_message_clear(&stored);
   return rc;
 }
 
