@@ -26,8 +26,8 @@ static bool is_noisy(msg_connection *c, sqlite3_stmt *s, bool restart, bool *ope
   uint64_t hash = msg_hash_text(MSG_HASH_INIT, sql) + restart;
   if (c->noisy == hash)
     return true;
-  if (msg_program_look(c->db, s, &program) && (program.results <= 1 || !restart) &&
-      (!program.opens || restart)) {
+  if (msg_program_visit(c->db, s, &program, NULL, NULL) == SQLITE_OK &&
+      (program.results <= 1 || !restart) && (!program.opens || restart)) {
     *opens = *opens || program.opens;
     return false;
   }

@@ -9,7 +9,7 @@
 #define MATERIALIZED_SINCE 3039000
 
 struct tally {
-  const char *function;
+  msg_side_effect effect;
   int written, compiled;
 };
 
@@ -17,7 +17,6 @@ typedef struct check {
   const char *sql;
   msg_receiver receiver;
   msg_lost_rows rows;
-  int claim_count;
   struct tally *tallies;
   size_t tally_count, tally_cap;
   msg_err refusal;
@@ -75,39 +74,30 @@ static int refuse_scan(msg_receiver r, enum msg_loss loss, msg_err *err) {
 
 /* --- copied calls -------------------------------------------------------------------------- */
 
-/* SQLite may copy a common table expression to each of its uses. No branch needs its own claim. */
-static int count_claim(check *k) {
-  if (!k->receiver.key_columns)
-    return SQLITE_OK;
-  const int written = ++k->claim_count > 1 ? msg_sql_count_calls(k->sql, "msg_claim") : 0;
-  if (written == 0 || k->claim_count <= written)
-    return SQLITE_OK;
-  msg_err_set(&k->refusal, MSG_MISUSE,
-              "msg_claim: SQLite would claim again wherever the statement uses its rows: keep "
-              "them first, as in WITH jobs AS MATERIALIZED (SELECT * FROM msg_claim(...)%s) "
-              "SELECT ... FROM jobs",
-              offset_advice());
-  return SQLITE_ABORT;
-}
-
-static int count_call(check *k, const char *function) {
+/* SQLite copies a call to each use of its result, and a common table expression to each use of its
+ * rows. If the text has no call, they all come from views, whose text we do not see. */
+static int count_call(check *k, msg_side_effect effect) {
+  const char *name = effect.name;
   size_t i = 0;
-  while (i < k->tally_count && k->tallies[i].function != function)
+  while (i < k->tally_count &&
+         (k->tallies[i].effect.name != name || k->tallies[i].effect.is_table != effect.is_table))
     i++;
   if (i == k->tally_count) {
     if (msg_grow(&k->tallies, &k->tally_cap, i + 1, sizeof *k->tallies) != MSG_OK)
       return SQLITE_NOMEM;
-    k->tallies[k->tally_count++] =
-        (struct tally){function, msg_sql_count_calls(k->sql, function), 0};
+    k->tallies[k->tally_count++] = (struct tally){effect, msg_sql_count_calls(k->sql, name), 0};
   }
-  /* If the text has no call, they all come from views, whose text we do not see. */
   if (k->tallies[i].written == 0 || ++k->tallies[i].compiled <= k->tallies[i].written)
     return SQLITE_OK;
-  msg_err_set(&k->refusal, MSG_MISUSE,
-              "%s: SQLite would call it again wherever the statement uses its result: keep the "
-              "results first, as in WITH calls AS MATERIALIZED (SELECT %s(...) AS result FROM "
-              "...%s) SELECT ... FROM calls",
-              function, function, offset_advice());
+  msg_err_set(
+      &k->refusal, MSG_MISUSE,
+      effect.is_table
+          ? "%s: SQLite would claim again wherever the statement uses its rows: keep them first, "
+            "as in WITH jobs AS MATERIALIZED (SELECT * FROM %s(...)%s) SELECT ... FROM jobs"
+          : "%s: SQLite would call it again wherever the statement uses its result: keep the "
+            "results first, as in WITH calls AS MATERIALIZED (SELECT %s(...) AS result FROM ...%s) "
+            "SELECT ... FROM calls",
+      name, name, offset_advice());
   return SQLITE_ABORT;
 }
 
@@ -120,14 +110,13 @@ static int check_instruction(void *arg, const msg_instruction *in) {
   if (msg_instruction_is_on(in, "VOpen", k->receiver.table))
     effect = (msg_side_effect){k->receiver.name, .is_table = true};
   /* Each branch of UNION ALL, of an upsert's RETURNING and of a window rightly has its own copy of
-   * a call. These instructions end such a branch. */
-  if (msg_instruction_is(in, "ResultRow Yield Insert VUpdate AggValue"))
-    for (size_t i = 0; i < k->tally_count; i++)
-      k->tallies[i].compiled = 0;
+   * a call, but not of a claim. These instructions end such a branch. */
+  for (struct tally *t = k->tallies; t && t < k->tallies + k->tally_count; t++)
+    if (!t->effect.is_table && msg_instruction_is(in, "ResultRow Yield Insert VUpdate AggValue"))
+      t->compiled = 0;
   const int rc = msg_lost_rows_add(&k->rows, in, effect);
-  if (rc != SQLITE_OK || !effect.name || in->is_in_trigger)
-    return rc;
-  return effect.is_table ? count_claim(k) : count_call(k, effect.name);
+  const bool counts = effect.is_table ? k->receiver.key_columns != 0 : effect.name != NULL;
+  return rc == SQLITE_OK && counts && !in->is_in_trigger ? count_call(k, effect) : rc;
 }
 
 /* The verdict is false for a statement that is safe only if its failure causes a rollback. */

@@ -47,7 +47,7 @@ static const vertex *at(const msg_lost_rows *p, int address) {
 }
 
 static bool is(const vertex *v, const char *opcodes) {
-  return msg_opcode_is(v->opcode, opcodes);
+  return msg_instruction_is(&(msg_instruction){.opcode = v->opcode}, opcodes);
 }
 
 static int operand(const vertex *v) {

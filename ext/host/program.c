@@ -4,16 +4,12 @@
 
 #include "ext/host/sql_text.h"
 
-bool msg_opcode_is(const char *opcode, const char *names) {
-  const size_t length = strlen(opcode);
-  for (const char *at = names; (at = strstr(at, opcode)); at++)
-    if ((at == names || at[-1] == ' ') && (!at[length] || at[length] == ' '))
+bool msg_instruction_is(const msg_instruction *in, const char *opcodes) {
+  const size_t length = strlen(in->opcode);
+  for (const char *at = opcodes; (at = strstr(at, in->opcode)); at++)
+    if ((at == opcodes || at[-1] == ' ') && (!at[length] || at[length] == ' '))
       return true;
   return false;
-}
-
-bool msg_instruction_is(const msg_instruction *in, const char *opcodes) {
-  return msg_opcode_is(in->opcode, opcodes);
 }
 
 bool msg_instruction_is_on(const msg_instruction *in, const char *opcode,
@@ -59,8 +55,4 @@ int msg_program_visit(sqlite3 *db, sqlite3_stmt *running, msg_program *out,
   sqlite3_finalize(stmt);
   sqlite3_free(sql);
   return rc == SQLITE_DONE ? SQLITE_OK : rc;
-}
-
-bool msg_program_look(sqlite3 *db, sqlite3_stmt *running, msg_program *out) {
-  return msg_program_visit(db, running, out, NULL, NULL) == SQLITE_OK;
 }

@@ -12,10 +12,6 @@ typedef struct msg_program {
   uint64_t schemas; /* one bit a schema that it reads, by number */
 } msg_program;
 
-/** By EXPLAIN, which lists the program without running it, into the zeroed *out. False: could not
- *  look. */
-bool msg_program_look(sqlite3 *db, sqlite3_stmt *running, msg_program *out);
-
 /* This is one row of EXPLAIN. The programs of triggers follow the main one, each from address 0. */
 typedef struct msg_instruction {
   bool is_in_trigger;
@@ -23,8 +19,7 @@ typedef struct msg_instruction {
   const char *opcode, *p4; /* Neither is NULL. */
 } msg_instruction;
 
-/** Both take one or more names of opcodes, which are separated by spaces. */
-bool msg_opcode_is(const char *opcode, const char *names);
+/** Takes one or more names of opcodes, which are separated by spaces. */
 bool msg_instruction_is(const msg_instruction *in, const char *opcodes);
 /** Tells whether the instruction has this opcode, and works on this virtual table. */
 bool msg_instruction_is_on(const msg_instruction *in, const char *opcode,
@@ -32,8 +27,8 @@ bool msg_instruction_is_on(const msg_instruction *in, const char *opcode,
 
 /** A visitor returns an SQLite code. Any but SQLITE_OK ends the visit. */
 typedef int (*msg_program_visitor)(void *arg, const msg_instruction *instruction);
-/** Does what msg_program_look does, and shows each instruction to `visit` unless that is NULL.
- *  Returns an SQLite code. */
+/** Fills the zeroed *out by EXPLAIN, which lists the program without running it, and shows each
+ *  instruction to `visit` unless that is NULL. Returns an SQLite code. */
 int msg_program_visit(sqlite3 *db, sqlite3_stmt *running, msg_program *out,
                       msg_program_visitor visit, void *arg);
 

@@ -105,8 +105,9 @@ bool msg_aside_would_help(msg_connection *c, msg_opened *o, bool ignores_reads) 
   for (sqlite3_stmt *s = sqlite3_next_stmt(c->db, NULL); s && !ignores_reads;
        s = sqlite3_next_stmt(c->db, s)) {
     msg_program program = {0};
-    if (sqlite3_stmt_busy(s) && (!sqlite3_sql(s) || !msg_program_look(c->db, s, &program) ||
-                                 (program.schemas & UINT64_C(1) << number)))
+    if (sqlite3_stmt_busy(s) &&
+        (!sqlite3_sql(s) || msg_program_visit(c->db, s, &program, NULL, NULL) != SQLITE_OK ||
+         (program.schemas & UINT64_C(1) << number)))
       return false;
   }
   return true;

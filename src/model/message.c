@@ -166,16 +166,6 @@ const char *msg_state_name(enum msg_state s) {
   return (unsigned)s < MSG_STATE_COUNT ? STATES[s] : "unknown";
 }
 
-bool msg_state_parse(const char *s, enum msg_state *out) {
-  for (unsigned i = 0; s && i < MSG_STATE_COUNT; i++) {
-    if (strcmp(s, STATES[i]) == 0) {
-      *out = (enum msg_state)i;
-      return true;
-    }
-  }
-  return false;
-}
-
 /* --- lists --------------------------------------------------------------------------------- */
 
 int msg_list_reserve(msg_list *l, size_t n) {

@@ -110,10 +110,8 @@ int msg_message_unique_recipients(msg_message *m);
 bool msg_message_has_recipient(const msg_message *m, const char *node);
 /** About how much memory it takes. */
 size_t msg_message_bytes(const msg_message *m);
-/** Names of states as shown in SQL ("ready", ...); parse returns false for any other text.
- *  Case-sensitive. */
+/** Returns the name of a state as SQL shows it, such as "ready". */
 const char *msg_state_name(enum msg_state s);
-bool msg_state_parse(const char *s, enum msg_state *out);
 
 static inline bool msg_message_is_broadcast(const msg_message *m) {
   return !m->exclusive && m->recipient_count == 0 && msg_oid_is_zero(&m->in_answer_to);

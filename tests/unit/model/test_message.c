@@ -213,19 +213,8 @@ static void states_have_names(void **state) {
   (void)state;
   static const char *const NAMES[] = {"ready",     "delayed", "claimed", "blocked",
                                       "processed", "dead",    "expired"};
-  enum msg_state s = MSG_STATE_DEAD;
-  for (unsigned i = 0; i < MSG_STATE_COUNT; i++) {
+  for (unsigned i = 0; i < MSG_STATE_COUNT; i++)
     assert_string_equal(msg_state_name((enum msg_state)i), NAMES[i]);
-    assert_true(msg_state_parse(NAMES[i], &s));
-    assert_int_equal(s, i);
-  }
-  s = MSG_STATE_DEAD;
-  assert_false(msg_state_parse("Ready", &s));
-  assert_false(msg_state_parse("ready ", &s));
-  assert_false(msg_state_parse("", &s));
-  assert_false(msg_state_parse("unknown", &s));
-  assert_false(msg_state_parse(NULL, &s));
-  assert_int_equal(s, MSG_STATE_DEAD);
   assert_string_equal(msg_state_name((enum msg_state)MSG_STATE_COUNT), "unknown");
 }
 

@@ -364,13 +364,6 @@ int msg_mongo_indexes_describe(msg_mongo_session *s, msg_mongo_use *u, msg_descr
   return rc == MSG_OK ? describe_ttl(u, s->names.keys, of_keys, COUNT(of_keys), fn, arg, err) : rc;
 }
 
-bool msg_mongo_is_indexed(msg_mongo_session *s) {
-  msg_mutex_lock(s->store->mtx);
-  bool is = s->place->indexed;
-  msg_mutex_unlock(s->store->mtx);
-  return is;
-}
-
 bool msg_mongo_lost_indexes(msg_mongo_session *s, const msg_mongo_use *u, const msg_err *err) {
   bool lost = u->lacks_index && err->rc == MSG_BACKEND && err->native == MSG_MONGO_BAD_VALUE;
   if (!lost)

@@ -35,8 +35,6 @@ int msg_mongo_has_index(msg_mongo_use *u, const char *collection, const char *wh
 /** Give msg_doctor a row for each index of the queue that should expire documents and does not. */
 int msg_mongo_indexes_describe(msg_mongo_session *s, msg_mongo_use *u, msg_describe_fn fn,
                                void *arg, msg_err *err);
-/** Are they known to be there? */
-bool msg_mongo_is_indexed(msg_mongo_session *s);
 /** The collection went, or may have: they are looked for again. */
 void msg_mongo_forget_indexes(msg_mongo_session *s);
 /** After the error of a query that named one: were they dropped, or are they still being built?
