@@ -67,7 +67,7 @@ static int find(const msg_lost_rows *p, const char *opcode, int key, int previou
 
 /* Sets `i` to each instruction of `p` with this opcode and operand. Of the Yields, it finds only
  * those that read a coroutine, because a long VALUES has one of the others for each row. */
-#define FOR_EACH(i, opcode, key) for (int i = 0; (i = find(p, opcode, key, i));)
+#define FOR_EACH(opcode, key) for (int i = 0; (i = find(p, opcode, key, i));)
 
 /* --- branches that lose nothing ------------------------------------------------------------ */
 
@@ -83,7 +83,7 @@ static bool never_drops(const walk *w, const vertex *v) {
   if (is(v, "IfPos") && !v->p3) /* A LEFT JOIN without a partner goes on to its row of NULLs. */
     return join_of(v->p1) == w->here.join;
   if (is(v, "IfPos")) /* The OFFSET may be 0. */
-    FOR_EACH (i, "Integer", v->p1)
+    FOR_EACH ("Integer", v->p1)
       if (at(p, i)->p1 == 0)
         return true;
   if (is(v, "Found")) /* DISTINCT has shown an equal row. */
@@ -108,7 +108,7 @@ static bool never_drops(const walk *w, const vertex *v) {
 static bool always_jumps(const walk *w, const vertex *v) {
   const msg_lost_rows *p = w->p;
   if (is(v, "NotExists")) /* The id of the new row may be a literal NULL. */
-    FOR_EACH (i, "NewRowid", v->p3)
+    FOR_EACH ("NewRowid", v->p3)
       if (i < w->here.address && !is(at(p, i - 1), "NotNull"))
         return true;
   /* A call that runs only once has already done so. */
@@ -138,7 +138,7 @@ static void lose(walk *w, enum msg_loss loss) {
 /* Tells whether the walk has opened this temporary table, which a later subquery then fills. */
 static bool has_opened(const walk *w, const char *opcode, int cursor) {
   const msg_lost_rows *p = w->p;
-  FOR_EACH (i, opcode, cursor)
+  FOR_EACH (opcode, cursor)
     if (at(p, i)->origin == w->origin)
       return true;
   return false;
@@ -156,20 +156,23 @@ static void pass_output(walk *w, const vertex *v) {
   const msg_lost_rows *p = w->p;
   const vertex *opening = at(p, w->here.address - 4);
   if (is(v, STORES)) /* A sorter with a limit counts it down, and finds the row to drop. */
-    FOR_EACH (i, "Last", v->p1)
+    FOR_EACH ("Last", v->p1)
       if (is(at(p, i - 1), "IfNotZero"))
         lose(w, MSG_LOSS_SORTED);
-  /* With a trigger or RETURNING, INSERT ... SELECT first copies its rows into a temporary table. */
-  const int rewind = find(p, "Rewind", v->p1, 0);
-  if (w->must_store && rewind && is(opening, "OpenEphemeral") && opening->p1 == v->p1 &&
-      is(opening + 1, "Yield"))
-    go(w, rewind + 1);
+  /* A send's row is not stored yet if it is being sorted. With a trigger or RETURNING, INSERT ...
+   * SELECT also first copies its rows into a temporary table. */
+  const bool is_copy = is(opening, "OpenEphemeral") && opening->p1 == v->p1 &&
+                       is(at(p, w->here.address - 3), "Yield");
+  const int reader =
+      is(v, "SorterInsert") || is_copy ? find(p, is_copy ? "Rewind" : "SorterSort", v->p1, 0) : 0;
+  if (w->must_store && reader)
+    go(w, reader + 1);
 }
 
-/* A statement can undo its own writes if it may write several rows, or has a trigger or RETURNING. */
+/* A statement can undo itself if it may write several rows, or has a trigger or RETURNING. */
 static bool has_journal(const walk *w) {
   bool has = w->p->is_trigger || w->has_yielded;
-  for (const vertex *v = at(w->p, w->origin); !has && v < w->p->program + w->p->length; v++)
+  for (const vertex *v = &w->p->program[w->origin]; !has && v < w->p->program + w->p->length; v++)
     has = is(v, "Program ResultRow") || (is(v, "Next Prev") && v->p2 <= w->origin);
   return has;
 }
@@ -190,10 +193,10 @@ static void pass_end(walk *w, const vertex *v) {
 static void hand_over(walk *w, const vertex *v) {
   const msg_lost_rows *p = w->p;
   w->has_yielded = true;
-  FOR_EACH (reader, "Yield", v->p1) {
-    p->program[reader].supplier = w->here.address;
-    if (w->must_store || !is(at(p, reader - 1), "OpenWrite"))
-      go(w, reader + 1);
+  FOR_EACH ("Yield", v->p1) {
+    p->program[i].supplier = w->here.address;
+    if (w->must_store || !is(at(p, i - 1), "OpenWrite"))
+      go(w, i + 1);
   }
 }
 
@@ -201,9 +204,9 @@ static void hand_over(walk *w, const vertex *v) {
 static void return_to_callers(walk *w, const vertex *v) {
   const msg_lost_rows *p = w->p;
   const int first = find(p, "Gosub", v->p1, 0), here = w->here.address;
-  FOR_EACH (caller, "Gosub", v->p1)
-    if (caller < here || first > here)
-      go(w, caller + 1);
+  FOR_EACH ("Gosub", v->p1)
+    if (i < here || first > here)
+      go(w, i + 1);
   if (v->p3 || !first)
     go(w, here + 1);
 }
@@ -212,7 +215,7 @@ static void follow_control(walk *w, const vertex *v) {
   const msg_lost_rows *p = w->p;
   const int next = w->here.address + 1;
   if (is(v, "Integer")) /* A LEFT JOIN notes in a register whether it has found a partner. */
-    FOR_EACH (i, "IfPos", v->p2)
+    FOR_EACH ("IfPos", v->p2)
       w->here.join = at(p, i)->p3 ? w->here.join : v->p1 ? 0 : join_of(v->p2);
   const bool branches = is(v, BRANCHES) && v->p2;
   if (is(v, "Return")) {
@@ -266,7 +269,7 @@ static void walk_from(walk *w, int origin, msg_side_effect effect) {
       visit(w, v);
   }
   if (effect.is_table && w->loss == MSG_LOSS_DROPPED)
-    FOR_EACH (i, "VColumn", at(p, origin)->p1)
+    FOR_EACH ("VColumn", at(p, origin)->p1)
       if (at(p, i)->p2 < 64 && (p->key_columns >> at(p, i)->p2 & 1))
         return;
   if (w->loss > p->loss) {

@@ -6,7 +6,6 @@
 #include "base/mem.h"
 #include "base/process.h"
 #include "base/str.h"
-#include "ext/connection/files.h"
 #include "ext/connection/import.h"
 #include "ext/connection/state.h"
 #include "ext/connection/temp.h"
@@ -148,24 +147,6 @@ static int note_settings(msg_opened *o, bool asked, msg_err *err) {
   return MSG_OK;
 }
 
-/* The name msg_jobs means our table if SQLite asks that table for a plan. Otherwise the statement
- * runs, which reloads an outdated schema. Its read transaction must not begin in the usual case. */
-static int check_jobs_table(msg_connection *c, msg_err *err) {
-  if (sqlite3_db_readonly(c->db, "main") || !msg_files_has_table(c->db, NULL, "msg_jobs"))
-    return MSG_OK;
-  sqlite3_stmt *stmt = NULL;
-  c->has_planned_jobs = false;
-  sqlite3_prepare_v2(c->db, "SELECT 1 FROM msg_jobs LIMIT 0", -1, &stmt, NULL);
-  const bool has_run = stmt && !c->has_planned_jobs && sqlite3_step(stmt) == SQLITE_DONE;
-  sqlite3_finalize(stmt);
-  if (!has_run || c->has_planned_jobs)
-    return MSG_OK;
-  return msg_err_set(err, MSG_MISUSE,
-                     "the database has an ordinary table msg_jobs, whose rows no worker gets: "
-                     "rename that table first, then call msg_open, and then insert its rows into "
-                     "msg_jobs. The table msg_doctor shows the SQL");
-}
-
 int msg_connection_open(msg_connection *c, const char *target, const msg_settings *settings,
                         msg_opening *out, msg_err *err) {
   const msg_adapter *adapter = NULL;
@@ -191,7 +172,7 @@ int msg_connection_open(msg_connection *c, const char *target, const msg_setting
   if (rc == MSG_OK)
     rc = note_settings(o, effective.read_only, err);
   if (rc == MSG_OK && !o->read_only)
-    rc = check_jobs_table(c, err);
+    rc = msg_import_check_open(c, err);
   if (rc != MSG_OK) {
     msg_opened_free(o);
     return rc;

@@ -103,7 +103,8 @@ class Generator(random.Random):
 
     def write_and_send(self):
         target, (verb, upsert, skips), key = self.choice(TARGETS), self.choice(CONFLICTS), self.choice((2, 3))
-        insert, rows = f"INSERT {verb} INTO {target}(n, job)", f"FROM users u{self.where()} {upsert}"
+        order = self.choice(("", "", "ORDER BY score", "ORDER BY u.id % 2, score DESC"))
+        insert, rows = f"INSERT {verb} INTO {target}(n, job)", f"FROM users u{self.where()} {order} {upsert}"
         returning = self.choice(("", "", " RETURNING n"))
         is_safe = not skips or target == "log"
         can_fail = target != "log" and not (verb or upsert or returning)

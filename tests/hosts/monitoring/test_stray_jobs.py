@@ -90,6 +90,18 @@ class StrayJobs(Case):
         unwritable = self.db(path=f"file:{self.path}?mode=ro", uri=True)
         self.assertEqual(unwritable.column("SELECT topic FROM msg_messages"), ["t"])
 
+    @local_only("A connection of the tests opens its node on MongoDB at once.")
+    def test_a_connection_that_only_inserts_is_refused_until_the_table_is_renamed(self) -> None:
+        tool = self.plain()
+        for renames_itself, name in (True, "first"), (False, "second"):
+            tool.execute("CREATE TABLE msg_jobs(topic, value)")
+            db = self.db()
+            self.assertFails(REFUSAL, db.rows, "INSERT OR IGNORE INTO msg_jobs VALUES ('t', 0)")
+            (db.con if renames_itself else tool).execute(f"ALTER TABLE msg_jobs RENAME TO {name}")
+            db.rows(f"INSERT INTO {name} VALUES ('t', ?)", name)
+            db.rows(f"INSERT INTO msg_jobs(topic, value) SELECT * FROM {name}")
+            self.assertEqual(db.claim("t")["value"], name)
+
     def test_a_table_in_temp_or_an_attached_file_is_refused_too(self) -> None:
         for schema in "temp", "other":
             db = self.db()
