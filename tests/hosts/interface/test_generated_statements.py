@@ -93,12 +93,13 @@ class Generator(random.Random):
         column, rows = self.choice(COLUMNS), "users u" + self.joins("JOIN", "LEFT JOIN")
         head = f"SELECT {{n}}, {self.call()}, {column} FROM {rows}{self.where()}"
         inner = f"SELECT id, score, {self.call('id')} AS job FROM users LIMIT 9"
+        outer = self.joins("LEFT JOIN", "CROSS JOIN") + self.where()
         return self.choice((
             Statement(head + self.choice(("", " ORDER BY score", " GROUP BY u.id", " LIMIT 2 OFFSET 1")), True),
             Statement(f"{head} UNION ALL SELECT 9, {self.call(9)}, 1", True),
             Statement(f"{head} ORDER BY score LIMIT 2", False),
             Statement(f"SELECT {{n}}, {column} FROM {rows}{self.where(f'{self.call()} NOT NULL')}", False),
-            Statement(f"SELECT {{n}}, u.job FROM ({inner}) u{self.joins('LEFT JOIN', 'CROSS JOIN')}{self.where()}", False),
+            Statement(f"SELECT {{n}}, u.job FROM ({inner}) u{outer}", False),
         ))  # fmt: skip
 
     def write_and_send(self):
@@ -126,7 +127,7 @@ class Generator(random.Random):
             Statement(f"SELECT DISTINCT {{n}} FROM {source} u{outer}", True),
             Statement(f"{head} {source} u{inner}{self.where()}", False),
             Statement(f"{head} (SELECT value FROM {source} LIMIT 9) u{self.joins('CROSS JOIN')}{self.where()}", False),
-            Statement(f"{head} {source} u{outer} LEFT JOIN notes ON notes.user = {{n}} WHERE notes.text IS NULL", False),
+            Statement(f"{head} {source} u{outer} LEFT JOIN notes ON notes.user = {{n}} WHERE notes.text ISNULL", False),
             Statement(f"{head} {source} u {self.choice(('LIMIT 9 OFFSET 2', 'ORDER BY 1 DESC LIMIT 2'))}", False),
         ))  # fmt: skip
 
