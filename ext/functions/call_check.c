@@ -2,7 +2,6 @@
 
 #include "base/mem.h"
 #include "ext/connection/state.h"
-#include "ext/functions/functions.h"
 #include "ext/host/sql_text.h"
 
 /* Older versions merge even a MATERIALIZED expression into the query, unless it has an OFFSET. */
@@ -15,6 +14,7 @@ struct tally {
 
 typedef struct check {
   const char *sql;
+  msg_side_effect_lookup lookup;
   msg_receiver receiver;
   msg_lost_rows rows;
   struct tally *tallies;
@@ -107,7 +107,7 @@ static int count_call(check *k, msg_side_effect effect) {
 static int check_instruction(void *arg, const msg_instruction *in) {
   check *k = arg;
   msg_side_effect effect =
-      msg_instruction_is(in, "Function") ? msg_function_side_effect(in->p4) : (msg_side_effect){};
+      msg_instruction_is(in, "Function") ? k->lookup(in->p4) : (msg_side_effect){};
   if (msg_instruction_is_on(in, "VOpen", k->receiver.table))
     effect = (msg_side_effect){k->receiver.name, .is_table = true};
   /* Each branch of UNION ALL, of an upsert's RETURNING and of a window rightly has its own copy of
@@ -121,16 +121,14 @@ static int check_instruction(void *arg, const msg_instruction *in) {
 }
 
 /* The verdict is false for a statement that is safe only if its failure causes a rollback. */
-static int check_statement(msg_connection *c, sqlite3_stmt *running, msg_receiver receiver,
-                           msg_err *err) {
+static int check_statement(msg_connection *c, sqlite3_stmt *running, msg_side_effect_lookup lookup,
+                           msg_receiver receiver, msg_err *err) {
   const bool *verdict = msg_verdict_find(c, running, receiver.table);
   const bool failure_rolls_back = c->handlers > 0 || sqlite3_get_autocommit(c->db);
   if (verdict && (*verdict || failure_rolls_back))
     return MSG_OK;
-  check k = {.sql = sqlite3_sql(running),
-             .receiver = receiver,
-             .rows.key_columns = receiver.key_columns,
-             .refusal = MSG_ERR_INIT};
+  check k = {sqlite3_sql(running), lookup, receiver, .refusal = MSG_ERR_INIT};
+  k.rows.key_columns = receiver.key_columns;
   msg_program program = {0};
   if (msg_sql_selects_only_values(k.sql)) /* This spares each send of a script an EXPLAIN. */
     return msg_verdict_add(c, running, receiver.table, 0, true, err);
@@ -152,11 +150,12 @@ static int check_statement(msg_connection *c, sqlite3_stmt *running, msg_receive
                                : refuse_call(k.rows.cause.name, loss, err);
 }
 
-int msg_call_check(msg_connection *c, msg_receiver receiver, msg_err *err) {
+int msg_call_check(msg_connection *c, msg_side_effect_lookup lookup, msg_receiver receiver,
+                   msg_err *err) {
   int rc = MSG_OK;
   for (sqlite3_stmt *s = sqlite3_next_stmt(c->db, NULL); s && rc == MSG_OK;
        s = sqlite3_next_stmt(c->db, s))
     if (sqlite3_stmt_busy(s) && sqlite3_sql(s))
-      rc = check_statement(c, s, receiver, err);
+      rc = check_statement(c, s, lookup, receiver, err);
   return rc;
 }

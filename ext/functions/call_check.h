@@ -7,6 +7,7 @@
 #define MSG_EXT_CALL_CHECK_H
 
 #include "ext/connection/connection.h"
+#include "ext/functions/lost_rows.h"
 
 /* This is a table that receives messages. */
 typedef struct msg_receiver {
@@ -15,9 +16,13 @@ typedef struct msg_receiver {
   uint64_t key_columns; /* See msg_lost_rows. */
 } msg_receiver;
 
+/** Takes a call as EXPLAIN shows it, such as "msg_send(2)". */
+typedef msg_side_effect (*msg_side_effect_lookup)(const char *call);
+
 /** Call this before a function with a side effect runs, and before a table takes messages.
  *  For a function, `receiver` is zeroed. A statement whose program cannot be read passes.
  *  Errors: MSG_MISUSE, which shows the right spelling; MSG_NOMEM; MSG_INTERRUPTED. */
-int msg_call_check(msg_connection *c, msg_receiver receiver, msg_err *err);
+int msg_call_check(msg_connection *c, msg_side_effect_lookup lookup, msg_receiver receiver,
+                   msg_err *err);
 
 #endif

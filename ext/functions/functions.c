@@ -202,7 +202,9 @@ static int check_and_run(const msg_function *function, msg_invocation *in, msg_e
                        "%s: called from within itself %d times: look for a trigger that calls it "
                        "on a table of the messages",
                        in->name, DEPTH_MAX);
-  int rc = function->flags & ACTS ? msg_call_check(in->c, (msg_receiver){0}, err) : MSG_OK;
+  int rc = function->flags & ACTS
+               ? msg_call_check(in->c, msg_function_side_effect, (msg_receiver){0}, err)
+               : MSG_OK;
   return rc == MSG_OK ? function->run(in, err) : rc;
 }
 

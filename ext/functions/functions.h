@@ -27,7 +27,7 @@ typedef struct msg_function {
   const char *usage, *summary; /* The table msg_help shows these. */
 } msg_function;
 
-/** Takes a call as EXPLAIN shows it, such as "msg_send(2)". */
+/** This is the msg_side_effect_lookup of call_check.h. */
 msg_side_effect msg_function_side_effect(const char *call);
 
 /* open.c */

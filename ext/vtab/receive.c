@@ -460,7 +460,7 @@ static int check_statement(const msg_receive_table *t, msg_err *err) {
     return MSG_OK;
   for (int i = 0; t->form->claims && i < ALL_FIELDS; i++)
     receiver.key_columns |= (uint64_t)(key_bit(FIELDS[i]) != 0) << i;
-  return msg_call_check(t->table.c, receiver, err);
+  return msg_call_check(t->table.c, msg_function_side_effect, receiver, err);
 }
 
 static int receive_filter(sqlite3_vtab_cursor *cursor, int bits, const char *plan, int argc,

@@ -25,7 +25,7 @@ def work(db):
         return
     visible = db.one("SELECT count(*) FROM orders WHERE id = ?", job["id"])
     db.rows("BEGIN IMMEDIATE")
-    db.rows("INSERT INTO done VALUES (?, ?, msg_enqueue('out', 0))", job["id"], visible)
+    db.rows("INSERT INTO done SELECT ?, ?, msg_enqueue('out', 0)", job["id"], visible)
     try:
         db.rows("SELECT msg_ack(?)", job["id"])
         db.rows("COMMIT")
