@@ -14,7 +14,7 @@ KILLS = {"standard": scaled(100), "multi": scaled(50), "dual": scaled(50)}
 
 def send(db):
     db.rows("BEGIN IMMEDIATE")
-    db.rows("INSERT INTO orders VALUES (msg_enqueue('in', 0))")
+    db.rows("INSERT INTO orders SELECT msg_enqueue('in', 0)")
     db.rows("COMMIT")
 
 
