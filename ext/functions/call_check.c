@@ -28,17 +28,13 @@ static const char *offset_advice(void) {
 
 /* --- lost rows ----------------------------------------------------------------------------- */
 
-static const char *cause_of(enum msg_loss loss) {
-  return loss == MSG_LOSS_SORTED ? "ORDER BY with LIMIT" : "a condition, join or OFFSET";
-}
-
-static int refuse_call(const char *name, enum msg_loss loss, msg_err *err) {
+static int refuse_call(const char *name, enum msg_loss loss, const char *cause, msg_err *err) {
   if (loss == MSG_LOSS_SORTED || loss == MSG_LOSS_DROPPED)
     return msg_err_set(err, MSG_MISUSE,
                        "%s: SQLite would also call it for the rows that %s drops: choose the rows "
                        "first, and call it in the select list of the outermost query, as in SELECT "
                        "%s(...) FROM (SELECT ... %s)",
-                       name, cause_of(loss), name,
+                       name, cause, name,
                        loss == MSG_LOSS_SORTED ? "ORDER BY ... LIMIT ..." : "WHERE ...");
   return msg_err_set(
       err, MSG_MISUSE,
@@ -52,7 +48,7 @@ static int refuse_call(const char *name, enum msg_loss loss, msg_err *err) {
       name, name);
 }
 
-static int refuse_scan(msg_receiver r, enum msg_loss loss, msg_err *err) {
+static int refuse_scan(msg_receiver r, enum msg_loss loss, const char *cause, msg_err *err) {
   if (!r.key_columns)
     return msg_err_set(
         err, MSG_MISUSE,
@@ -60,12 +56,12 @@ static int refuse_scan(msg_receiver r, enum msg_loss loss, msg_err *err) {
         "with LEFT JOIN for other tables and the argument max as the limit, or, to discard the "
         "others, write WITH "
         "received AS MATERIALIZED (SELECT * FROM %s(...)%s) SELECT ... FROM received",
-        r.name, cause_of(loss), r.name, offset_advice());
+        r.name, cause, r.name, offset_advice());
   if (loss != MSG_LOSS_SORTED)
     return msg_err_set(err, MSG_MISUSE,
                        "msg_claim: the jobs that %s drops would stay leased: select id or token "
                        "too, so that they are given back",
-                       cause_of(loss));
+                       cause);
   return msg_err_set(err, MSG_MISUSE,
                      "msg_claim: it could lease more jobs than ORDER BY with LIMIT shows: give the "
                      "number as the claim's count and drop LIMIT, or choose the jobs first, as in "
@@ -146,8 +142,10 @@ static int check_statement(msg_connection *c, sqlite3_stmt *running, msg_side_ef
     return msg_sqlite_fail(c->db, code, "nested statement", err);
   if (loss == MSG_LOSS_NONE || (loss == MSG_LOSS_DUPLICATE && failure_rolls_back))
     return msg_verdict_add(c, running, receiver.table, program.schemas, !loss, err);
-  return k.rows.cause.is_table ? refuse_scan(receiver, loss, err)
-                               : refuse_call(k.rows.cause.name, loss, err);
+  const char *cause =
+      loss == MSG_LOSS_SORTED ? "ORDER BY with LIMIT" : "a condition, join or OFFSET";
+  return k.rows.effect.is_table ? refuse_scan(receiver, loss, cause, err)
+                                : refuse_call(k.rows.effect.name, loss, cause, err);
 }
 
 int msg_call_check(msg_connection *c, msg_side_effect_lookup lookup, msg_receiver receiver,

@@ -39,8 +39,6 @@ typedef struct walk {
   enum msg_loss loss;
 } walk;
 
-/* --- finding instructions ------------------------------------------------------------------ */
-
 static const vertex *at(const msg_lost_rows *p, int address) {
   static const vertex NOTHING = {.opcode = "Noop"};
   return (size_t)address < p->length ? &p->program[address] : &NOTHING;
@@ -274,7 +272,7 @@ static void walk_from(walk *w, int origin, msg_side_effect effect) {
         return;
   if (w->loss > p->loss) {
     p->loss = w->loss;
-    p->cause = effect;
+    p->effect = effect;
   }
 }
 

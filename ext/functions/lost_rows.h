@@ -33,8 +33,8 @@ typedef struct msg_lost_rows {
   struct msg_vertex *program; /* The caller frees it. */
   size_t length, cap;
   bool is_trigger;
-  enum msg_loss loss;    /* This is the worst loss in the programs that have ended. */
-  msg_side_effect cause; /* This is the first side effect with that loss. */
+  enum msg_loss loss;     /* This is the worst loss in the programs that have ended. */
+  msg_side_effect effect; /* This is the first side effect with that loss. */
 } msg_lost_rows;
 
 /** Takes the next instruction of a statement, which may call that function or open that table. Both
