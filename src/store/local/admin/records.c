@@ -89,10 +89,6 @@ static int read_records(msg_local_session *s, void *arg, msg_err *err) {
   return rc;
 }
 
-static int create_table(msg_local_session *s, msg_err *err) {
-  return msg_local_exec(s, msg_local_records_sql, NULL, err, "");
-}
-
 static int write_records(msg_local_session *s, void *arg, msg_err *err) {
   request *r = arg;
   sqlite3_stmt *stmt = NULL;
@@ -101,7 +97,7 @@ static int write_records(msg_local_session *s, void *arg, msg_err *err) {
   if (rc != MSG_OK || (!exists && r->sql != SQL_INSERT))
     return rc;
   if (!exists)
-    rc = msg_local_create(s, create_table, err);
+    rc = msg_local_create_table(s, "msg_store_record", msg_local_records_sql, err);
   if (rc == MSG_OK)
     rc = prepare(s, r, &stmt, err);
   if (rc == MSG_OK)

@@ -170,6 +170,8 @@ int msg_local_will_change_sets(msg_local_session *s, msg_err *err);
 /** Call `create`, which may create an index, such that the write can still be undone. */
 int msg_local_create(msg_local_session *s, int (*create)(msg_local_session *, msg_err *),
                      msg_err *err);
+/** Does the same for the statement `sql`, unless its table exists. */
+int msg_local_create_table(msg_local_session *s, const char *name, const char *sql, msg_err *err);
 /** Run several statements that are not kept. Each "@" is the schema, and `what` names the work. */
 int msg_local_script(msg_local_session *s, const char *script, const char *what, msg_err *err);
 /** Does what is read now stay as it is until the host's transaction or writing statement ends? Then

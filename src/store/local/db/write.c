@@ -187,20 +187,32 @@ static int mark(msg_local_session *s, msg_err *err) {
   return run(s, "INSERT INTO @.msg_store(version, store_id) SELECT NULL, NULL WHERE 0", err);
 }
 
-/* CREATE INDEX expires the statements that undo, and once memory has run out they cannot be made
- * again. A reading statement that SQLite then finds under way makes it roll everything back. */
-int msg_local_create(msg_local_session *s, int (*create)(msg_local_session *, msg_err *),
-                     msg_err *err) {
+/* CREATE INDEX expires the statements that undo, and so does a CREATE TABLE that fails. Once memory
+ * has run out they cannot be made again. A reading statement that SQLite then finds under way makes
+ * it roll everything back. */
+static int run_ddl(msg_local_session *s, int (*create)(msg_local_session *, msg_err *),
+                   const char *sql, msg_err *err) {
   sqlite3_stmt *reading = NULL;
   bool row;
   int rc = msg_local_stmt(s, "SELECT 1 UNION ALL SELECT 1 FROM @.sqlite_schema", &reading, err);
   if (rc == MSG_OK)
     rc = msg_local_step(s, reading, &row, err);
   if (rc == MSG_OK)
-    rc = create(s, err);
+    rc = create ? create(s, err) : msg_local_script(s, sql, s->what, err);
   int ready = ready_to_undo(s, rc == MSG_OK ? err : NULL);
   msg_local_done(s, reading);
   return rc == MSG_OK ? ready : rc;
+}
+
+int msg_local_create(msg_local_session *s, int (*create)(msg_local_session *, msg_err *),
+                     msg_err *err) {
+  return run_ddl(s, create, NULL, err);
+}
+
+int msg_local_create_table(msg_local_session *s, const char *name, const char *sql, msg_err *err) {
+  bool exists = false;
+  const int rc = msg_local_has_table(s, name, &exists, err);
+  return rc != MSG_OK || exists ? rc : run_ddl(s, NULL, sql, err);
 }
 
 static int make_schema(msg_local_session *s, msg_err *err) {

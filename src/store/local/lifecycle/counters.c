@@ -131,7 +131,7 @@ int msg_local_count_acked(msg_local_session *s, int64_t first, int64_t last, msg
 static int enable(msg_local_session *s, void *arg, msg_err *err) {
   (void)arg;
   s->uncounted_at_ms = 0;
-  int rc = msg_local_exec(s, msg_local_counters_sql, NULL, err, "");
+  int rc = msg_local_create_table(s, "msg_store_counter", msg_local_counters_sql, err);
   return rc == MSG_OK ? upsert(s, s->queue, "", 0, 0, err) : rc;
 }
 

@@ -26,7 +26,7 @@ static int remember(msg_local_session *s, const msg_local_item *item, int64_t no
       " attempts, deliver_at, redriven) SELECT ?1, ?2, owner, token, since, attempts, ?4, ?5,"
       " (SELECT redriven FROM @.msg_store_message WHERE seq = ?2)"
       " FROM @.msg_store_claim WHERE seq = ?3";
-  int rc = msg_local_exec(s, msg_local_lapsed_sql, NULL, err, "");
+  int rc = msg_local_create_table(s, "msg_store_lapsed", msg_local_lapsed_sql, err);
   if (rc != MSG_OK || (rc = find_table(s, err)) != MSG_OK)
     return rc;
   rc = msg_local_exec(s, sql_prune, NULL, err, "i", now_ms - KEEP_MS);

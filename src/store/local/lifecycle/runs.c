@@ -187,12 +187,6 @@ done:
 static const char SQL_JOB[] = JOBS("WHERE seq = ?2");
 static const char SQL_JOBS[] = JOBS("NOT INDEXED WHERE seq BETWEEN ?1 AND ?2");
 
-static int create_table(msg_local_session *s, msg_err *err) {
-  bool exists = false;
-  int rc = msg_local_has_table(s, "msg_store_run", &exists, err);
-  return rc != MSG_OK || exists ? rc : msg_local_exec(s, msg_local_runs_sql, NULL, err, "");
-}
-
 int msg_local_runs_add(msg_local_session *s, const msg_local_ending *ending, int64_t first,
                        int64_t last, msg_err *err) {
   if (ending->outcome == MSG_OUTCOME_NONE ||
@@ -201,7 +195,7 @@ int msg_local_runs_add(msg_local_session *s, const msg_local_ending *ending, int
     return MSG_OK;
   writer w = {.ending = ending, .claim = MSG_MESSAGE_INIT};
   sqlite3_stmt *job = NULL;
-  int rc = create_table(s, err);
+  int rc = msg_local_create_table(s, "msg_store_run", msg_local_runs_sql, err);
   if (rc == MSG_OK)
     rc = msg_local_bound(s, first == last ? SQL_JOB : SQL_JOBS, &job, err, "ii", first, last);
   while (rc == MSG_OK && (rc = msg_local_row(s, job, err)) == MSG_OK) {
