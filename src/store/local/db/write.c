@@ -198,7 +198,7 @@ static int run_ddl(msg_local_session *s, int (*create)(msg_local_session *, msg_
   if (rc == MSG_OK)
     rc = msg_local_step(s, reading, &row, err);
   if (rc == MSG_OK)
-    rc = create ? create(s, err) : msg_local_script(s, sql, s->what, err);
+    rc = create ? create(s, err) : run(s, sql, err);
   int ready = ready_to_undo(s, rc == MSG_OK ? err : NULL);
   msg_local_done(s, reading);
   return rc == MSG_OK ? ready : rc;
