@@ -70,12 +70,13 @@ class Orphans(Case):
         db = self.db()
         for _ in range(2):
             db.rows(SEND_ALL, str([*range(20)]))
-        link.commands.clear()
+        first = len(link.commands)
         for _ in range(2):
             self.assertEqual(len(db.claims("mail", 20)), 20)
         commands = list(link.commands)
+        # A slow send looks for orphans, so the one question may come before the claims.
         self.assertEqual(sum(command.name == "killSessions" for command in commands), 1)
-        return db, commands
+        return db, commands[first:]
 
     def test_a_batch_takes_a_transaction_that_others_can_end(self):
         db, commands = self.batch_commands(self.link())
@@ -96,8 +97,8 @@ class Orphans(Case):
         self.check_batch_without_transaction(lambda command: b"$currentOp" in command.body)
 
     def test_the_question_ends_no_session(self):
-        _, commands = self.batch_commands(self.link())
-        question = next(command for command in commands if command.name == "killSessions")
+        self.batch_commands(link := self.link())
+        question = next(command for command in link.commands if command.name == "killSessions")
         self.assertEqual(len(wire.decode(question.body)["killSessions"]), 1)
 
 
