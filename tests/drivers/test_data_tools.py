@@ -4,6 +4,7 @@ import json
 import os
 import re
 import shlex
+import sqlite3
 import uuid
 from urllib.parse import urlencode, urlsplit
 
@@ -51,10 +52,15 @@ class Local(ToolCase):
     def test_the_doctor_recovers_an_import_without_the_declaration(self) -> None:
         for done, tool in enumerate(("pandas", "sqlite-utils")):
             self.shell(recipe(tool))
-            self.assert_jobs(IMPORTED * done)
-            db = self.connect()
+            db = sqlite3.connect(self.folder / "shop.db")
+            self.addCleanup(db.close)
+            with self.assertRaisesRegex(sqlite3.OperationalError, "ordinary table msg_jobs"):
+                sqlite_msg.load(db, self.target)
             [(_, advice)] = db.execute(recipe("If a tool")).fetchall()
-            db.executescript(advice.split("one line: ")[1] + "DROP TABLE msg_jobs_copy")
+            rename, insert = advice.split("one line: ")[1].split("INSERT")
+            db.executescript(rename)
+            self.assert_jobs(IMPORTED * done)
+            self.connect().executescript(f"INSERT{insert} DROP TABLE msg_jobs_copy")
             self.assert_jobs(IMPORTED * (done + 1))
 
     def test_datasette_shows_jobs_and_changes_none(self) -> None:
