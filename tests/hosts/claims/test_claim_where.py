@@ -35,6 +35,10 @@ class ClaimWhere(Case):
                 wanted = db.column(f"SELECT value FROM model WHERE {condition} ORDER BY priority")
                 self.assertEqual(db.column(f"SELECT value, id FROM {CLAIM} WHERE {condition}"), wanted)
                 self.assertEqual(self.leased(db), wanted)
+                # A claim also gives back what SQLite drops later, but those jobs would use up its count.
+                db.rows("DELETE FROM msg_locks")
+                exact = f"SELECT value, id FROM msg_claim('t', {len(wanted) or 1}) WHERE {condition}"
+                self.assertEqual(db.column(exact), wanted)
 
     @stores_differ
     def test_count_and_limit_apply_to_the_matches(self):

@@ -109,9 +109,10 @@ class RejectedJobs(Mail):
             "key BETWEEN '1' AND '3' AND key <> '2'",
             "value LIKE '%bill%' AND renew = 1",
         ):
-            self.assertEqual(self.worker.column(f"SELECT key, id FROM {CLAIM} WHERE {condition}"), ["1", "3"])
-            self.assertEqual(self.jobs(), [READY, CLAIMED, READY, CLAIMED])
-            self.release_all()
+            for claim in CLAIM, f"msg_claim('mail', 2, {HOUR_MS})":  # A job that is dropped later would use up the 2.
+                self.assertEqual(self.worker.column(f"SELECT key, id FROM {claim} WHERE {condition}"), ["1", "3"])
+                self.assertEqual(self.jobs(), [READY, CLAIMED, READY, CLAIMED])
+                self.release_all()
 
     def test_a_released_job_is_not_renewed(self):
         self.worker.con.executescript("CREATE TEMP TABLE seen(id, token)")
