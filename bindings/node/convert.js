@@ -136,7 +136,7 @@ function encodeOptions(options = {}, defaults = {}) {
     // The receiver gets these as it gets the payload.
     if (["map", "additional", "extra"].includes(name)) toJson(value, `the option ${name}`, "plain");
     const converted = convertOption(sqlName, value);
-    // The extension takes a long delay without a unit for a timestamp.
+    // The extension refuses a long delay without a unit, because it looks like a timestamp.
     return [sqlName, sqlName === "delay_ms" && isDate(value) ? `${converted}ms` : converted];
   });
   return toJson(Object.fromEntries(entries), "the options", "lenient");

@@ -54,8 +54,8 @@ static int refuse_scan(msg_receiver r, enum msg_loss loss, const char *cause, ms
         err, MSG_MISUSE,
         "%s: the messages that %s drops would count as received: select them all, "
         "with LEFT JOIN for other tables and the argument max as the limit, or, to discard the "
-        "others, write WITH "
-        "received AS MATERIALIZED (SELECT * FROM %s(...)%s) SELECT ... FROM received",
+        "others, write WITH received AS MATERIALIZED (SELECT * FROM %s(...)%s) SELECT ... FROM "
+        "received",
         r.name, cause, r.name, offset_advice());
   if (loss != MSG_LOSS_SORTED)
     return msg_err_set(err, MSG_MISUSE,

@@ -69,6 +69,7 @@ static int find(const msg_lost_rows *p, const char *opcode, int key, int previou
 
 /* --- branches that lose nothing ------------------------------------------------------------ */
 
+/* Maps a LEFT JOIN to one of the bits of vertex.joins, of which the first means none. */
 static int join_of(int flag_register) {
   return 1 + flag_register % 63;
 }
@@ -116,8 +117,8 @@ static bool always_jumps(const walk *w, const vertex *v) {
 /* An empty inner table may end the outer loop too, which loses its row as going on would. */
 static int jump_target(const walk *w, const vertex *v) {
   const vertex *last = at(w->p, v->p2 - 1);
-  return v->p2 - (is(v, "Rewind Last IfEmpty") && is(last, "Next Prev VNext") &&
-                  last->p2 <= w->here.address);
+  const bool ends_outer_loop = is(last, "Next Prev VNext") && last->p2 <= w->here.address;
+  return is(v, "Rewind Last IfEmpty") && ends_outer_loop ? v->p2 - 1 : v->p2;
 }
 
 /* --- the walk ------------------------------------------------------------------------------ */
@@ -211,10 +212,10 @@ static void return_to_callers(walk *w, const vertex *v) {
 
 static void follow_control(walk *w, const vertex *v) {
   const msg_lost_rows *p = w->p;
-  const int next = w->here.address + 1;
   if (is(v, "Integer")) /* A LEFT JOIN notes in a register whether it has found a partner. */
     FOR_EACH ("IfPos", v->p2)
-      w->here.join = at(p, i)->p3 ? w->here.join : v->p1 ? 0 : join_of(v->p2);
+      if (!at(p, i)->p3)
+        w->here.join = v->p1 ? 0 : join_of(v->p2);
   const bool branches = is(v, BRANCHES) && v->p2;
   if (is(v, "Return")) {
     return_to_callers(w, v);
@@ -226,7 +227,7 @@ static void follow_control(walk *w, const vertex *v) {
              (is(v, "DecrJumpZero") && !w->has_yielded)) { /* A scalar subquery has its value. */
     go(w, v->p2);
   } else {
-    go(w, next);
+    go(w, w->here.address + 1);
     if (branches && !never_drops(w, v))
       go(w, jump_target(w, v));
   }

@@ -81,7 +81,7 @@ def all_or_nothing(db: admin.Database) -> Iterator[None]:
 
 
 def _delay(text: str) -> str:
-    """Keep a unit, because the extension takes a long delay without one for a timestamp."""
+    """Keep a unit, because the extension refuses a long delay that has none."""
     return f"{admin.parse_duration(text)}ms"
 
 

@@ -87,7 +87,7 @@ def encode_options(options: Mapping[str, object]) -> str:
     """Return options or settings as the JSON that the extension reads."""
     converted = {name: milliseconds(name, value) for name, value in options.items()}
     if isinstance(options.get("delay_ms"), date | timedelta):
-        converted["delay_ms"] = f"{converted['delay_ms']}ms"  # A long delay without a unit passes for a timestamp.
+        converted["delay_ms"] = f"{converted['delay_ms']}ms"  # A long delay without a unit is refused.
     return json.dumps(converted, allow_nan=False)
 
 
