@@ -1,75 +1,14 @@
 #include "ext/vtab/browse.h"
 
-#include "base/mem.h"
 #include "engine/outbox/barrier.h"
+#include "engine/outbox/overlay.h"
 #include "ext/connection/state.h"
 #include "ext/vtab/browse_unshare.h"
+#include "ext/vtab/columns.h"
 
 int msg_browse_disconnect(sqlite3_vtab *table) {
   msg_rowids_clear(&((msg_browse_table *)table)->rowids);
   return msg_table_disconnect(table);
-}
-
-/* --- cursors ------------------------------------------------------------------------------- */
-
-int msg_browse_open(sqlite3_vtab *table, sqlite3_vtab_cursor **out) {
-  msg_browse_table *t = (msg_browse_table *)table;
-  msg_browse *b = msg_zalloc(sizeof *b);
-  if (!b)
-    return SQLITE_NOMEM;
-  b->eof = true;
-  b->is_writer = msg_statement_join(t->table.c);
-  if (t->cursors++ == 0) {
-    t->has_read = t->mixed = false;
-    msg_rowids_clear(&t->rowids);
-  }
-  t->newest = b;
-  *out = &b->base;
-  return SQLITE_OK;
-}
-
-/* SQLite may reopen a cursor for each run of a subquery, and opens the new one just before it
- * closes the old one. The newest cursor can also be another statement's, which then drops the cache
- * because its plan has another address. A cursor passes on only a cache that it has checked in that
- * way, so the cache cannot return to a later run of its statement. */
-static void hand_over_cache(msg_browse *b, msg_browse *newest) {
-  if (!newest || !b->has_scanned)
-    return;
-  msg_scan_cache_stop(&b->cache);
-  newest->cache = b->cache;
-  newest->cached_plan = b->cached_plan;
-  b->cache = (msg_scan_cache){0};
-}
-
-int msg_browse_close(sqlite3_vtab_cursor *cursor) {
-  msg_browse *b = (msg_browse *)cursor;
-  msg_browse_table *t = (msg_browse_table *)cursor->pVtab;
-  t->cursors--;
-  if (b->is_writer)
-    msg_statement_leave(t->table.c);
-  hand_over_cache(b, t->newest);
-  t->newest = NULL;
-  msg_scan_cache_clear(&b->cache);
-  msg_free(b);
-  return SQLITE_OK;
-}
-
-static int advance(msg_browse *b, msg_err *err) {
-  int rc = msg_scan_cache_next(&b->cache, &b->m, err);
-  b->eof = rc != MSG_OK;
-  return rc == MSG_NOTFOUND ? MSG_OK : rc;
-}
-
-int msg_browse_next(sqlite3_vtab_cursor *cursor) {
-  msg_err err = MSG_ERR_INIT;
-  int rc = msg_connection_check_fork(((msg_table *)cursor->pVtab)->c, &err);
-  if (rc == MSG_OK)
-    rc = advance((msg_browse *)cursor, &err);
-  return rc == MSG_OK ? SQLITE_OK : msg_vtab_error(cursor->pVtab, &err);
-}
-
-int msg_browse_eof(sqlite3_vtab_cursor *cursor) {
-  return ((msg_browse *)cursor)->eof;
 }
 
 /* --- what a statement relies on ------------------------------------------------------------ */
@@ -78,7 +17,7 @@ int msg_browse_eof(sqlite3_vtab_cursor *cursor) {
  * must stay as claimed or unclaimed as it was, and so must the content that it reads. An UPDATE
  * reads all fields, which tells nothing. */
 static msg_expect expect_of_scan(const msg_browse *b) {
-  const msg_message *m = &b->m;
+  const msg_message *m = b->scan.row;
   const unsigned claimed = 1U << MSG_STATE_CLAIMED, read = b->unused ? ~b->unused : 0;
   const unsigned of_claim = MSG_TERM_OF_CLAIM | MSG_FIELD_BIT(TOKEN) | MSG_FIELD_BIT(ATTEMPTS);
   const bool reads_claim = b->plan.has_claim || (read & of_claim);
@@ -99,10 +38,11 @@ static msg_expect expect_of_scan(const msg_browse *b) {
 /* With LIMIT, SQLite selects the rowids first, and then scans for them without the user's terms. A
  * later scan can therefore only add to what the first one expects. */
 msg_rowid *msg_browse_record(msg_browse *b) {
-  msg_browse_table *t = (msg_browse_table *)b->base.pVtab;
+  msg_browse_table *t = (msg_browse_table *)b->scan.base.pVtab;
   const int64_t statement = t->table.c->statement.serial;
-  msg_rowid *row = msg_rowids_assign(&t->rowids, &b->m, msg_session_is_local(b->opened->session));
-  if (!row || !b->is_writer)
+  const msg_message *m = b->scan.row;
+  msg_rowid *row = msg_rowids_assign(&t->rowids, m, msg_session_is_local(b->opened->session));
+  if (!row || !b->scan.is_writer)
     return row;
   if (t->writes.statement != statement)
     t->writes = (struct msg_browse_writes){.statement = statement};
@@ -111,9 +51,8 @@ msg_rowid *msg_browse_record(msg_browse *b) {
   t->writes.has_one_id |= b->plan.has_one_id;
   const msg_expect expect = expect_of_scan(b);
   /* The scan of an UPDATE is the one that reads all fields. */
-  const bool is_needed = b->opened->channel || (b->m.part_of && !b->unused);
-  if (is_needed && (row->statement != statement || !b->unused) &&
-      msg_rowid_keep(row, &b->m) != MSG_OK)
+  const bool is_needed = b->opened->channel || (m->part_of && !b->unused);
+  if (is_needed && (row->statement != statement || !b->unused) && msg_rowid_keep(row, m) != MSG_OK)
     return NULL;
   if (row->statement == statement) {
     row->expect.refused |= expect.refused;
@@ -123,7 +62,7 @@ msg_rowid *msg_browse_record(msg_browse *b) {
   }
   t->writes.asked++;
   row->statement = statement;
-  row->state = b->m.state;
+  row->state = m->state;
   row->expect = expect;
   return row;
 }
@@ -142,61 +81,144 @@ static int await_outbox(msg_browse *b, msg_opened *o, const msg_call *call, msg_
   if (!o->channel || b->awaited == o)
     return MSG_OK;
   b->awaited = o;
-  bool edits = b->is_writer;
+  bool edits = b->scan.is_writer;
   const int rc = edits ? MSG_OK : msg_browse_is_cancelling(b, &edits, err);
   const msg_operation scan = {
       .kind = edits && !o->read_only ? MSG_OPERATION_UNLISTED : MSG_OPERATION_SCAN,
-      .is_repeated = msg_statement_continues(((msg_table *)b->base.pVtab)->c, o)};
+      .is_repeated = msg_statement_continues(((msg_table *)b->scan.base.pVtab)->c, o)};
   return rc == MSG_OK ? msg_barrier_wait(o->channel, call, scan, err) : rc;
 }
 
-static int start(msg_browse *b, msg_opened *o, msg_call *call, msg_filter *f, msg_err *err) {
-  msg_browse_table *t = (msg_browse_table *)b->base.pVtab;
+/* --- scans --------------------------------------------------------------------------------- */
+
+typedef struct request {
+  msg_scan_request base;
+  msg_call call;
+  msg_filter filter; /* This is the filter for all its arguments. */
+} request;
+
+static int find(msg_browse *b, msg_call *call, msg_filter *f, void **source, msg_err *err) {
+  /* An edit needs these. */
+  if (b->scan.is_writer)
+    f->unused &= ~(MSG_FIELD_BIT(STATE) | MSG_FIELD_BIT(EXCLUSIVE) | MSG_FIELD_BIT(TOKEN));
+  if (b->scan.is_writer && b->opened->channel)
+    f->unused &= ~(MSG_FIELD_BIT(TOPIC) | MSG_FIELD_BIT(KEY) | MSG_FIELD_BIT(GROUP) |
+                   MSG_FIELD_BIT(TIMESTAMP) | MSG_FIELD_BIT(ATTEMPTS));
+  msg_find *found = NULL;
+  int rc = msg_browse_unshare(b, call, f, err);
+  if (rc == MSG_OK && (rc = await_outbox(b, b->opened, call, err)) == MSG_OK)
+    rc = msg_overlay_find(call, f, &found, err);
+  *source = found;
+  return rc;
+}
+
+static int open_source(msg_scan_request *base, sqlite3_value **argv, void **source, msg_err *err) {
+  request *r = (request *)base;
+  msg_browse *b = (msg_browse *)base->scan;
+  msg_filter wide, *f = argv == base->argv ? &r->filter : &wide;
+  msg_plan_facts facts = {};
+  msg_filter_init(&wide);
+  wide.jobs = r->filter.jobs;
+  int rc = f == &wide ? msg_plan_filter(((msg_table *)b->scan.base.pVtab)->c, base->number,
+                                        base->plan, argv, f, &facts, err)
+                      : MSG_OK;
+  for (size_t i = 0, n = f->id_count ? 0 : base->id_count; rc == MSG_OK && i < n; i++)
+    rc = msg_filter_add_id(f, &base->ids[i]) == MSG_OK ? MSG_OK : msg_err_nomem(err);
+  if (rc == MSG_OK)
+    rc = find(b, &r->call, f, source, err);
+  msg_term_clear(&facts.rowids);
+  msg_filter_clear(&wide);
+  return rc;
+}
+
+static int next_message(void *source, void *row, msg_err *err) {
+  return ((msg_find *)source)->ops->find_next(source, row, err);
+}
+
+static void close_source(void *source) {
+  ((msg_find *)source)->ops->find_close(source);
+}
+
+static size_t keep_message(void *row) {
+  return msg_message_bytes(row);
+}
+
+static void clear_message(void *row) {
+  msg_message_clear(row);
+}
+
+static msg_value key_of(const void *row, int column, char hex[MSG_OID_HEX + 1]) {
+  const msg_message *m = row;
+  if (column != MSG_FIELD_ID && column != MSG_FIELD_IN_ANSWER_TO)
+    return column < MSG_FIELD_COUNT ? msg_message_field(m, (enum msg_field)column)
+                                    : msg_column_extra_value(NULL, m, column);
+  const msg_oid *id = column == MSG_FIELD_ID ? &m->id : &m->in_answer_to;
+  msg_oid_hex(id, hex);
+  return msg_value_text(msg_oid_is_zero(id) ? NULL : hex);
+}
+
+/* In a file, a lookup by id or seq is as cheap as one in memory. A server finds a key with two
+ * round trips, and few jobs have one. */
+static size_t cost_of_scan(const msg_scan_request *base, uint64_t keys) {
+  const msg_filter *f = &((const request *)base)->filter;
+  const bool is_local = msg_session_is_local(base->opened->session);
+  if (f->id_count > 0 || f->seq.lo == f->seq.hi)
+    return is_local ? 0 : MSG_SCAN_INDEXED;
+  if (msg_filter_names_keys(f))
+    return is_local ? MSG_SCAN_INDEXED : 16 * MSG_SCAN_INDEXED;
+  return f->part_of || f->wait_for || !(keys & ~(MSG_FIELD_BIT(TOPIC) | MSG_FIELD_BIT(STATE)))
+             ? MSG_SCAN_INDEXED
+             : MSG_SCAN_UNINDEXED;
+}
+
+int msg_browse_open(sqlite3_vtab *table, sqlite3_vtab_cursor **out) {
+  static const msg_scan_ops OPS = {sizeof(msg_message), open_source,  next_message,
+                                   close_source,        keep_message, clear_message,
+                                   msg_plan_key_name,   key_of,       cost_of_scan};
+  msg_browse_table *t = (msg_browse_table *)table;
+  const int rc = msg_scan_open(table, &OPS, sizeof(msg_browse), out);
+  if (rc == SQLITE_OK && t->cursors++ == 0) {
+    t->has_read = t->mixed = false;
+    msg_rowids_clear(&t->rowids);
+  }
+  return rc;
+}
+
+int msg_browse_close(sqlite3_vtab_cursor *cursor) {
+  ((msg_browse_table *)cursor->pVtab)->cursors--;
+  return msg_scan_close(cursor);
+}
+
+static int start(msg_browse *b, request *r, msg_err *err) {
+  msg_browse_table *t = (msg_browse_table *)b->scan.base.pVtab;
+  msg_filter *f = &r->filter;
+  msg_opened *o = b->opened = r->base.opened;
   remember(t, o);
   b->states = f->states;
   b->unused = f->unused;
-  if (b->is_writer && o->channel) /* An edit needs these. The state and claim are always read. */
-    f->unused &= ~(MSG_FIELD_BIT(TOPIC) | MSG_FIELD_BIT(KEY) | MSG_FIELD_BIT(GROUP) |
-                   MSG_FIELD_BIT(TIMESTAMP) | MSG_FIELD_BIT(ATTEMPTS));
   if (!t->mixed &&
       msg_rowids_narrow(&t->rowids, &b->plan.rowids, msg_session_is_local(o->session), f) != MSG_OK)
     return msg_err_nomem(err);
-  if (f->none)
-    return MSG_OK;
-  b->opened = o;
-  if (msg_scan_cache_rewind(&b->cache, t->table.c, o, f))
-    return advance(b, err);
-  int rc = msg_browse_unshare(b, call, f, err);
-  if (rc == MSG_OK && (rc = await_outbox(b, o, call, err)) == MSG_OK)
-    rc = msg_scan_cache_find(&b->cache, t->table.c, o, call, f, err);
-  return rc == MSG_OK ? advance(b, err) : rc;
+  return f->none ? MSG_OK : msg_scan_begin(&r->base, err);
 }
 
 int msg_browse_filter(sqlite3_vtab_cursor *cursor, int number, const char *plan, int argc,
                       sqlite3_value **argv) {
   msg_browse_table *t = (msg_browse_table *)cursor->pVtab;
   msg_err err = MSG_ERR_INIT;
-  msg_filter f;
-  msg_opened *o;
-  msg_call call;
   msg_browse *b = (msg_browse *)cursor;
-  (void)argc;
-  if (b->cached_plan != plan)
-    msg_scan_cache_clear(&b->cache);
-  msg_scan_cache_stop(&b->cache);
-  t->newest = NULL;
-  b->cached_plan = plan;
-  b->has_scanned = b->eof = true;
+  request r = {.base = {&b->scan, number, argc, plan, .argv = argv}};
+  msg_scan_reset(&b->scan, plan);
   b->plan = (msg_plan_facts){0};
   msg_frame frame = msg_frame_enter(t->table.c);
-  msg_filter_init(&f);
-  f.jobs = t->jobs;
-  int rc = msg_plan_filter(t->table.c, number, plan, argv, &f, &b->plan, &err);
+  msg_filter_init(&r.filter);
+  r.filter.jobs = t->jobs;
+  int rc = msg_plan_filter(t->table.c, number, plan, argv, &r.filter, &b->plan, &err);
   if (rc == MSG_OK)
-    rc = msg_table_call(&t->table, b->plan.node, MSG_CALL_SCAN, &o, &call, &err);
+    rc = msg_table_call(&t->table, b->plan.node, MSG_CALL_SCAN, &r.base.opened, &r.call, &err);
   if (rc == MSG_OK)
-    rc = start(b, o, &call, &f, &err);
+    rc = start(b, &r, &err);
   msg_term_clear(&b->plan.rowids);
-  msg_filter_clear(&f);
+  msg_filter_clear(&r.filter);
   return msg_table_leave(cursor->pVtab, &frame, rc, &err);
 }

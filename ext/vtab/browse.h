@@ -7,8 +7,7 @@
 #include "engine/write/edit.h"
 #include "ext/vtab/plan.h"
 #include "ext/vtab/rowids.h"
-#include "ext/vtab/scan_cache.h"
-#include "ext/vtab/tables.h"
+#include "ext/vtab/scan.h"
 
 /* First member of such a table. A write gets a row number only, which means something in the queue
  * it was read from; so the table remembers through which node its open cursors read. */
@@ -16,7 +15,6 @@ typedef struct msg_browse_table {
   msg_table table;
   bool jobs; /* The table shows only unfinished jobs and dead letters. */
   unsigned cursors;
-  struct msg_browse *newest; /* No cursor has started a scan or closed since this one opened. */
   msg_opened *through; /* of the latest cursor; NULL before the first. It may have been closed */
   bool has_read;       /* An open cursor has set `through`. */
   bool mixed;          /* cursors open at the same time read through different nodes */
@@ -31,13 +29,8 @@ typedef struct msg_browse_table {
 
 /* Its cursor. */
 typedef struct msg_browse {
-  sqlite3_vtab_cursor base;
-  msg_scan_cache cache;
-  const char *cached_plan; /* This address identifies the statement that has filled the cache. */
-  msg_opened *opened;      /* Unless `eof` is set, this is the node of the current row. */
-  msg_message m;           /* The cache lends the current row. */
-  bool eof, has_scanned;
-  bool is_writer;            /* It has joined a writing statement. */
+  msg_scan scan;             /* Its rows are messages. */
+  msg_opened *opened;        /* This is the node of the current row. */
   const msg_opened *awaited; /* It has waited for the outbox of this node. */
   unsigned states, unused;   /* These are from the filter of its scan. */
   msg_plan_facts plan;       /* Only the flags outlast xFilter. */
@@ -45,11 +38,9 @@ typedef struct msg_browse {
 
 /** xDisconnect and xDestroy. */
 int msg_browse_disconnect(sqlite3_vtab *table);
-/** xOpen, xClose, xNext, xEof. */
+/** xOpen and xClose. */
 int msg_browse_open(sqlite3_vtab *table, sqlite3_vtab_cursor **out);
 int msg_browse_close(sqlite3_vtab_cursor *cursor);
-int msg_browse_next(sqlite3_vtab_cursor *cursor);
-int msg_browse_eof(sqlite3_vtab_cursor *cursor);
 
 /** xFilter for a plan of msg_plan_best. */
 int msg_browse_filter(sqlite3_vtab_cursor *cursor, int number, const char *plan, int argc,

@@ -24,7 +24,7 @@ static int find_cancel(void *found, const msg_instruction *in) {
 /* SQLite does not say which statement has opened a cursor, so this looks at all that are running.
  * One whose program cannot be read counts as a query. */
 int msg_browse_is_cancelling(const msg_browse *b, bool *out, msg_err *err) {
-  msg_table *table = (msg_table *)b->base.pVtab;
+  msg_table *table = (msg_table *)b->scan.base.pVtab;
   sqlite3 *db = table->c->db;
   int rc = MSG_OK;
   for (sqlite3_stmt *s = NULL; rc == MSG_OK && !*out && (s = sqlite3_next_stmt(db, s));) {
@@ -42,12 +42,12 @@ int msg_browse_is_cancelling(const msg_browse *b, bool *out, msg_err *err) {
 
 int msg_browse_unshare(const msg_browse *b, const msg_call *call, const msg_filter *f,
                        msg_err *err) {
-  msg_table *table = (msg_table *)b->base.pVtab;
+  msg_table *table = (msg_table *)b->scan.base.pVtab;
   msg_opened *o = b->opened;
   const msg_job_scope scope = scope_of(f);
   if (o->read_only || !(call->running || msg_sharing_affects(o->node, call, scope)))
     return MSG_OK;
-  if (b->is_writer && msg_connection_in_transaction(table->c, o))
+  if (b->scan.is_writer && msg_connection_in_transaction(table->c, o))
     return msg_call_unshare(call, o->node, scope, err);
   bool cancels = false;
   msg_call write;

@@ -106,11 +106,11 @@ static int messages_column(sqlite3_vtab_cursor *cursor, sqlite3_context *ctx, in
   int column = ((messages_table *)cursor->pVtab)->order[position];
   if (sqlite3_vtab_nochange(ctx))
     return SQLITE_OK;
-  msg_value extra = msg_column_extra_value(b->opened, &b->m, column);
+  msg_value extra = msg_column_extra_value(b->opened, b->scan.row, column);
   if (column >= MSG_FIELD_COUNT)
     msg_result_value(ctx, &extra);
   else
-    msg_result_field(ctx, ((msg_table *)cursor->pVtab)->c, &b->m, (enum msg_field)column);
+    msg_result_field(ctx, ((msg_table *)cursor->pVtab)->c, b->scan.row, (enum msg_field)column);
   return SQLITE_OK;
 }
 
@@ -170,8 +170,8 @@ static const sqlite3_module MODULE = {
     .xOpen = msg_browse_open,
     .xClose = msg_browse_close,
     .xFilter = msg_browse_filter,
-    .xNext = msg_browse_next,
-    .xEof = msg_browse_eof,
+    .xNext = msg_scan_next,
+    .xEof = msg_scan_eof,
     .xColumn = messages_column,
     .xRowid = msg_update_rowid,
     .xUpdate = messages_update,

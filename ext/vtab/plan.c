@@ -1,5 +1,7 @@
 #include "ext/vtab/plan.h"
 
+#include "ext/vtab/columns.h"
+#include "ext/vtab/scan.h"
 #include "ext/vtab/search.h"
 #include "ext/vtab/words.h"
 
@@ -8,17 +10,15 @@ const char *const msg_plan_orders[][2] = {
     [MSG_ORDER_ID] = {"by_id", "by_id_desc"},
     [MSG_ORDER_SEQ] = {"oldest", "newest"},
     [MSG_ORDER_TIMESTAMP] = {"by_timestamp", "by_timestamp_desc"},
+    [MSG_ORDER_ATTEMPTS] = {"by_attempts", "by_attempts_desc"},
     [MSG_ORDER_DELIVER_AT] = {"by_deliver_at", "by_deliver_at_desc"},
     [MSG_ORDER_DELIVERY] = {"order", NULL},
 };
 
-const char *msg_plan_name(int column) {
-  switch (column) {
-  case MSG_COLUMN_NODE: return "node";
-  case MSG_COLUMN_PART_OF: return "part_of";
-  case MSG_COLUMN_WAIT_FOR: return "wait_for";
-  default: return column < MSG_FIELD_COUNT ? msg_field_name((enum msg_field)column) : "";
-  }
+const char *msg_plan_key_name(int column) {
+  if (column == MSG_COLUMN_NODE || column == MSG_FIELD_RECIPIENTS)
+    return "";
+  return column < MSG_COLUMN_COUNT ? msg_column_name(column) : NULL;
 }
 
 static bool is_among(int column, unsigned fields) {
@@ -118,7 +118,7 @@ static void add_term(struct best *b, int i, int column, enum msg_term_op op) {
   bool literal = is_literal(b->info, i);
   bool list =
       is_among(column, ~MSG_FIELD_BIT(SEQ)) && op == MSG_TERM_IN && sqlite3_vtab_in(b->info, i, 1);
-  add_argument(b, i, msg_plan_name(column));
+  add_argument(b, i, msg_column_name(column));
   sqlite3_str_appendall(b->plan, list ? "[]" : msg_plan_operators[op]);
   double share = selectivity(b, i, column, op, list);
   b->rows *= share;
@@ -170,6 +170,12 @@ static int look_at(struct best *b, int i) {
     add_argument(b, i, search);
     b->exact = false;
   } else {
+    const char *name = msg_plan_key_name(column);
+    if (name && *name && msg_scan_may_be_key(b->info, i)) {
+      add_argument(b, i, name);
+      sqlite3_str_appendall(b->plan, MSG_SCAN_KEY);
+      b->rows /= 4;
+    }
     b->exact = false;
   }
   return SQLITE_OK;
@@ -183,6 +189,7 @@ static const char *order_word(const struct best *b) {
       [MSG_ORDER_ID] = {1, {MSG_FIELD_ID}},
       [MSG_ORDER_SEQ] = {1, {MSG_FIELD_SEQ}},
       [MSG_ORDER_TIMESTAMP] = {2, {MSG_FIELD_TIMESTAMP, MSG_FIELD_SEQ}},
+      [MSG_ORDER_ATTEMPTS] = {2, {MSG_FIELD_ATTEMPTS, MSG_FIELD_SEQ}},
       [MSG_ORDER_DELIVER_AT] = {2, {MSG_FIELD_DELIVER_AT, MSG_FIELD_SEQ}},
       [MSG_ORDER_DELIVERY] = {3, {MSG_FIELD_PRIORITY, MSG_FIELD_DELIVER_AT, MSG_FIELD_SEQ}},
   };
@@ -194,7 +201,8 @@ static const char *order_word(const struct best *b) {
       int column = column_at(b, by[i].iColumn);
       fits = column == KEYS[order].fields[i] && by[i].desc == by[0].desc;
     }
-    if (fits)
+    /* SQLite also asks for an order to group by, and without a limit it sorts this one faster. */
+    if (fits && (order != MSG_ORDER_ATTEMPTS || (b->limit >= 0 && b->exact)))
       return msg_plan_orders[order][by[0].desc != 0];
   }
   return NULL;
@@ -210,28 +218,32 @@ static void add_limit(struct best *b) {
     add_argument(b, b->offset, "offset");
 }
 
+static unsigned fields_of(int column) {
+  switch (column) {
+  case MSG_COLUMN_EXTRA: return MSG_FIELDS_ALL; /* No projection can name the unknown fields. */
+  case MSG_COLUMN_EVENT_ID:
+  case MSG_COLUMN_EVENT_TOPIC: return MSG_FIELD_BIT(KEY) | MSG_FIELD_BIT(EXCLUSIVE);
+  case MSG_COLUMN_DELETE_AFTER_MS:
+    return MSG_FIELD_BIT(DELETE_AFTER_PROCESSING) | MSG_FIELD_BIT(DELETE_AFTER_PROCESSING_TIME);
+  case MSG_COLUMN_TTL_MS: return MSG_FIELD_BIT(TTL);
+  case MSG_COLUMN_RECIPIENT: return MSG_FIELD_BIT(RECIPIENTS);
+  case MSG_COLUMN_NODE: return 0;
+  default: return column < MSG_FIELD_COUNT ? 1U << column : MSG_FIELDS_OTHER;
+  }
+}
+
 /* Lists the fields that the statement reads, unless it reads all. */
 static void add_fields(struct best *b) {
   unsigned used = 0;
-  for (int i = 0; i < b->count; i++) {
-    int column = b->columns[i];
-    if (!(b->info->colUsed >> (i < 63 ? i : 63) & 1))
-      continue;
-    if (column < MSG_FIELD_COUNT)
-      used |= 1U << column;
-    else if (column == MSG_COLUMN_EXTRA) /* No projection can name the unknown fields. */
-      used = MSG_FIELDS_ALL;
-    else if (column == MSG_COLUMN_EVENT_ID || column == MSG_COLUMN_EVENT_TOPIC)
-      used |= MSG_FIELD_BIT(KEY) | MSG_FIELD_BIT(EXCLUSIVE);
-    else if (column == MSG_COLUMN_DELETE_AFTER_MS) /* The stores always read the other options. */
-      used |= MSG_FIELD_BIT(DELETE_AFTER_PROCESSING) | MSG_FIELD_BIT(DELETE_AFTER_PROCESSING_TIME);
-  }
-  if (used == MSG_FIELDS_ALL)
+  for (int i = 0; i < b->count; i++)
+    if (b->info->colUsed >> (i < 63 ? i : 63) & 1)
+      used |= fields_of(b->columns[i]);
+  if ((used & MSG_FIELDS_ALL) == MSG_FIELDS_ALL)
     return;
   add_word(b, "fields(");
-  for (int field = 0; field < MSG_FIELD_COUNT; field++)
-    if (is_among(field, used))
-      sqlite3_str_appendf(b->plan, "%s%s", msg_plan_name(field), used >> field > 1 ? "," : "");
+  for (int field = 0; field <= MSG_COLUMN_OPTIONS; field++)
+    if (used >> field & 1)
+      sqlite3_str_appendf(b->plan, "%s%s", msg_column_name(field), used >> field > 1 ? "," : "");
   sqlite3_str_appendall(b->plan, ")");
 }
 

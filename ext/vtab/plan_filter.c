@@ -5,7 +5,9 @@
 #include "base/mem.h"
 #include "ext/connection/nested.h"
 #include "ext/host/values.h"
+#include "ext/vtab/columns.h"
 #include "ext/vtab/plan.h"
+#include "ext/vtab/scan.h"
 #include "ext/vtab/search.h"
 #include "ext/vtab/time_bounds.h"
 #include "ext/vtab/words.h"
@@ -184,7 +186,7 @@ static bool is_word(const char *word, size_t n, const char *text) {
 
 static int column_named(const char *name, size_t n) {
   int column = 0;
-  while (column < MSG_COLUMN_COUNT && !is_word(name, n, msg_plan_name(column)))
+  while (column < MSG_COLUMN_COUNT && !is_word(name, n, msg_column_name(column)))
     column++;
   return column;
 }
@@ -243,6 +245,18 @@ static int term(struct scan *s, const char *word, size_t n, sqlite3_value *v, ms
   return rc == MSG_NOMEM ? msg_err_nomem(err) : rc == MSG_NOTFOUND ? MSG_OK : rc;
 }
 
+/* If the value may be any, the term still excludes the many messages without a key or a group. */
+static int open_term(struct scan *s, const char *word, msg_err *err) {
+  const unsigned optional =
+      MSG_FIELD_BIT(KEY) | MSG_FIELD_BIT(GROUP) | MSG_FIELD_BIT(REASON) | MSG_TERM_OF_CLAIM;
+  const int column = column_named(word, strcspn(word, "=[<> "));
+  msg_term t = {.field = (enum msg_field)column, .op = MSG_TERM_NOT_NULL};
+  s->exact = false;
+  return column < MSG_FIELD_COUNT && optional >> column & 1 && narrow(s, &t, err) == MSG_NOMEM
+             ? msg_err_nomem(err)
+             : MSG_OK;
+}
+
 static bool read_order(msg_filter *f, const char *word, size_t n) {
   for (enum msg_order order = MSG_ORDER_ID; order <= MSG_ORDER_DELIVERY; order++) {
     f->descending = is_word(word, n, msg_plan_orders[order][1]);
@@ -255,7 +269,7 @@ static bool read_order(msg_filter *f, const char *word, size_t n) {
 }
 
 static void read_fields(msg_filter *f, const char *list) {
-  f->unused = MSG_FIELDS_ALL;
+  f->unused = MSG_FIELDS_ALL | MSG_FIELDS_OTHER;
   for (size_t n; (n = strcspn(list, ",)")) > 0; list += n + (list[n] == ','))
     f->unused &= ~(1U << column_named(list, n));
   f->bare = f->unused & MSG_FIELD_BIT(PROCESSED_BY);
@@ -280,20 +294,25 @@ int msg_plan_filter(msg_connection *c, int number, const char *plan, sqlite3_val
     /* These words come last, and a plan that has them has no limit. */
     if (strncmp(word, MSG_WORDS_CHECK, strlen(MSG_WORDS_CHECK)) == 0)
       return msg_words_check_plan(&msg_state_words, word, &argv, err);
-    if (is_word(word, n, "limit"))
-      s.limit = sqlite3_value_int64(*argv++);
-    else if (is_word(word, n, "offset"))
-      add_offset(&s, sqlite3_value_int64(*argv++));
-    else if (is_word(word, n, "node="))
-      rc = node_term(&s, *argv++, err);
-    else if (is_word(word, n, "rowid=") || is_word(word, n, "rowid[]"))
-      rc = rowid_term(&s, word[n - 1] == ']', *argv++, err);
-    else if (strncmp(word, MSG_SEARCH_WORD, strlen(MSG_SEARCH_WORD)) == 0)
-      rc = search_term(&s, word, *argv++, err);
-    else if (word[n - 1] == ')')
+    sqlite3_value *v = NULL;
+    if (word[n - 1] == ')')
       read_fields(f, word + strlen("fields("));
-    else if (!read_order(f, word, n))
-      rc = term(&s, word, n, *argv++, err);
+    else if (read_order(f, word, n))
+      ;
+    else if (!(v = *argv++) || word[n - 1] == *MSG_SCAN_KEY)
+      rc = open_term(&s, word, err);
+    else if (is_word(word, n, "limit"))
+      s.limit = sqlite3_value_int64(v);
+    else if (is_word(word, n, "offset"))
+      add_offset(&s, sqlite3_value_int64(v));
+    else if (is_word(word, n, "node="))
+      rc = node_term(&s, v, err);
+    else if (is_word(word, n, "rowid=") || is_word(word, n, "rowid[]"))
+      rc = rowid_term(&s, word[n - 1] == ']', v, err);
+    else if (strncmp(word, MSG_SEARCH_WORD, strlen(MSG_SEARCH_WORD)) == 0)
+      rc = search_term(&s, word, v, err);
+    else
+      rc = term(&s, word, n, v, err);
     word += n + (word[n] == ' ');
   }
   if (rc == MSG_OK && s.exact && s.limit >= 0)

@@ -4,6 +4,7 @@
 #include "base/mem.h"
 #include "ext/connection/state.h"
 #include "ext/host/values.h"
+#include "ext/vtab/scan.h"
 #include "ext/vtab/search.h"
 #include "ext/vtab/time_bounds.h"
 #include "ext/vtab/words.h"
@@ -29,18 +30,29 @@ static const char SCHEMA[] =
     " started_at INTEGER, finished_at INTEGER, outcome TEXT, result, error TEXT, detail TEXT,"
     " run_key TEXT HIDDEN PRIMARY KEY NOT NULL) WITHOUT ROWID";
 
-typedef struct cursor {
-  sqlite3_vtab_cursor base;
-  msg_opened *opened; /* Its `readers` keep it open while there is a listing. */
-  msg_runs *runs;     /* NULL at the end. */
-  msg_run run;
-  bool is_writer;        /* It has joined a writing statement. */
+/* This is a source of scan.h. */
+typedef struct listing {
+  msg_table *table;
+  msg_opened *opened;
+  msg_runs *runs;
   msg_run_filter filter; /* This borrows from `id` and `arguments`. */
   msg_oid id;
-  sqlite3_value **arguments; /* These are owned copies of the arguments of xFilter. */
-  int argument_count;
   unsigned outcomes; /* These bits are still to be listed. MSG_OUTCOME_NONE means all. */
-} cursor;
+  int argument_count;
+  sqlite3_value *arguments[]; /* These are owned copies of the arguments of xFilter. */
+} listing;
+
+typedef struct row {
+  msg_run run;
+  char *texts; /* Unless this is NULL, it has the texts of the run, which otherwise borrows them. */
+} row;
+
+static const char *column_name(int column) {
+  static const char *const NAMES[RUN_KEY + 1] = {"id",      "topic",   "value",      "attempt",
+                                                 "node",    "sent_at", "started_at", "finished_at",
+                                                 "outcome", "result",  "error",      "detail"};
+  return column >= 0 ? NAMES[column] : NULL;
+}
 
 static int runs_connect(sqlite3 *db, void *aux, int argc, const char *const *argv,
                         sqlite3_vtab **out, char **text) {
@@ -113,6 +125,13 @@ static int runs_best_index(sqlite3_vtab *table, sqlite3_index_info *info) {
     info->aConstraintUsage[i].argvIndex = ++arguments;
     sqlite3_str_appendf(words, "%s%s", arguments > 1 ? " " : "", search);
   }
+  for (int i = 0; i < info->nConstraint; i++) {
+    const char *name = column_name(info->aConstraint[i].iColumn);
+    if (!name || info->aConstraintUsage[i].argvIndex || !msg_scan_may_be_key(info, i))
+      continue;
+    info->aConstraintUsage[i].argvIndex = ++arguments;
+    sqlite3_str_appendf(words, "%s%s" MSG_SCAN_KEY, arguments > 1 ? " " : "", name);
+  }
   info->orderByConsumed = !(plan & OUTCOME_LIST) && info->nOrderBy == 1 &&
                           info->aOrderBy[0].iColumn == FINISHED_AT && info->aOrderBy[0].desc;
   if (info->orderByConsumed) {
@@ -174,162 +193,175 @@ static int narrow(msg_run_filter *filter, msg_oid *id, enum condition condition,
 
 /* --- reading ------------------------------------------------------------------------------- */
 
-static void close_listing(cursor *c) {
-  if (!c->runs)
-    return;
-  c->runs->ops->close(c->runs);
-  c->runs = NULL;
-  c->opened->readers--;
+static void close_runs(listing *l) {
+  if (l->runs)
+    l->runs->ops->close(l->runs);
+  l->runs = NULL;
 }
 
-static void stop(cursor *c) {
-  close_listing(c);
-  while (c->argument_count > 0)
-    sqlite3_value_free(c->arguments[--c->argument_count]);
-  msg_free(c->arguments);
-  c->arguments = NULL;
-}
-
-static int runs_open(sqlite3_vtab *table, sqlite3_vtab_cursor **out) {
-  cursor *c = msg_zalloc(sizeof *c);
-  if (!c)
-    return SQLITE_NOMEM;
-  c->is_writer = msg_statement_join(((msg_table *)table)->c);
-  *out = &c->base;
-  return SQLITE_OK;
-}
-
-static int runs_close(sqlite3_vtab_cursor *base) {
-  stop((cursor *)base);
-  if (((cursor *)base)->is_writer)
-    msg_statement_leave(((msg_table *)base->pVtab)->c);
-  msg_free(base);
-  return SQLITE_OK;
-}
-
-static int end_or_fail(cursor *c, msg_err *err) {
-  stop(c);
-  return err->rc == MSG_NOTFOUND ? SQLITE_OK : msg_vtab_error(c->base.pVtab, err);
+static void close_listing(void *source) {
+  listing *l = source;
+  close_runs(l);
+  while (l->argument_count > 0)
+    sqlite3_value_free(l->arguments[--l->argument_count]);
+  msg_free(l);
 }
 
 /* A store lists one outcome at a time. */
-static int open_listing(cursor *c, msg_err *err) {
-  msg_table *table = (msg_table *)c->base.pVtab;
+static int open_runs(listing *l, msg_err *err) {
   msg_call call;
-  while (!(c->outcomes >> c->filter.outcome & 1))
-    c->filter.outcome++;
-  c->outcomes &= ~(1U << c->filter.outcome);
-  msg_frame frame = msg_frame_enter(table->c);
-  int rc = msg_table_call(table, NULL, MSG_CALL_READ, &c->opened, &call, err);
-  if (rc == MSG_OK &&
-      (rc = call.session->ops->history.find(call.session, &c->filter, &c->runs, err)) == MSG_OK)
-    c->opened->readers++;
+  while (!(l->outcomes >> l->filter.outcome & 1))
+    l->filter.outcome++;
+  l->outcomes &= ~(1U << l->filter.outcome);
+  msg_frame frame = msg_frame_enter(l->table->c);
+  int rc = msg_connection_call(l->table->c, l->opened, MSG_CALL_READ, &call, err);
+  if (rc == MSG_OK)
+    rc = call.session->ops->history.find(call.session, &l->filter, &l->runs, err);
   msg_frame_leave(&frame);
   return rc;
 }
 
-static int advance(cursor *c, msg_err *err) {
-  int rc = c->runs ? c->runs->ops->next(c->runs, &c->run, err) : MSG_NOTFOUND;
-  while (rc == MSG_NOTFOUND && c->outcomes) {
-    close_listing(c);
-    if ((rc = open_listing(c, err)) == MSG_OK)
-      rc = c->runs->ops->next(c->runs, &c->run, err);
+static int next_run(void *source, void *out, msg_err *err) {
+  listing *l = source;
+  row *r = out;
+  r->texts = NULL;
+  int rc = l->runs ? l->runs->ops->next(l->runs, &r->run, err) : MSG_NOTFOUND;
+  while (rc == MSG_NOTFOUND && l->outcomes) {
+    close_runs(l);
+    if ((rc = open_runs(l, err)) == MSG_OK)
+      rc = l->runs->ops->next(l->runs, &r->run, err);
   }
   return rc;
 }
 
-static int runs_next(sqlite3_vtab_cursor *base) {
-  cursor *c = (cursor *)base;
-  msg_err err = MSG_ERR_INIT;
-  if (msg_connection_check_fork(((msg_table *)base->pVtab)->c, &err) != MSG_OK)
-    return msg_vtab_error(base->pVtab, &err);
-  err.rc = advance(c, &err);
-  return err.rc == MSG_OK ? SQLITE_OK : end_or_fail(c, &err);
+static size_t keep_run(void *out) {
+  row *r = out;
+  msg_run *run = &r->run;
+  const char **texts[] = {(const char **)&run->value.p,
+                          (const char **)&run->result.p,
+                          &run->key,
+                          &run->topic,
+                          &run->node,
+                          &run->error,
+                          &run->detail};
+  enum { COUNT = sizeof texts / sizeof *texts };
+  size_t sizes[COUNT] = {run->value.n, run->result.n}, total = 0;
+  for (int i = 0; i < COUNT; i++)
+    total += (sizes[i] = i >= 2 && *texts[i] ? strlen(*texts[i]) : sizes[i]) + 1;
+  char *at = r->texts = msg_zalloc(total);
+  for (int i = 0; at && i < COUNT; at += sizes[i++] + 1)
+    *texts[i] = *texts[i] ? memcpy(at, *texts[i], sizes[i]) : NULL;
+  return at ? sizeof *r + total : 0;
 }
 
-/* The listings of later outcomes need the arguments after xFilter has returned. */
-static int copy_arguments(cursor *c, int argc, sqlite3_value **argv, msg_err *err) {
-  if (!(c->arguments = msg_zalloc(((size_t)argc + 1) * sizeof(sqlite3_value *))))
-    return msg_err_nomem(err);
-  for (; c->argument_count < argc; c->argument_count++)
-    if (!(c->arguments[c->argument_count] = sqlite3_value_dup(argv[c->argument_count])))
-      return msg_err_nomem(err);
-  return MSG_OK;
+static void clear_run(void *r) {
+  msg_free(((row *)r)->texts);
 }
 
-static int read_filter(cursor *c, unsigned plan, const char *words, int argc, sqlite3_value **argv,
-                       msg_err *err) {
-  msg_run_filter *filter = &c->filter;
-  *filter = (msg_run_filter)MSG_RUN_FILTER_INIT;
+static int read_filter(listing *l, const msg_scan_request *r, sqlite3_value **argv, msg_err *err) {
+  const unsigned plan = (unsigned)r->number, unused = ~plan >> USED_SHIFT;
+  msg_run_filter *filter = &l->filter;
   filter->newest_first = plan & NEWEST_FIRST;
-  unsigned unused = ~plan >> USED_SHIFT;
   filter->omits_value = unused >> VALUE & 1;
   filter->omits_result = unused >> RESULT & 1;
   filter->omits_error = unused >> ERROR & 1;
   filter->omits_detail = unused >> DETAIL & 1;
-  c->outcomes = 1U << MSG_OUTCOME_NONE;
-  int rc = copy_arguments(c, argc, argv, err), used = 0;
+  /* The listings of later outcomes need the arguments after xFilter has returned. */
+  for (int i = 0; i < r->argc; i++)
+    if (argv[i] && !(l->arguments[i] = sqlite3_value_dup(argv[i])))
+      return msg_err_nomem(err);
+  int rc = MSG_OK, used = 0;
   for (enum condition condition = BY_ID; rc == MSG_OK && condition < CONDITIONS; condition++) {
-    if (!(plan & 1U << condition))
-      continue;
     /* In SQLite 3.53.4, sqlite3_value_numeric_type crashes on a copied text. */
-    sqlite3_value *arg = (condition == BY_TOPIC ? c->arguments : argv)[used++];
-    rc = condition == BY_OUTCOME ? read_outcomes(arg, plan & OUTCOME_LIST, &c->outcomes, err)
-                                 : narrow(filter, &c->id, condition, arg, err);
+    sqlite3_value *arg =
+        plan & 1U << condition ? (condition == BY_TOPIC ? l->arguments : argv)[used++] : NULL;
+    if (arg)
+      rc = condition == BY_OUTCOME ? read_outcomes(arg, plan & OUTCOME_LIST, &l->outcomes, err)
+                                   : narrow(filter, &l->id, condition, arg, err);
   }
-  for (const char *word = words; rc == MSG_OK && word && (word = strstr(word, MSG_SEARCH_WORD));
-       word++)
-    rc = msg_search_add(((msg_table *)c->base.pVtab)->c, &filter->search, word,
-                        c->arguments[used++], err);
+  for (const char *word = r->plan; rc == MSG_OK && (word = strstr(word, MSG_SEARCH_WORD)); word++)
+    if (argv[used++])
+      rc = msg_search_add(l->table->c, &filter->search, word, l->arguments[used - 1], err);
+  for (const char *word = r->plan; (word = strstr(word, MSG_SCAN_KEY)); word++)
+    used++;
   sqlite3_value **rest = argv + used;
   if (rc == MSG_OK)
-    rc = msg_words_check_plan(&msg_outcome_words, words, &rest, err);
-  return rc == MSG_OK ? msg_time_bounds_check(rest, argc - (int)(rest - argv), err) : rc;
+    rc = msg_words_check_plan(&msg_outcome_words, r->plan, &rest, err);
+  for (; rc == MSG_OK && rest < argv + r->argc; rest++)
+    rc = msg_time_bounds_check(rest, *rest != NULL, err);
+  if (r->id_count == 1 && !filter->id) {
+    l->id = *r->ids;
+    filter->id = &l->id;
+  }
+  return rc;
 }
 
-static int runs_filter(sqlite3_vtab_cursor *base, int plan, const char *text, int argc,
-                       sqlite3_value **argv) {
-  cursor *c = (cursor *)base;
-  msg_err err = MSG_ERR_INIT;
-  stop(c);
-  msg_frame frame = msg_frame_enter(((msg_table *)base->pVtab)->c);
-  err.rc = read_filter(c, (unsigned)plan, text, argc, argv, &err);
-  msg_frame_leave(&frame);
-  return err.rc == MSG_OK ? runs_next(base) : end_or_fail(c, &err);
+static int open_listing(msg_scan_request *r, sqlite3_value **argv, void **source, msg_err *err) {
+  listing *l = msg_zalloc(sizeof *l + (size_t)r->argc * sizeof(sqlite3_value *));
+  if (!l)
+    return msg_err_nomem(err);
+  *l = (listing){(msg_table *)r->scan->base.pVtab, r->opened, .filter = MSG_RUN_FILTER_INIT,
+                 .outcomes = 1U << MSG_OUTCOME_NONE, .argument_count = r->argc};
+  const int rc = read_filter(l, r, argv, err);
+  if (rc == MSG_OK)
+    *source = l;
+  else
+    close_listing(l);
+  return rc == MSG_NOTFOUND ? MSG_OK : rc;
 }
 
-static int runs_eof(sqlite3_vtab_cursor *base) {
-  return !((cursor *)base)->runs;
-}
-
-static int runs_column(sqlite3_vtab_cursor *base, sqlite3_context *ctx, int column) {
-  const msg_run *run = &((cursor *)base)->run;
-  char id[MSG_OID_HEX + 1];
+static msg_value value_of(const void *r, int column, char hex[MSG_OID_HEX + 1]) {
+  const msg_run *run = r;
   switch ((enum column)column) {
-  case ID: msg_result_oid(ctx, &run->id); break;
-  case TOPIC: msg_result_text(ctx, run->topic); break;
-  case VALUE: msg_result_value(ctx, &run->value); break;
-  case ATTEMPT: sqlite3_result_int(ctx, run->attempt); break;
-  case NODE: msg_result_text(ctx, run->node); break;
-  case SENT_AT: sqlite3_result_int64(ctx, run->sent_ms); break;
-  case STARTED_AT:
-    if (run->started_ms)
-      sqlite3_result_int64(ctx, run->started_ms);
-    break;
-  case FINISHED_AT: sqlite3_result_int64(ctx, run->finished_ms); break;
-  case OUTCOME: msg_result_text(ctx, msg_outcome_name(run->outcome)); break;
-  case RESULT: msg_result_value(ctx, &run->result); break;
-  case ERROR: msg_result_text(ctx, run->error); break;
-  case DETAIL: msg_result_text(ctx, run->detail); break;
-  case RUN_KEY: {
-    msg_oid_hex(&run->id, id);
-    char *key = sqlite3_mprintf("%s%s", id, run->key);
-    if (!key)
-      return SQLITE_NOMEM;
+  case TOPIC: return msg_value_text(run->topic);
+  case VALUE: return run->value;
+  case ATTEMPT: return msg_value_int(run->attempt);
+  case NODE: return msg_value_text(run->node);
+  case SENT_AT: return msg_value_int(run->sent_ms);
+  case STARTED_AT: return run->started_ms ? msg_value_int(run->started_ms) : (msg_value){};
+  case FINISHED_AT: return msg_value_int(run->finished_ms);
+  case OUTCOME: return msg_value_text(msg_outcome_name(run->outcome));
+  case RESULT: return run->result;
+  case ERROR: return msg_value_text(run->error);
+  case DETAIL: return msg_value_text(run->detail);
+  default: msg_oid_hex(&run->id, hex); return msg_value_text(hex);
+  }
+}
+
+static size_t cost_of_scan(const msg_scan_request *r, uint64_t keys) {
+  const uint64_t indexed = 1U << TOPIC | 1U << OUTCOME | 1U << FINISHED_AT;
+  return r->number & 1 << BY_ID || !(keys & ~indexed) ? MSG_SCAN_INDEXED : MSG_SCAN_UNINDEXED;
+}
+
+static int runs_open(sqlite3_vtab *table, sqlite3_vtab_cursor **out) {
+  static const msg_scan_ops OPS = {sizeof(row), open_listing, next_run, close_listing, keep_run,
+                                   clear_run,   column_name,  value_of, cost_of_scan};
+  return msg_scan_open(table, &OPS, sizeof(msg_scan), out);
+}
+
+static int runs_filter(sqlite3_vtab_cursor *cursor, int number, const char *plan, int argc,
+                       sqlite3_value **argv) {
+  msg_connection *c = ((msg_table *)cursor->pVtab)->c;
+  msg_scan_request r = {(msg_scan *)cursor, number, argc, plan, .argv = argv};
+  msg_err err = MSG_ERR_INIT;
+  msg_scan_reset(r.scan, plan);
+  msg_frame frame = msg_frame_enter(c);
+  int rc = msg_connection_node(c, NULL, &r.opened, &err);
+  if (rc == MSG_OK)
+    rc = msg_scan_begin(&r, &err);
+  return msg_table_leave(cursor->pVtab, &frame, rc, &err);
+}
+
+static int runs_column(sqlite3_vtab_cursor *cursor, sqlite3_context *ctx, int column) {
+  const msg_run *run = ((msg_scan *)cursor)->row;
+  char hex[MSG_OID_HEX + 1];
+  const msg_value v = value_of(run, column, hex);
+  char *key = column == RUN_KEY ? sqlite3_mprintf("%s%s", hex, run->key) : NULL;
+  if (column != RUN_KEY)
+    msg_result_value(ctx, &v);
+  else if (key)
     sqlite3_result_text(ctx, key, -1, sqlite3_free);
-  }
-  }
-  return SQLITE_OK;
+  return column != RUN_KEY || key ? SQLITE_OK : SQLITE_NOMEM;
 }
 
 /* --- deleting ------------------------------------------------------------------------------ */
@@ -371,10 +403,10 @@ static const sqlite3_module MODULE = {
     .xDisconnect = msg_table_disconnect,
     .xDestroy = msg_table_disconnect,
     .xOpen = runs_open,
-    .xClose = runs_close,
+    .xClose = msg_scan_close,
     .xFilter = runs_filter,
-    .xNext = runs_next,
-    .xEof = runs_eof,
+    .xNext = msg_scan_next,
+    .xEof = msg_scan_eof,
     .xColumn = runs_column,
     .xUpdate = runs_update,
     .xBegin = msg_table_begin,

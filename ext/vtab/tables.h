@@ -54,8 +54,9 @@ int msg_table_register(msg_connection *c, const char *name, const sqlite3_module
 /* First member of every table. */
 typedef struct msg_table {
   sqlite3_vtab base;
-  msg_connection *c; /* outlives the table: the module holds a reference */
-  bool needs_claim;  /* A write without a claim is a constraint error, as in msg_acks. */
+  msg_connection *c;       /* outlives the table: the module holds a reference */
+  bool needs_claim;        /* A write without a claim is a constraint error, as in msg_acks. */
+  struct msg_scan *newest; /* No cursor has started a scan or closed since this one opened. */
 } msg_table;
 
 enum {

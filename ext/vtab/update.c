@@ -46,12 +46,12 @@ int msg_update_rowid(sqlite3_vtab_cursor *cursor, sqlite3_int64 *out) {
   if (!row)
     return SQLITE_NOMEM;
   *out = row->number;
-  if (!b->is_writer || b->unused)
+  if (!b->scan.is_writer || b->unused)
     return SQLITE_OK;
   if (!row->columns && !(row->columns = msg_alloc(sizeof *row->columns)))
     return SQLITE_NOMEM;
   const int rc =
-      note_columns(((msg_table *)cursor->pVtab)->c, b->opened, &b->m, row->columns, &err);
+      note_columns(((msg_table *)cursor->pVtab)->c, b->opened, b->scan.row, row->columns, &err);
   return rc == MSG_OK ? SQLITE_OK : msg_vtab_error(cursor->pVtab, &err);
 }
 

@@ -64,9 +64,10 @@ static int check_value(const msg_words *words, sqlite3_value *value, bool ignore
 
 static int check_argument(const msg_words *words, sqlite3_value *argument, bool is_list,
                           bool ignores_case, msg_err *err) {
-  if (!is_list)
-    return sqlite3_value_frombind(argument) ? check_value(words, argument, ignores_case, err)
-                                            : MSG_OK;
+  if (!argument || !is_list)
+    return argument && sqlite3_value_frombind(argument)
+               ? check_value(words, argument, ignores_case, err)
+               : MSG_OK;
   sqlite3_value *v = NULL;
   int step = sqlite3_vtab_in_first(argument, &v);
   for (; step == SQLITE_OK && v; step = sqlite3_vtab_in_next(argument, &v)) {

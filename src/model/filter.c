@@ -87,39 +87,11 @@ int msg_filter_copy(msg_filter *out, const msg_filter *f) {
   return rc;
 }
 
-static bool same_text(const char *a, const char *b) {
-  return a && b ? strcmp(a, b) == 0 : a == b;
-}
-
-static bool same_lists(const msg_filter *a, const msg_filter *b) {
-  bool same = a->topic_count == b->topic_count && a->id_count == b->id_count &&
-              a->follows_moves == b->follows_moves && a->term_count == b->term_count &&
-              a->search.n == b->search.n;
-  for (size_t i = 0; same && i < a->topic_count; i++)
-    same = same_text(a->topics[i], b->topics[i]);
-  for (size_t i = 0; same && i < a->id_count; i++)
-    same = msg_oid_cmp(&a->ids[i], &b->ids[i]) == 0;
-  for (size_t i = 0; same && i < a->term_count; i++)
-    same = msg_term_equals(&a->terms[i], &b->terms[i]);
-  for (size_t i = 0; same && i < a->search.n; i++)
-    same = a->search.at[i].kind == b->search.at[i].kind &&
-           same_text(a->search.at[i].text, b->search.at[i].text);
-  return same;
-}
-
-static bool same_ranges(const msg_filter *a, const msg_filter *b) {
-  return a->seq.lo == b->seq.lo && a->seq.hi == b->seq.hi && a->has_id_lo == b->has_id_lo &&
-         a->has_id_hi == b->has_id_hi && msg_oid_cmp(&a->id_lo, &b->id_lo) == 0 &&
-         msg_oid_cmp(&a->id_hi, &b->id_hi) == 0;
-}
-
-bool msg_filter_equals(const msg_filter *a, const msg_filter *b) {
-  return same_lists(a, b) && same_ranges(a, b) && same_text(a->part_of, b->part_of) &&
-         same_text(a->wait_for, b->wait_for) && same_text(a->without_step, b->without_step) &&
-         a->none == b->none && a->states == b->states && a->jobs == b->jobs &&
-         a->order == b->order && a->descending == b->descending && a->limit == b->limit &&
-         a->topic_limit == b->topic_limit && a->unused == b->unused && a->bare == b->bare &&
-         a->ignores_locks == b->ignores_locks && a->durable == b->durable;
+bool msg_filter_names_keys(const msg_filter *f) {
+  for (size_t i = 0; f->topics && i < f->term_count; i++)
+    if (f->terms[i].field == MSG_FIELD_KEY && f->terms[i].op == MSG_TERM_IN)
+      return true;
+  return false;
 }
 
 void msg_filter_cut_ids(msg_filter *f, const msg_oid *lo, const msg_oid *hi) {
@@ -186,18 +158,23 @@ static int by_seq(const void *left, const void *right) {
   return a->seq == b->seq ? msg_oid_cmp(&a->id, &b->id) : a->seq < b->seq ? -1 : 1;
 }
 
+static int by_number(int64_t left, int64_t right, const msg_message *a, const msg_message *b) {
+  return left == right ? by_seq(a, b) : left < right ? -1 : 1;
+}
+
 static int by_timestamp(const void *left, const void *right) {
   const msg_message *a = left, *b = right;
-  return a->timestamp_ms == b->timestamp_ms  ? by_seq(a, b)
-         : a->timestamp_ms < b->timestamp_ms ? -1
-                                             : 1;
+  return by_number(a->timestamp_ms, b->timestamp_ms, a, b);
+}
+
+static int by_attempts(const void *left, const void *right) {
+  const msg_message *a = left, *b = right;
+  return by_number(a->attempts, b->attempts, a, b);
 }
 
 static int by_deliver_at(const void *left, const void *right) {
   const msg_message *a = left, *b = right;
-  return a->deliver_at_ms == b->deliver_at_ms  ? by_seq(a, b)
-         : a->deliver_at_ms < b->deliver_at_ms ? -1
-                                               : 1;
+  return by_number(a->deliver_at_ms, b->deliver_at_ms, a, b);
 }
 
 static int by_delivery(const void *left, const void *right) {
@@ -209,9 +186,17 @@ static int (*const ORDERS[])(const void *, const void *) = {
     [MSG_ORDER_ID] = by_id,
     [MSG_ORDER_SEQ] = by_seq,
     [MSG_ORDER_TIMESTAMP] = by_timestamp,
+    [MSG_ORDER_ATTEMPTS] = by_attempts,
     [MSG_ORDER_DELIVER_AT] = by_deliver_at,
     [MSG_ORDER_DELIVERY] = by_delivery,
 };
+
+enum msg_field msg_order_field(enum msg_order order) {
+  return order == MSG_ORDER_TIMESTAMP  ? MSG_FIELD_TIMESTAMP
+         : order == MSG_ORDER_ATTEMPTS ? MSG_FIELD_ATTEMPTS
+         : order > MSG_ORDER_SEQ       ? MSG_FIELD_DELIVER_AT
+                                       : MSG_FIELD_ID;
+}
 
 bool msg_filter_precedes(const msg_filter *f, const msg_message *a, const msg_message *b) {
   return (f->descending ? ORDERS[f->order](b, a) : ORDERS[f->order](a, b)) < 0;

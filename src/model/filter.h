@@ -22,14 +22,17 @@ enum msg_order {
   MSG_ORDER_ID,
   MSG_ORDER_SEQ,
   MSG_ORDER_TIMESTAMP,
+  MSG_ORDER_ATTEMPTS,
   MSG_ORDER_DELIVER_AT,
   MSG_ORDER_DELIVERY /* This order is by priority, then by deliver_at. */
 };
 
+/** Returns the field that an order compares last before the seq. */
+enum msg_field msg_order_field(enum msg_order order);
+
 /* A caller gives a store no more terms than this. */
 enum { MSG_FILTER_TERMS_MAX = 32 };
 
-/* A new member must also be compared in msg_filter_equals. */
 typedef struct msg_filter {
   bool none; /* contradiction: no rows */
   char **topics;
@@ -74,8 +77,8 @@ int msg_filter_add_id(msg_filter *f, const msg_oid *id);
 int msg_filter_compare(msg_filter *f, enum msg_field field, enum msg_term_op op, msg_value v);
 /** Makes a deep copy, which the caller clears also after MSG_NOMEM. */
 int msg_filter_copy(msg_filter *out, const msg_filter *f);
-/** Tells whether two filters ask a store for the same, with their lists in the same order. */
-bool msg_filter_equals(const msg_filter *a, const msg_filter *b);
+/** Tells whether it lists topics and keys, for which the stores have an index. */
+bool msg_filter_names_keys(const msg_filter *f);
 /** Narrows the closed range on id. A bound may be NULL. */
 void msg_filter_cut_ids(msg_filter *f, const msg_oid *lo, const msg_oid *hi);
 /** Narrow r to its cut with [lo, hi]. */

@@ -46,6 +46,8 @@ enum msg_field {
 /* A set of fields has one bit for each. */
 #define MSG_FIELD_BIT(name) (1U << MSG_FIELD_##name)
 #define MSG_FIELDS_ALL      (MSG_FIELD_BIT(COUNT) - 1)
+/* This bit stands for the members of a message that are no field, such as part_of. */
+#define MSG_FIELDS_OTHER MSG_FIELD_BIT(COUNT)
 #define MSG_FIELDS_PAYLOAD                                                                         \
   (MSG_FIELD_BIT(MSG) | MSG_FIELD_BIT(VALUE) | MSG_FIELD_BIT(MAP) | MSG_FIELD_BIT(ADDITIONAL))
 

@@ -30,13 +30,6 @@ void msg_term_clear(msg_term *t) {
   *t = (msg_term){0};
 }
 
-bool msg_term_equals(const msg_term *a, const msg_term *b) {
-  bool equals = a->field == b->field && a->op == b->op && a->n == b->n;
-  for (size_t i = 0; equals && i < a->n; i++)
-    equals = compare(&a->values[i], &b->values[i]) == 0;
-  return equals;
-}
-
 bool msg_term_admits(const msg_term *t, msg_value v) {
   if (v.type == MSG_NULL)
     return t->op == MSG_TERM_IS_NULL;

@@ -40,7 +40,6 @@ typedef struct msg_term {
 int msg_term_add(msg_term *t, msg_value v);
 void msg_term_sort(msg_term *t);
 void msg_term_clear(msg_term *t);
-bool msg_term_equals(const msg_term *a, const msg_term *b);
 /** Tells whether a sorted term is true for this value of its field. */
 bool msg_term_admits(const msg_term *t, msg_value v);
 

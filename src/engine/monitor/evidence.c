@@ -52,7 +52,7 @@ static msg_filter filter_of(enum msg_state state) {
   filter.unused = ~(MSG_FIELD_BIT(TOPIC) | MSG_FIELD_BIT(STATE) | MSG_FIELD_BIT(ATTEMPTS) |
                     MSG_FIELD_BIT(REASON) | MSG_FIELD_BIT(TIMESTAMP) | MSG_FIELD_BIT(ID) |
                     MSG_FIELD_BIT(DELIVER_AT) | MSG_FIELD_BIT(GROUP) | MSG_FIELD_BIT(TOKEN) |
-                    MSG_FIELD_BIT(RECIPIENTS) | MSG_TERM_OF_CLAIM);
+                    MSG_FIELD_BIT(RECIPIENTS) | MSG_TERM_OF_CLAIM | MSG_FIELDS_OTHER);
   return filter;
 }
 

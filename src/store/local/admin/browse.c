@@ -1,8 +1,8 @@
 /* browse.c - see browse.h.
  *
  * There is no index over all states of a topic, but an index or a table for each kind of stored
- * state. So a browse by topic or by state is a UNION ALL of one arm each; a browse by id or number
- * has one arm that says everything. */
+ * state. So a browse by topic or by state is a UNION ALL of one arm each; a browse by id, number or
+ * key has one arm that says everything. */
 #include "store/local/admin/browse.h"
 
 #include <string.h>
@@ -65,6 +65,7 @@ static const struct arm whole[] = {
 
 /* These are the values of the fields that terms can compare. */
 #define CLAIM(column) "(SELECT h." column " FROM @.msg_store_claim AS h WHERE h.seq = $seq)"
+#define ATTEMPTS      "coalesce(iif($state IN (1, 6), " CLAIM("attempts") ", NULL), $attempts)"
 #define LEASE(column)                                                                              \
   "(SELECT l." column " FROM @.msg_store_claim AS l WHERE l.seq = " CLAIM("lease") ")"
 static const char *const FIELDS[MSG_FIELD_COUNT] = {
@@ -78,8 +79,7 @@ static const char *const FIELDS[MSG_FIELD_COUNT] = {
     [MSG_FIELD_TIMESTAMP] = "$timestamp",
     [MSG_FIELD_DELIVER_AT] = "$deliver_at",
     [MSG_FIELD_DELETE_AT] = "nullif($delete_at, 0)",
-    [MSG_FIELD_ATTEMPTS] =
-        "coalesce(iif($state IN (1, 6), " CLAIM("attempts") ", NULL), $attempts)",
+    [MSG_FIELD_ATTEMPTS] = ATTEMPTS,
     [MSG_FIELD_OWNER] = LEASE("owner"),
     [MSG_FIELD_SINCE] = LEASE("since"),
     [MSG_FIELD_UNTIL] = MSG_LOCAL_LEASE_END(CLAIM("lease")),
@@ -93,6 +93,7 @@ static const struct {
     [MSG_ORDER_ID] = {"$id", {"2", "2 DESC"}},
     [MSG_ORDER_SEQ] = {"NULL", {"1", "1 DESC"}},
     [MSG_ORDER_TIMESTAMP] = {"$timestamp", {"2, 1", "2 DESC, 1 DESC"}},
+    [MSG_ORDER_ATTEMPTS] = {ATTEMPTS, {"2, 1", "2 DESC, 1 DESC"}},
     [MSG_ORDER_DELIVER_AT] = {"$deliver_at", {"2, 1", "2 DESC, 1 DESC"}},
     [MSG_ORDER_DELIVERY] = {"$priority, $deliver_at", {"2, 3, 1", "2 DESC, 3 DESC, 1 DESC"}},
 };
@@ -113,6 +114,7 @@ struct parameter {
 
 struct text {
   const msg_filter *filter;
+  bool has_rows; /* The statement selects the rows, and not only their numbers. */
   bool may_wait; /* The current arm can have jobs whose deliver_at is raised while they wait. */
   msg_str sql;
   msg_str terms; /* what every arm repeats; "$column" for a column of the message */
@@ -276,7 +278,7 @@ static void put_where(struct text *t, const struct table *table, const char *whe
   put(t, where);
   put(t, ")");
   if (t->filter->jobs && !table) /* The two tables hold only unfinished jobs. */
-    put(t, " AND m.exclusive AND (m.state IN (6, 7) OR " ALIVE ")");
+    put(t, " AND (m.state = 1 OR (m.exclusive AND (m.state IN (6, 7) OR " ALIVE ")))");
   if (t->terms.n)
     put_terms(t, table, t->terms.s);
   if (t->sets.n)
@@ -299,7 +301,10 @@ static void put_order(struct text *t) {
 /* index: the end of its name; NULL: by number, if that can be. */
 static void put_select(struct text *t, const char *index, const char *where) {
   t->may_wait = !index || (strcmp(index, "mortal") != 0 && strcmp(index, "live") != 0);
-  put_result(t, NULL);
+  if (t->has_rows) /* Here too, the seq and the id come first. */
+    msg_local_select_row(&t->sql, t->filter->unused);
+  else
+    put_result(t, NULL);
   put(t, " FROM @.msg_store_message AS m");
   if (index)
     msg_str_appendf(&t->sql, " INDEXED BY msg_store_message_%s", index);
@@ -340,20 +345,20 @@ static void put_union(struct text *t, const struct arm *a, size_t n, unsigned st
   }
 }
 
-/* Another index (id, number) leads: the states are one condition, and the + keeps SQLite from
- * their indexes. */
+/* Another index leads, so the states are one condition. The CASE keeps SQLite from their indexes,
+ * and unlike a unary plus it stops at the first arm that is true. */
 static void put_together(struct text *t, const char *index, unsigned states) {
   msg_str any = MSG_STR_INIT;
   for (size_t i = 0; i < sizeof arms / sizeof *arms; i++)
     if (arms[i].state & states)
-      msg_str_appendf(&any, "%s(%s)", any.n ? " OR " : "+(", arms[i].where);
-  msg_str_append(&any, ")");
+      msg_str_appendf(&any, "%s(%s)", any.n ? " OR " : "CASE WHEN ", arms[i].where);
+  msg_str_append(&any, " THEN 1 END");
   t->sql.nomem = t->sql.nomem || any.nomem;
   put_select(t, index, any.nomem ? "0" : any.s);
   msg_str_clear(&any);
 }
 
-static void build(struct text *t, const msg_filter *f) {
+static void build(struct text *t, const msg_filter *f, bool by_key) {
   const char *id = f->id_count || f->has_id_lo || f->has_id_hi ? "id" : NULL;
   bool led = id || f->part_of || f->wait_for || f->seq.lo != INT64_MIN || f->seq.hi != INT64_MAX;
   unsigned states = f->states & ANY ? f->states & ANY : ANY;
@@ -364,6 +369,12 @@ static void build(struct text *t, const msg_filter *f) {
       __builtin_popcount(states) >= MSG_STATE_COUNT - 2) {
     led = true;
     id = f->order == MSG_ORDER_ID ? "id" : NULL;
+  }
+  t->has_rows = led && !by_key &&
+                (f->order == MSG_ORDER_ANY || f->order == (id ? MSG_ORDER_ID : MSG_ORDER_SEQ));
+  if (by_key) {
+    led = true;
+    id = "key";
   }
   if (states == ANY && led)
     put_select(t, id, "1");
@@ -384,15 +395,28 @@ static int bind(const struct text *t, sqlite3_stmt *stmt) {
   return rc;
 }
 
-int msg_local_browse_open(msg_local_session *s, const msg_filter *filter, int64_t now_ms,
-                          sqlite3_stmt **out, msg_err *err) {
+/* The index of the keys exists once a message with a key has been sent. */
+static int finds_by_key(msg_local_session *s, const msg_filter *f, bool *out, msg_err *err) {
+  static const char sql[] = "SELECT 1 FROM @.sqlite_schema WHERE name = 'msg_store_message_key'";
+  return msg_filter_names_keys(f) && !f->id_count ? msg_local_has_row(s, sql, out, err) : MSG_OK;
+}
+
+int msg_local_browse_open(msg_local_session *s, const msg_filter *filter, int first, int64_t now_ms,
+                          sqlite3_stmt **out, bool *has_rows, msg_err *err) {
+  bool by_key = false;
+  const int found = finds_by_key(s, filter, &by_key, err);
+  if (found != MSG_OK)
+    return found;
   struct text *t = msg_zalloc(sizeof *t); /* large for a stack that may be a coroutine's */
   sqlite3_stmt *stmt = NULL;
   if (!t)
     return msg_err_nomem(err);
   add_text(t, s->queue);
   add_number(t, now_ms);
-  build(t, filter);
+  build(t, filter, by_key);
+  *has_rows = t->has_rows;
+  if (first > 0 && !t->has_rows)
+    msg_str_appendf(&t->sql, " LIMIT %d", first);
   int rc = SQLITE_NOMEM;
   if (!t->sql.nomem && !t->terms.nomem && !t->sets.nomem) {
     rc = msg_schema_prepare(s->db, s->schema, t->sql.s, 0, &stmt);

@@ -6,10 +6,12 @@
 
 #define MSG_LOCAL_ANY_STATE ((1u << MSG_STATE_COUNT) - 1)
 
-/** The numbers (column 0) of what the filter means at `now`, in its order and within its
- *  limit. *out is the caller's to finalize.
+/** Compiles a statement for what the filter means at `now`, in its order and within its limit.
+ *  If *has_rows is set, it selects the columns of msg_local_select_row, and no write can move a
+ *  job within it. Otherwise it selects only the seq, of at most `first` messages unless that is 0.
+ *  *out is the caller's to finalize.
  *  Errors: MSG_NOMEM; as msg_local_fail. */
-int msg_local_browse_open(msg_local_session *s, const msg_filter *filter, int64_t now_ms,
-                          sqlite3_stmt **out, msg_err *err);
+int msg_local_browse_open(msg_local_session *s, const msg_filter *filter, int first, int64_t now_ms,
+                          sqlite3_stmt **out, bool *has_rows, msg_err *err);
 
 #endif

@@ -1,105 +1,151 @@
-/* find.c - browsing: a filter becomes a statement that gives numbers (browse.h), by which the
- * messages are read. */
-#include <string.h>
-
+/* find.c - browsing. A filter becomes a statement (browse.h), which gives either the rows or their
+ * numbers.
+ *
+ * The host may write between two rows, and a change of state moves a job from one index to another.
+ * An open statement over those indexes could then miss the job or give it twice. Such a statement
+ * therefore always runs to its end, and makes a list of numbers. */
 #include "base/clock.h"
 #include "base/mem.h"
 #include "store/local/admin/browse.h"
 #include "store/local/db/reading.h"
 #include "store/local/lifecycle/lease.h"
+#include "store/local/lifecycle/move.h"
 #include "store/local/lifecycle/sets.h"
 #include "store/local/lifecycle/signals.h"
 #include "store/local/lifecycle/steps.h"
 
-static const char sql_at[] =
-    "SELECT " MSG_LOCAL_COLUMNS " FROM @.msg_store_message AS m WHERE m.seq = ?1 AND m.queue = ?2";
-static const char sql_light_at[] =
-    "SELECT " MSG_LOCAL_LIGHT_COLUMNS
-    " FROM @.msg_store_message AS m WHERE m.seq = ?1 AND m.queue = ?2";
-static const char sql_get[] =
-    "SELECT " MSG_LOCAL_COLUMNS " FROM @.msg_store_message AS m WHERE m.id = ?1 AND m.queue = ?2";
+/* The caller may stop early, so the first list has only this many numbers. */
+enum { FIRST_LIST = 64 };
+/* One pass over the table is cheaper than lookups if it wants at least one row of this many. */
+enum { DENSE = 4 };
+
+#define FROM " FROM @.msg_store_message AS m WHERE "
+static const char sql_at[] = "SELECT " MSG_LOCAL_COLUMNS FROM "m.seq = ?1 AND m.queue = ?2";
+static const char sql_get[] = "SELECT " MSG_LOCAL_COLUMNS FROM "m.id = ?1 AND m.queue = ?2";
 
 typedef struct local_find {
   msg_find base;
   msg_local_session *s;
-  sqlite3_stmt *stmt; /* NULL: no rows */
-  bool kept;  /* stmt is the session's, not ours to finalize, and gives the message itself */
-  bool ready; /* stmt stands on a row not given out yet */
-  bool over;
+  msg_filter filter;
   int64_t now_ms;
-  int64_t
-      top; /* highest seq when it began: what is sent while the rows are read is not among them */
-  bool omits_payload;
-  msg_filter rest; /* The row of a kept statement must match this. */
+  sqlite3_stmt *pin; /* This has read `top`, and keeps the snapshot while it is open. */
+  int64_t top;       /* A message that is sent during the browse gets a higher seq. */
+  /* This gives the rows, or with `is_listed` reads the one with a number. It is NULL at the end. */
+  sqlite3_stmt *rows;
+  bool is_listed;
+  bool is_on_row; /* `rows` is on a row that was not given yet. */
+  bool is_lookup; /* `rows` tests only the id or the seq, so the filter has to be applied. */
+  bool is_first;  /* `list` has only the first numbers. */
+  msg_local_seqs list;
+  size_t next;
+  msg_local_seqs given; /* These sorted numbers of the first list are not given again. */
   msg_local_takers takers;
 } local_find;
 
 /* ---- the browse ---- */
 
-static bool impossible(const msg_filter *f) {
-  return f->none || f->limit == 0 || f->seq.lo > f->seq.hi;
+static void drop_rows(local_find *f) {
+  msg_local_done(f->s, f->rows);
+  f->rows = NULL;
 }
 
-struct opening {
-  local_find *f;
-  const msg_filter *filter;
-};
+static void finish(local_find *f) {
+  drop_rows(f);
+  msg_local_done(f->s, f->pin);
+  f->pin = NULL;
+}
 
-static void drop_stmt(local_find *f) {
-  if (f->kept)
-    msg_local_done(f->s, f->stmt);
-  else
-    sqlite3_finalize(f->stmt);
-  f->stmt = NULL;
+static int prepare_lookup(local_find *f, msg_err *err) {
+  msg_str sql = MSG_STR_INIT;
+  msg_local_select_row(&sql, f->filter.unused);
+  msg_str_append(&sql, FROM "m.seq = ?1");
+  const int rc =
+      sql.nomem ? SQLITE_NOMEM : msg_schema_prepare(f->s->db, f->s->schema, sql.s, 0, &f->rows);
+  msg_str_clear(&sql);
+  return rc == SQLITE_OK ? MSG_OK : msg_local_fail(f->s, rc, "find", err);
+}
+
+/* Replaces the statement and the list. */
+static int browse(local_find *f, int first, msg_err *err) {
+  sqlite3_stmt *stmt = NULL;
+  bool has_rows = false;
+  drop_rows(f);
+  f->list.n = f->next = 0;
+  int rc = msg_local_browse_open(f->s, &f->filter, first, f->now_ms, &stmt, &has_rows, err);
+  f->is_listed = !has_rows;
+  if (rc == MSG_OK && has_rows)
+    f->rows = stmt;
+  else if (rc == MSG_OK && (rc = msg_local_seqs_read(f->s, stmt, &f->list, err)) == MSG_OK)
+    rc = f->list.n > 0 ? prepare_lookup(f, err) : MSG_OK;
+  f->is_first = first > 0 && f->list.n == (size_t)first;
+  return rc;
+}
+
+/* Continues after the first list. Unless the filter has an order, the table's is the fastest. */
+static int browse_rest(local_find *f, msg_err *err) {
+  f->given = f->list;
+  f->list = (msg_local_seqs){};
+  msg_local_seqs_sort(&f->given);
+  const int rc = browse(f, 0, err);
+  msg_range all = {INT64_MAX, 0};
+  for (size_t i = 0; i < f->list.n; i++) {
+    all.lo = f->list.at[i] < all.lo ? f->list.at[i] : all.lo;
+    all.hi = f->list.at[i] > all.hi ? f->list.at[i] : all.hi;
+  }
+  if (rc == MSG_OK && f->list.n > 0 && (all.hi - all.lo) / DENSE < (int64_t)f->list.n) {
+    f->filter.seq = all;
+    return browse(f, 0, err);
+  }
+  msg_local_seqs_sort(&f->list);
+  return rc;
 }
 
 /* Look-ups by id come by the thousand from joins, those by seq from a DELETE or UPDATE: their
- * statements are kept. *kept false: it is none of them. */
-static int look_up(local_find *f, const msg_filter *filter, bool *kept, msg_err *err) {
+ * statements are kept. */
+static int start(local_find *f, msg_err *err) {
+  static const char sql_top[] = "SELECT coalesce(max(seq), 0) FROM @.msg_store_message NOT INDEXED";
   msg_local_session *s = f->s;
-  bool all = filter->seq.lo == INT64_MIN && filter->seq.hi == INT64_MAX;
-  *kept = true;
-  if (filter->id_count == 1 && all)
-    return msg_local_bound(s, sql_get, &f->stmt, err, "dt", &filter->ids[0], s->queue);
-  if (filter->id_count == 0 && filter->seq.lo == filter->seq.hi)
-    return msg_local_bound(s, sql_at, &f->stmt, err, "it", filter->seq.lo, s->queue);
-  *kept = false;
-  return MSG_OK;
+  const msg_filter filter = f->filter;
+  const bool by_id = filter.id_count == 1, by_seq = filter.seq.lo == filter.seq.hi;
+  if ((f->is_lookup = by_id || by_seq)) {
+    f->filter.unused = 0;
+    return by_id ? msg_local_bound(s, sql_get, &f->rows, err, "dt", filter.ids, s->queue)
+                 : msg_local_bound(s, sql_at, &f->rows, err, "it", filter.seq.lo, s->queue);
+  }
+  int rc = msg_local_stmt(s, sql_top, &f->pin, err);
+  if (rc != MSG_OK || (rc = msg_local_row(s, f->pin, err)) != MSG_OK)
+    return rc;
+  f->top = sqlite3_column_int64(f->pin, 0);
+  return browse(f, filter.order == MSG_ORDER_ANY && filter.limit < 0 ? FIRST_LIST : 0, err);
 }
 
-static int read_top(local_find *f, msg_err *err) {
-  static const char sql[] = "SELECT coalesce(max(seq), 0) FROM @.msg_store_message NOT INDEXED";
-  sqlite3_stmt *stmt = NULL;
-  int rc = msg_local_bound(f->s, sql, &stmt, err, "");
-  if (rc == MSG_OK)
-    rc = msg_local_row(f->s, stmt, err);
-  if (rc == MSG_OK)
-    f->top = sqlite3_column_int64(stmt, 0);
-  msg_local_done(f->s, stmt);
-  return rc;
+/* Moves `rows` to its next row. A listed message may have been deleted meanwhile. */
+static int step(local_find *f, msg_err *err) {
+  int rc = MSG_NOTFOUND;
+  while (f->is_listed && rc == MSG_NOTFOUND && f->next < f->list.n) {
+    sqlite3_reset(f->rows);
+    sqlite3_bind_int64(f->rows, 1, f->list.at[f->next++]);
+    rc = msg_local_row(f->s, f->rows, err);
+  }
+  if (rc == MSG_NOTFOUND && f->is_first)
+    return (rc = browse_rest(f, err)) == MSG_OK ? step(f, err) : rc;
+  return f->is_listed ? rc : msg_local_row(f->s, f->rows, err);
 }
 
 /* Steps to the first row, so that a lock is met where it can be waited for. */
 static int find_work(msg_local_session *s, void *arg, msg_err *err) {
-  struct opening *o = arg;
-  local_find *f = o->f;
-  drop_stmt(f);
-  f->top = INT64_MAX;
+  local_find *f = arg;
+  finish(f);
   bool possible = true;
   int rc = MSG_OK;
-  if (o->filter->part_of || o->filter->wait_for)
+  if (f->filter.part_of || f->filter.wait_for)
     rc = msg_local_sets_exist(s, &possible, err);
-  if (rc != MSG_OK || !possible)
+  if (rc != MSG_OK || !possible || (rc = start(f, err)) != MSG_OK)
     return rc;
-  rc = look_up(f, o->filter, &f->kept, err);
-  if (rc == MSG_OK && !f->kept)
-    rc = read_top(f, err);
-  if (rc == MSG_OK && !f->kept)
-    rc = msg_local_browse_open(s, o->filter, f->now_ms, &f->stmt, err);
-  if (rc == MSG_OK)
-    rc = msg_local_step(s, f->stmt, &f->ready, err);
-  f->over = rc == MSG_OK && !f->ready;
-  return rc;
+  f->is_on_row = (rc = step(f, err)) == MSG_OK;
+  if (!f->is_on_row)
+    finish(f);
+  return rc == MSG_NOTFOUND ? MSG_OK : rc;
 }
 
 static const struct msg_find_ops FIND_OPS = {
@@ -114,13 +160,11 @@ int msg_local_find(msg_session *base, const msg_filter *filter, msg_find **out, 
   f->base.ops = &FIND_OPS;
   f->s = (msg_local_session *)base;
   f->now_ms = msg_clock_now_ms();
-  msg_filter_init(&f->rest);
-  f->omits_payload = (filter->unused & MSG_FIELDS_PAYLOAD) == MSG_FIELDS_PAYLOAD;
-  f->takers.bare = filter->bare;
-  struct opening o = {.f = f, .filter = filter};
-  int rc = impossible(filter) ? MSG_OK : msg_local_read(f->s, "find", find_work, &o, err);
-  if (rc == MSG_OK && f->kept && msg_filter_copy(&f->rest, filter) != MSG_OK)
-    rc = msg_err_nomem(err);
+  f->top = INT64_MAX;
+  f->takers.bare = filter->bare || filter->unused & MSG_FIELD_BIT(PROCESSED_BY);
+  int rc = msg_filter_copy(&f->filter, filter) == MSG_OK ? MSG_OK : msg_err_nomem(err);
+  if (rc == MSG_OK && !filter->none && filter->limit != 0 && filter->seq.lo <= filter->seq.hi)
+    rc = msg_local_read(f->s, "find", find_work, f, err);
   if (rc != MSG_OK)
     msg_local_find_close(&f->base);
   else
@@ -128,71 +172,52 @@ int msg_local_find(msg_session *base, const msg_filter *filter, msg_find **out, 
   return rc;
 }
 
-static int read_row(msg_local_session *s, sqlite3_stmt *stmt, int64_t now_ms,
-                    msg_local_takers *takers, msg_message *out, msg_err *err) {
-  msg_message m;
-  int rc = msg_local_read_row(stmt, now_ms, &m, err);
-  if (rc != MSG_OK)
-    return rc;
-  rc = msg_local_takers_fill(s, takers, sqlite3_column_int(stmt, 3), &m, err);
-  if (rc == MSG_OK && msg_local_row_in_sets(stmt))
-    rc = msg_local_sets_fill(s, &m, err);
-  if (rc == MSG_OK && m.state == MSG_STATE_CLAIMED)
-    rc = msg_local_lease_show(s, sqlite3_column_int64(stmt, 6), &m, err);
+static int read_row(msg_local_session *s, sqlite3_stmt *stmt, unsigned unused, int64_t now_ms,
+                    msg_local_takers *takers, msg_message *m, msg_err *err) {
+  msg_local_row_facts row;
+  int rc = msg_local_read_fields(stmt, unused, now_ms, m, &row, err);
   if (rc == MSG_OK)
-    *out = m;
-  else
-    msg_message_clear(&m);
+    rc = msg_local_takers_fill(s, takers, row.stored_state, m, err);
+  if (rc == MSG_OK && row.in_sets)
+    rc = msg_local_sets_fill(s, m, err);
+  if (rc == MSG_OK && m->state == MSG_STATE_CLAIMED &&
+      ~unused & (MSG_TERM_OF_CLAIM | MSG_FIELD_BIT(TOKEN)))
+    rc = msg_local_lease_show(s, row.lease, m, err);
+  if (rc != MSG_OK)
+    msg_message_clear(m);
   return rc;
 }
 
-/* Of the row that the browse is at. MSG_NOTFOUND: the host has deleted it meanwhile. */
-static int read_found(local_find *f, msg_message *out, msg_err *err) {
-  sqlite3_stmt *stmt = NULL;
-  if (f->kept)
-    return read_row(f->s, f->stmt, f->now_ms, &f->takers, out, err);
-  int rc = msg_local_bound(f->s, f->omits_payload ? sql_light_at : sql_at, &stmt, err, "it",
-                           sqlite3_column_int64(f->stmt, 0), f->s->queue);
-  if (rc == MSG_OK)
-    rc = msg_local_row(f->s, stmt, err);
-  if (rc == MSG_OK)
-    rc = read_row(f->s, stmt, f->now_ms, &f->takers, out, err);
-  msg_local_done(f->s, stmt);
-  return rc;
+static bool is_wanted(const local_find *f, const msg_message *m) {
+  if (f->is_lookup)
+    return msg_filter_match(&f->filter, m);
+  return m->seq <= f->top && !msg_local_seqs_have(&f->given, m->seq);
 }
 
 int msg_local_find_next(msg_find *base, msg_message *out, msg_err *err) {
   local_find *f = (local_find *)base;
-  while (f->stmt && !f->over) {
-    f->s->what = "find";
-    msg_message m;
-    int rc = f->ready ? MSG_OK : msg_local_row(f->s, f->stmt, err);
-    f->ready = false;
-    f->over = rc != MSG_OK; /* another step would begin again */
-    if (rc != MSG_OK)
-      return rc;
-    rc = read_found(f, &m, err);
-    if (rc == MSG_NOTFOUND)
-      continue;
-    f->over = rc != MSG_OK;
-    if (rc != MSG_OK)
-      return rc;
-    if (m.seq <= f->top && msg_filter_match(&f->rest, &m)) {
-      *out = m;
+  int rc = f->rows ? MSG_OK : MSG_NOTFOUND;
+  f->s->what = "find";
+  while (rc == MSG_OK && (f->is_on_row || (rc = step(f, err)) == MSG_OK)) {
+    f->is_on_row = false;
+    rc = read_row(f->s, f->rows, f->filter.unused, f->now_ms, &f->takers, out, err);
+    if (rc == MSG_OK && is_wanted(f, out))
       return MSG_OK;
-    }
-    msg_message_clear(&m);
+    msg_message_clear(out);
   }
-  return MSG_NOTFOUND;
+  finish(f); /* Another step would begin again. */
+  return rc;
 }
 
 void msg_local_find_close(msg_find *base) {
   local_find *f = (local_find *)base;
   if (!f)
     return;
-  drop_stmt(f);
+  finish(f);
   msg_local_takers_clear(&f->takers);
-  msg_filter_clear(&f->rest);
+  msg_filter_clear(&f->filter);
+  msg_free(f->list.at);
+  msg_free(f->given.at);
   msg_free(f);
 }
 
@@ -219,7 +244,7 @@ static int get_work(msg_local_session *s, void *arg, msg_err *err) {
   sqlite3_stmt *stmt = NULL;
   int rc = msg_local_bound(s, sql_get, &stmt, err, "dt", g->id, s->queue);
   if (rc == MSG_OK && (rc = msg_local_row(s, stmt, err)) == MSG_OK) {
-    rc = read_row(s, stmt, msg_clock_now_ms(), &takers, g->out, err);
+    rc = read_row(s, stmt, 0, msg_clock_now_ms(), &takers, g->out, err);
     g->found = rc == MSG_OK;
   }
   msg_local_done(s, stmt);

@@ -106,7 +106,7 @@ static int count_claims(msg_local_session *s, void *arg, msg_err *err) {
   int rc = msg_local_bound(s, sql, &stmt, err, "ti", s->queue, msg_local_lease_after(c->now_ms));
   while (rc == MSG_OK && (rc = msg_local_row(s, stmt, err)) == MSG_OK) {
     msg_value topic;
-    rc = msg_local_column_value(stmt, 0, &topic, err);
+    rc = msg_local_value(sqlite3_column_value(stmt, 0), &topic, err);
     if (rc != MSG_OK || topic.type != MSG_TEXT)
       continue;
     size_t i = msg_texts_search(c->topics, c->n, topic.p);

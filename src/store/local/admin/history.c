@@ -24,9 +24,12 @@ enum column {
 };
 
 /* clang-format off */
+/* SQLite does not read the pages of a large column that is left out. */
+#define UNLESS(omitted, column) "CASE WHEN NOT " omitted " THEN " column " END"
 #define COLUMNS                                                                                    \
-  "SELECT seq, id, topic, node, error, detail, outcome, attempt, sent_at, started_at,"             \
-  " finished_at, json, result, value FROM "
+  "SELECT seq, id, topic, node, " UNLESS("?8", "error") ", " UNLESS("?9", "detail") ", outcome,"   \
+  " attempt, sent_at, started_at, finished_at, json, " UNLESS("?10", "result") ", "                \
+  UNLESS("?11", "value") " FROM "
 #define WANTED " WHERE queue = ?1 AND +seq >= ?2 AND ?7 IN (0, outcome) AND "
 #define BY_ID(order)                                                                               \
   COLUMNS "@.msg_store_run " MSG_LOCAL_RUNS_BY_ID WANTED "finished_at BETWEEN ?3 AND ?4"           \
@@ -59,12 +62,7 @@ enum column {
 /* The index of these two is newest_first. */
 static const char *const SQL_BY_ID[] = {BY_ID("ASC"), BY_ID("DESC")};
 static const char *const SQL_MERGED[] = {MERGED("ASC", ">", "<= ?4"), MERGED("DESC", "<", ">= ?3")};
-/* SQLite does not read the pages of a large column that is left out. */
-#define UNLESS(omitted, column) "CASE WHEN NOT " omitted " THEN " column " END"
-static const char SQL_AT[] =
-    "SELECT seq, id, topic, node, " UNLESS("?2", "error") ", " UNLESS("?3", "detail") ", outcome,"
-    " attempt, sent_at, started_at, finished_at, json, " UNLESS("?4", "result") ", "
-    UNLESS("?5", "value") " FROM @.msg_store_run WHERE seq = ?1";
+static const char SQL_AT[] = COLUMNS "@.msg_store_run WHERE seq = ?1";
 static const char SQL_ALL[] =
     COLUMNS "@.msg_store_run NOT INDEXED" WANTED "finished_at BETWEEN ?3 AND ?4 ORDER BY seq";
 /* clang-format on */
@@ -86,33 +84,40 @@ static void finish(listing *l) {
   l->stmt = l->run = NULL;
 }
 
+static void omit_columns(sqlite3_stmt *stmt, const msg_run_filter *f) {
+  const bool omits[] = {f->omits_error, f->omits_detail, f->omits_result, f->omits_value};
+  for (int i = 0; i < 4; i++)
+    sqlite3_bind_int(stmt, 8 + i, omits[i]);
+}
+
 static int read_run(sqlite3_stmt *stmt, msg_run *out, msg_err *err) {
+  sqlite3_value *v[VALUE + 1];
   const char *text[TEXTS];
-  for (int i = 0; i < TEXTS; i++) {
-    bool is_null = sqlite3_column_type(stmt, i) == SQLITE_NULL;
-    text[i] = (const char *)sqlite3_column_text(stmt, i);
-    if (!text[i] && !is_null)
+  for (int i = 0; i <= VALUE; i++)
+    v[i] = sqlite3_column_value(stmt, i);
+  for (int i = 0; i < TEXTS; i++)
+    if (!(text[i] = (const char *)sqlite3_value_text(v[i])) &&
+        sqlite3_value_type(v[i]) != SQLITE_NULL)
       return msg_err_nomem(err);
-  }
   *out = (msg_run){.key = text[SEQ],
                    .topic = text[TOPIC],
                    .node = text[NODE],
-                   .attempt = sqlite3_column_int(stmt, ATTEMPT),
-                   .outcome = (enum msg_outcome)sqlite3_column_int(stmt, OUTCOME),
-                   .sent_ms = sqlite3_column_int64(stmt, SENT_AT),
-                   .started_ms = sqlite3_column_int64(stmt, STARTED_AT),
-                   .finished_ms = sqlite3_column_int64(stmt, FINISHED_AT),
+                   .attempt = sqlite3_value_int(v[ATTEMPT]),
+                   .outcome = (enum msg_outcome)sqlite3_value_int(v[OUTCOME]),
+                   .sent_ms = sqlite3_value_int64(v[SENT_AT]),
+                   .started_ms = sqlite3_value_int64(v[STARTED_AT]),
+                   .finished_ms = sqlite3_value_int64(v[FINISHED_AT]),
                    .error = text[ERROR],
                    .detail = text[DETAIL]};
   if (!text[ID] || !msg_oid_parse(text[ID], &out->id))
     return msg_err_set(err, MSG_CORRUPT,
                        "the run with seq %s has no valid id: delete the row from msg_store_run",
                        text[SEQ]);
-  int rc = msg_local_column_value(stmt, VALUE, &out->value, err);
+  int rc = msg_local_value(v[VALUE], &out->value, err);
   if (rc != MSG_OK)
     return rc;
-  rc = msg_local_column_value(stmt, RESULT, &out->result, err);
-  unsigned json = (unsigned)sqlite3_column_int(stmt, JSON);
+  rc = msg_local_value(v[RESULT], &out->result, err);
+  unsigned json = (unsigned)sqlite3_value_int(v[JSON]);
   out->value.json = json & 1U;
   out->result.json = json & 2U;
   return rc;
@@ -122,11 +127,11 @@ static int read_run(sqlite3_stmt *stmt, msg_run *out, msg_err *err) {
 static int look_up(listing *l, msg_err *err) {
   msg_local_done(l->s, l->run);
   l->run = NULL;
-  const msg_run_filter *f = &l->filter;
-  int rc = msg_local_bound(l->s, SQL_AT, &l->run, err, "iiiii", sqlite3_column_int64(l->stmt, 0),
-                           (int64_t)f->omits_error, (int64_t)f->omits_detail,
-                           (int64_t)f->omits_result, (int64_t)f->omits_value);
-  return rc == MSG_OK ? msg_local_row(l->s, l->run, err) : rc;
+  const int rc = msg_local_bound(l->s, SQL_AT, &l->run, err, "i", sqlite3_column_int64(l->stmt, 0));
+  if (rc != MSG_OK)
+    return rc;
+  omit_columns(l->run, &l->filter);
+  return msg_local_row(l->s, l->run, err);
 }
 
 static int listing_next(msg_runs *base, msg_run *out, msg_err *err) {
@@ -159,7 +164,10 @@ static int open_listing(msg_local_session *s, void *arg, msg_err *err) {
   listing *l = arg;
   const msg_run_filter *f = &l->filter;
   const char *id = l->id[0] ? l->id : NULL;
-  l->merges = !id && (l->topic || f->outcome || f->newest_first);
+  /* Most runs are done, so one pass finds those faster than the index. */
+  const bool wants_most =
+      !f->outcome || (f->outcome == MSG_OUTCOME_DONE && f->from_ms == 0 && f->to_ms == INT64_MAX);
+  l->merges = !id && (l->topic || !wants_most || f->newest_first);
   const char *sql = l->merges ? SQL_MERGED[f->newest_first]
                     : id      ? SQL_BY_ID[f->newest_first]
                               : SQL_ALL;
@@ -172,6 +180,8 @@ static int open_listing(msg_local_session *s, void *arg, msg_err *err) {
   rc = msg_local_bound(s, sql, &l->stmt, err, "tiiitti", s->queue,
                        (msg_clock_now_ms() + 1) << MSG_LOCAL_RUN_BITS, f->from_ms, f->to_ms,
                        l->topic, id, (int64_t)f->outcome);
+  if (rc == MSG_OK && !l->merges)
+    omit_columns(l->stmt, f);
   if (rc == MSG_OK)
     rc = msg_local_row(s, l->stmt, err);
   l->on_row = rc == MSG_OK;

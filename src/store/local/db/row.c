@@ -4,45 +4,44 @@
 #include "base/mem.h"
 #include "store/local/db/session.h"
 
-/* In the order of MSG_LOCAL_COLUMNS. */
-enum column {
-  SEQ,
-  ID,
-  TOPIC,
-  STATE,
-  PRIORITY,
-  DELIVER_AT,
-  LEASE,
-  DELETE_AT,
-  ATTEMPTS,
-  GRP,
-  SENDER,
-  SENDER_HOST,
-  EXCLUSIVE,
-  TIMESTAMP,
-  TTL,
-  TIMING_OUT,
-  DELETE_AFTER,
-  IN_ANSWER_TO,
-  RECIPIENTS,
-  MSG,
-  VALUE,
-  JSON,
-  MAP,
-  ADDITIONAL,
-  KEY,
-  REASON,
-  MAX_ATTEMPTS,
-  IN_SETS
-};
+#define F(name)                  MSG_FIELD_BIT(name)
+#define OF_STATE                 (F(STATE) | F(TOKEN) | F(PROCESSED_BY) | MSG_TERM_OF_CLAIM)
+#define NAME(name, fields, sql)  name,
+#define ENTRY(name, fields, sql) {fields, ", " sql},
+enum column { MSG_LOCAL_HELD_ROW(NAME) COLUMN_COUNT };
+static const struct {
+  unsigned fields;
+  const char *sql;
+} COLUMNS[] = {MSG_LOCAL_HELD_ROW(ENTRY)};
 
-static bool is_null(sqlite3_stmt *stmt, int i) {
-  return sqlite3_column_type(stmt, i) == SQLITE_NULL;
+void msg_local_select_row(msg_str *sql, unsigned unused) {
+  msg_str_append(sql, "SELECT seq");
+  for (int i = 0; i < COLUMN_COUNT; i++)
+    if (COLUMNS[i].fields & ~unused)
+      msg_str_append(sql, COLUMNS[i].sql);
+}
+
+/* In the following functions, `v` is a null pointer for a column that the row leaves out. */
+
+static bool is_null(sqlite3_value *v) {
+  return !v || sqlite3_value_type(v) == SQLITE_NULL;
+}
+
+static int64_t number(sqlite3_value *v) {
+  return v ? sqlite3_value_int64(v) : 0;
+}
+
+static char *copy_text(sqlite3_value *v, bool *nomem) {
+  if (is_null(v))
+    return NULL;
+  char *copy = msg_strdup((const char *)sqlite3_value_text(v));
+  *nomem |= !copy;
+  return copy;
 }
 
 /* False: not an id. NULL leaves *out zero. */
-static bool read_oid(sqlite3_stmt *stmt, int i, msg_oid *out) {
-  return is_null(stmt, i) || msg_oid_parse((const char *)sqlite3_column_text(stmt, i), out);
+static bool read_oid(sqlite3_value *v, msg_oid *out) {
+  return is_null(v) || msg_oid_parse((const char *)sqlite3_value_text(v), out);
 }
 
 /* What is due is ready, though nobody has swept since. */
@@ -64,42 +63,17 @@ static bool read_state(int stored, bool claimed, bool due, bool expired, enum ms
   return true;
 }
 
-/* Text and blob share their shape; *nomem as in msg_local_column_dup. */
-static void read_bytes(sqlite3_stmt *stmt, int i, enum msg_type type, msg_value *out, bool *nomem) {
-  const void *bytes =
-      type == MSG_TEXT ? sqlite3_column_text(stmt, i) : sqlite3_column_blob(stmt, i);
-  size_t n = (size_t)sqlite3_column_bytes(stmt, i);
-  char *copy = (bytes || n == 0) ? msg_alloc(n + 1) : NULL;
-  if (!copy) {
-    *nomem = true;
+static void read_value(sqlite3_value *v, sqlite3_value *json, msg_value *out, bool *nomem) {
+  msg_value stored;
+  if (!v)
     return;
-  }
-  if (n > 0)
-    memcpy(copy, bytes, n);
-  copy[n] = '\0';
-  *out = (msg_value){.type = type, .owned = true, .p = copy, .n = n};
-}
-
-static void read_value(sqlite3_stmt *stmt, int i, int json, msg_value *out, bool *nomem) {
-  switch (sqlite3_column_type(stmt, i)) {
-  case SQLITE_INTEGER: *out = msg_value_int(sqlite3_column_int64(stmt, i)); break;
-  case SQLITE_FLOAT:
-    *out = (msg_value){.type = MSG_REAL, .r = sqlite3_column_double(stmt, i)};
-    break;
-  case SQLITE_TEXT:
-    read_bytes(stmt, i, MSG_TEXT, out, nomem);
-    out->json = sqlite3_column_int(stmt, json) != 0;
-    break;
-  case SQLITE_BLOB: read_bytes(stmt, i, MSG_BLOB, out, nomem); break;
-  default: break;
-  }
+  *nomem |= msg_local_value(v, &stored, NULL) != MSG_OK || msg_value_copy(out, &stored) != MSG_OK;
+  out->json = out->type == MSG_TEXT && number(json);
 }
 
 /* One name a line; names hold no control characters. */
-static void read_recipients(sqlite3_stmt *stmt, msg_message *m, bool *nomem) {
-  if (is_null(stmt, RECIPIENTS))
-    return;
-  char *text = msg_local_column_dup(stmt, RECIPIENTS, nomem);
+static void read_recipients(sqlite3_value *v, msg_message *m, bool *nomem) {
+  char *text = copy_text(v, nomem);
   for (char *name = text, *end; name && !*nomem; name = end) {
     end = strchr(name, '\n');
     if (end)
@@ -110,31 +84,30 @@ static void read_recipients(sqlite3_stmt *stmt, msg_message *m, bool *nomem) {
   msg_free(text);
 }
 
-static void read_texts(sqlite3_stmt *stmt, msg_message *m, bool *nomem) {
-  m->topic = msg_local_column_dup(stmt, TOPIC, nomem);
-  m->msg = msg_local_column_dup(stmt, MSG, nomem);
-  m->map = msg_local_column_dup(stmt, MAP, nomem);
-  m->additional = msg_local_column_dup(stmt, ADDITIONAL, nomem);
-  m->sender = msg_local_column_dup(stmt, SENDER, nomem);
-  m->sender_host = msg_local_column_dup(stmt, SENDER_HOST, nomem);
-  m->key = msg_local_column_dup(stmt, KEY, nomem);
-  m->group = msg_local_column_dup(stmt, GRP, nomem);
-  m->reason = msg_local_column_dup(stmt, REASON, nomem);
+static void read_texts(sqlite3_value **v, msg_message *m, bool *nomem) {
+  m->topic = copy_text(v[TOPIC], nomem);
+  m->msg = copy_text(v[MSG], nomem);
+  m->map = copy_text(v[MAP], nomem);
+  m->additional = copy_text(v[ADDITIONAL], nomem);
+  m->sender = copy_text(v[SENDER], nomem);
+  m->sender_host = copy_text(v[SENDER_HOST], nomem);
+  m->key = copy_text(v[KEY], nomem);
+  m->group = copy_text(v[GRP], nomem);
+  m->reason = copy_text(v[REASON], nomem);
 }
 
-static void read_numbers(sqlite3_stmt *stmt, msg_message *m) {
-  m->exclusive = sqlite3_column_int(stmt, EXCLUSIVE) != 0;
-  m->timing_out = sqlite3_column_int(stmt, TIMING_OUT) != 0;
-  m->delete_after_processing = !is_null(stmt, DELETE_AFTER);
-  m->delete_after_processing_ms = sqlite3_column_int(stmt, DELETE_AFTER);
-  m->priority = sqlite3_column_int(stmt, PRIORITY);
-  m->timestamp_ms = sqlite3_column_int64(stmt, TIMESTAMP);
-  m->ttl_ms = sqlite3_column_int64(stmt, TTL);
-  m->delete_at_ms = is_null(stmt, DELETE_AT) ? MSG_NEVER : sqlite3_column_int64(stmt, DELETE_AT);
-  m->seq = sqlite3_column_int64(stmt, SEQ);
-  m->deliver_at_ms = sqlite3_column_int64(stmt, DELIVER_AT);
-  m->attempts = sqlite3_column_int(stmt, ATTEMPTS);
-  m->max_attempts = sqlite3_column_int(stmt, MAX_ATTEMPTS);
+static void read_numbers(sqlite3_value **v, msg_message *m) {
+  m->exclusive = number(v[EXCLUSIVE]) != 0;
+  m->timing_out = number(v[TIMING_OUT]) != 0;
+  m->delete_after_processing = !is_null(v[DELETE_AFTER]);
+  m->delete_after_processing_ms = (int32_t)number(v[DELETE_AFTER]);
+  m->priority = (int32_t)number(v[PRIORITY]);
+  m->timestamp_ms = number(v[TIMESTAMP]);
+  m->ttl_ms = number(v[TTL]);
+  m->delete_at_ms = is_null(v[DELETE_AT]) ? MSG_NEVER : number(v[DELETE_AT]);
+  m->deliver_at_ms = number(v[DELIVER_AT]);
+  m->attempts = (int32_t)number(v[ATTEMPTS]);
+  m->max_attempts = (int32_t)number(v[MAX_ATTEMPTS]);
 }
 
 static int corrupt(sqlite3_stmt *stmt, int64_t seq, msg_err *err) {
@@ -146,34 +119,32 @@ static int corrupt(sqlite3_stmt *stmt, int64_t seq, msg_err *err) {
                      (long long)seq);
 }
 
-bool msg_local_row_in_sets(sqlite3_stmt *stmt) {
-  return sqlite3_column_int64(stmt, IN_SETS) != 0;
-}
-
-int msg_local_read_row(sqlite3_stmt *stmt, int64_t now_ms, msg_message *out, msg_err *err) {
-  msg_message m;
+int msg_local_read_fields(sqlite3_stmt *stmt, unsigned unused, int64_t now_ms, msg_message *m,
+                          msg_local_row_facts *facts, msg_err *err) {
+  sqlite3_value *v[COLUMN_COUNT];
   bool nomem = false;
-  msg_message_init(&m);
-  msg_message_init(out);
-  read_numbers(stmt, &m);
-  if (!read_oid(stmt, ID, &m.id) || !read_oid(stmt, IN_ANSWER_TO, &m.in_answer_to) ||
-      !read_state(sqlite3_column_int(stmt, STATE), !is_null(stmt, LEASE), m.deliver_at_ms <= now_ms,
-                  m.delete_at_ms <= now_ms, &m.state))
-    return corrupt(stmt, m.seq, err);
-  if (m.deliver_at_ms >= MSG_LOCAL_WAIT_OFFSET && msg_local_row_in_sets(stmt)) {
-    m.deliver_at_ms -= MSG_LOCAL_WAIT_OFFSET;
-    if (m.state == MSG_STATE_DELAYED)
-      m.state = MSG_STATE_BLOCKED;
+  for (int i = 0, selected = 0; i < COLUMN_COUNT; i++)
+    v[i] = COLUMNS[i].fields & ~unused ? sqlite3_column_value(stmt, ++selected) : NULL;
+  msg_message_init(m);
+  m->seq = sqlite3_column_int64(stmt, 0);
+  read_numbers(v, m);
+  *facts = (msg_local_row_facts){(int)number(v[STATE]), number(v[LEASE]), number(v[IN_SETS]) != 0};
+  if (!read_oid(v[ID], &m->id) || !read_oid(v[IN_ANSWER_TO], &m->in_answer_to) ||
+      (v[STATE] && !read_state(facts->stored_state, facts->lease != 0, m->deliver_at_ms <= now_ms,
+                               m->delete_at_ms <= now_ms, &m->state)))
+    return corrupt(stmt, m->seq, err);
+  if (m->deliver_at_ms >= MSG_LOCAL_WAIT_OFFSET) {
+    m->deliver_at_ms -= MSG_LOCAL_WAIT_OFFSET;
+    if (m->state == MSG_STATE_DELAYED)
+      m->state = MSG_STATE_BLOCKED;
   }
-  read_texts(stmt, &m, &nomem);
-  read_value(stmt, VALUE, JSON, &m.value, &nomem);
-  read_recipients(stmt, &m, &nomem);
-  if (nomem) {
-    msg_message_clear(&m);
-    return msg_err_nomem(err);
-  }
-  *out = m;
-  return MSG_OK;
+  read_texts(v, m, &nomem);
+  read_value(v[VALUE], v[JSON], &m->value, &nomem);
+  read_recipients(v[RECIPIENTS], m, &nomem);
+  if (!nomem)
+    return MSG_OK;
+  msg_message_clear(m);
+  return msg_err_nomem(err);
 }
 
 /* ---- brief ---- */
@@ -224,7 +195,7 @@ int msg_local_read_brief(sqlite3_stmt *stmt, char *topic, msg_list *list, msg_me
   m->timestamp_ms = sqlite3_column_int64(stmt, B_TIMESTAMP);
   m->ttl_ms = sqlite3_column_int64(stmt, B_TTL);
   m->timing_out = sqlite3_column_int(stmt, B_TIMING_OUT) != 0;
-  m->delete_after_processing = !is_null(stmt, B_DELETE_AFTER);
+  m->delete_after_processing = !is_null(sqlite3_column_value(stmt, B_DELETE_AFTER));
   if (m->delete_after_processing)
     m->delete_after_processing_ms = sqlite3_column_int(stmt, B_DELETE_AFTER);
   m->sender = lend_sender(&list->lends, (const char *)sqlite3_column_text(stmt, B_SENDER));
@@ -232,7 +203,8 @@ int msg_local_read_brief(sqlite3_stmt *stmt, char *topic, msg_list *list, msg_me
   m->msg = msg_local_column_dup(stmt, B_MSG, &nomem);
   m->key = msg_local_column_dup(stmt, B_KEY, &nomem);
   m->group = msg_local_column_dup(stmt, B_GROUP, &nomem);
-  read_value(stmt, B_VALUE, B_JSON, &m->value, &nomem);
+  read_value(sqlite3_column_value(stmt, B_VALUE), sqlite3_column_value(stmt, B_JSON), &m->value,
+             &nomem);
   if (!nomem)
     return MSG_OK;
   msg_message_clear(m);

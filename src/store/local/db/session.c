@@ -204,21 +204,19 @@ int msg_local_bind_value(sqlite3_stmt *stmt, int i, const msg_value *v) {
   return sqlite3_bind_null(stmt, i);
 }
 
-int msg_local_column_value(sqlite3_stmt *stmt, int i, msg_value *out, msg_err *err) {
-  int type = sqlite3_column_type(stmt, i);
+int msg_local_value(sqlite3_value *v, msg_value *out, msg_err *err) {
+  const int type = sqlite3_value_type(v);
   *out = (msg_value){0};
   if (type == SQLITE_INTEGER)
-    *out = msg_value_int(sqlite3_column_int64(stmt, i));
+    *out = msg_value_int(sqlite3_value_int64(v));
   if (type == SQLITE_FLOAT)
-    *out = (msg_value){.type = MSG_REAL, .r = sqlite3_column_double(stmt, i)};
+    *out = (msg_value){.type = MSG_REAL, .r = sqlite3_value_double(v)};
   if (type != SQLITE_TEXT && type != SQLITE_BLOB)
     return MSG_OK;
   out->type = type == SQLITE_TEXT ? MSG_TEXT : MSG_BLOB;
-  out->p =
-      (char *)(type == SQLITE_TEXT ? sqlite3_column_text(stmt, i) : sqlite3_column_blob(stmt, i));
-  bool nomem = !out->p && sqlite3_errcode(sqlite3_db_handle(stmt)) == SQLITE_NOMEM;
-  out->n = (size_t)sqlite3_column_bytes(stmt, i);
-  return nomem ? msg_err_nomem(err) : MSG_OK;
+  out->p = (char *)(type == SQLITE_TEXT ? sqlite3_value_text(v) : sqlite3_value_blob(v));
+  out->n = (size_t)sqlite3_value_bytes(v);
+  return !out->p && (type == SQLITE_TEXT || out->n > 0) ? msg_err_nomem(err) : MSG_OK;
 }
 
 int msg_local_has_table(msg_local_session *s, const char *name, bool *out, msg_err *err) {

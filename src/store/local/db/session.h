@@ -133,7 +133,7 @@ int msg_local_bind_oid(sqlite3_stmt *stmt, int i, const msg_oid *id,
 int msg_local_bind_value(sqlite3_stmt *stmt, int i, const msg_value *v);
 char *msg_local_column_dup(sqlite3_stmt *stmt, int i, bool *nomem); /* NULL for NULL */
 /** Borrow a column's value until the next step. Errors: MSG_NOMEM. */
-int msg_local_column_value(sqlite3_stmt *stmt, int i, msg_value *out, msg_err *err);
+int msg_local_value(sqlite3_value *column, msg_value *out, msg_err *err);
 
 /* ---- reading ---- */
 /** Look for a table in the schema as the connection last read it. This runs no statement. */
@@ -212,30 +212,64 @@ int msg_local_sweep_due(msg_local_session *s, int64_t now_ms, bool *due, msg_err
   "CASE WHEN m.state = 1 OR m.state = 6 THEN " MSG_LOCAL_CLAIM(column, "m.seq") " END"
 /* A message's own max_attempts is in the upper half of `redriven`. */
 #define MSG_LOCAL_MAX_ATTEMPTS "redriven >> 32"
+/* This lists the columns of a row after its seq, with the fields that need each. */
+#define MSG_LOCAL_ROW(X, lease, attempts)                                                          \
+  X(ID, ~0U, "id")                                                                                 \
+  X(TOPIC, F(TOPIC) | F(PROCESSED_BY), "topic")                                                    \
+  X(STATE, OF_STATE, "state")                                                                      \
+  X(PRIORITY, F(PRIORITY) | F(PROCESSED_BY), "priority")                                           \
+  X(DELIVER_AT, OF_STATE | F(DELIVER_AT), "deliver_at")                                            \
+  X(LEASE, OF_STATE, lease)                                                                        \
+  X(DELETE_AT, OF_STATE | F(DELETE_AT), "delete_at")                                               \
+  X(ATTEMPTS, F(ATTEMPTS), attempts)                                                               \
+  X(GRP, F(GROUP), "grp")                                                                          \
+  X(SENDER, F(SENDER) | F(PROCESSED_BY), "sender")                                                 \
+  X(SENDER_HOST, F(SENDER_HOST), "sender_host")                                                    \
+  X(EXCLUSIVE, F(EXCLUSIVE), "exclusive")                                                          \
+  X(TIMESTAMP, F(TIMESTAMP), "timestamp")                                                          \
+  X(TTL, F(TTL), "ttl")                                                                            \
+  X(TIMING_OUT, F(TTL) | F(TIMING_OUT), "timing_out")                                              \
+  X(DELETE_AFTER, F(DELETE_AFTER_PROCESSING) | F(DELETE_AFTER_PROCESSING_TIME), "delete_after")    \
+  X(IN_ANSWER_TO, F(IN_ANSWER_TO), "in_answer_to")                                                 \
+  X(RECIPIENTS, F(RECIPIENTS),                                                                     \
+    "CASE WHEN recipients IS NOT NULL THEN"                                                        \
+    " (SELECT group_concat(value, char(10)) FROM json_each(recipients)) END")                      \
+  X(MSG, F(MSG), "msg")                                                                            \
+  X(VALUE, F(VALUE), "value")                                                                      \
+  X(JSON, F(VALUE), "json")                                                                        \
+  X(MAP, F(MAP), "map")                                                                            \
+  X(ADDITIONAL, F(ADDITIONAL), "additional")                                                       \
+  X(KEY, F(KEY), "key")                                                                            \
+  X(REASON, F(REASON), "reason")                                                                   \
+  X(MAX_ATTEMPTS, MSG_FIELDS_OTHER, MSG_LOCAL_MAX_ATTEMPTS)                                        \
+  X(IN_SETS, MSG_FIELDS_OTHER, MSG_LOCAL_IN_SETS)
+#define MSG_LOCAL_HELD_ROW(X)                                                                      \
+  MSG_LOCAL_ROW(X, MSG_LOCAL_HELD("lease"), "coalesce(" MSG_LOCAL_HELD("attempts") ", attempts)")
+#define MSG_LOCAL_ROW_SQL(name, fields, sql) ", " sql
 /** Columns of msg_store_message in the order msg_local_read_row expects; use as "SELECT "
  * MSG_LOCAL_COLUMNS " FROM @.msg_store_message AS m ...". */
-#define MSG_LOCAL_COLUMNS MSG_LOCAL_HELD_COLUMNS(MSG_LOCAL_PAYLOAD)
-/** These columns have NULL in place of the payload. */
-#define MSG_LOCAL_LIGHT_COLUMNS MSG_LOCAL_HELD_COLUMNS("NULL, NULL, NULL, NULL, NULL")
+#define MSG_LOCAL_COLUMNS "seq" MSG_LOCAL_HELD_ROW(MSG_LOCAL_ROW_SQL)
 /** The same of a message that nobody holds. */
-#define MSG_LOCAL_FREE_COLUMNS MSG_LOCAL_COLUMNS_OF("NULL", "attempts", MSG_LOCAL_PAYLOAD)
-#define MSG_LOCAL_PAYLOAD      "msg, value, json, map, additional"
-#define MSG_LOCAL_HELD_COLUMNS(payload)                                                            \
-  MSG_LOCAL_COLUMNS_OF(MSG_LOCAL_HELD("lease"),                                                    \
-                       "coalesce(" MSG_LOCAL_HELD("attempts") ", attempts)", payload)
-#define MSG_LOCAL_COLUMNS_OF(lease, attempts, payload)                                             \
-  "seq, id, topic, state, priority, deliver_at, " lease ", delete_at, " attempts ", grp, sender,"  \
-  " sender_host, exclusive, timestamp, ttl, timing_out, delete_after, in_answer_to,"               \
-  " CASE WHEN recipients IS NOT NULL THEN"                                                         \
-  " (SELECT group_concat(value, char(10)) FROM json_each(recipients)) END,"                        \
-  " " payload ", key, reason, " MSG_LOCAL_MAX_ATTEMPTS ", " MSG_LOCAL_IN_SETS
+#define MSG_LOCAL_FREE_COLUMNS "seq" MSG_LOCAL_ROW(MSG_LOCAL_ROW_SQL, "NULL", "attempts")
+/** Appends "SELECT" and those of MSG_LOCAL_COLUMNS that remain if these fields are unused. */
+void msg_local_select_row(msg_str *sql, unsigned unused);
+
+/* A row has these facts besides its message. They are 0 if their fields are unused. */
+typedef struct msg_local_row_facts {
+  int stored_state;
+  int64_t lease;
+  bool in_sets; /* The message has part_of or wait_for, which msg_local_read_row leaves NULL. */
+} msg_local_row_facts;
 /** Read one row (statement positioned on it) into *out, which it initialises. state is as shown at
  * `now`: ready when its delay is over, expired when delete_at <= now and not claimed; processed_by
  * stays NULL, and so does what its lease says (lease.h). Errors: MSG_NOMEM; MSG_CORRUPT a stored id
  * or state that cannot be. */
-int msg_local_read_row(sqlite3_stmt *stmt, int64_t now_ms, msg_message *out, msg_err *err);
-/** Tell whether that row has part_of or wait_for, which msg_local_read_row leaves NULL. */
-bool msg_local_row_in_sets(sqlite3_stmt *stmt);
+int msg_local_read_fields(sqlite3_stmt *stmt, unsigned unused, int64_t now_ms, msg_message *out,
+                          msg_local_row_facts *facts, msg_err *err);
+static inline int msg_local_read_row(sqlite3_stmt *stmt, int64_t now_ms, msg_message *out,
+                                     msg_err *err) {
+  return msg_local_read_fields(stmt, 0, now_ms, out, &(msg_local_row_facts){}, err);
+}
 
 /** The same into *out, which is initialised, for what a brief claim (store/types.h) shows of a
  * READY message. Its topic is borrowed from `topic`, and its sender from `list`. */

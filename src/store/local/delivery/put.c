@@ -363,11 +363,8 @@ static int remember_key(msg_local_session *s, const msg_put *item, msg_err *err)
                         item->key_until_ms);
 }
 
-/* The index is created at first use, so that other sends do not pay for it. */
 static int index_keys(msg_local_session *s, msg_err *err) {
-  static const char sql[] = "CREATE INDEX IF NOT EXISTS @.msg_store_message_key"
-                            " ON msg_store_message(queue, topic, key, state) WHERE key IS NOT NULL";
-  return msg_local_exec(s, sql, NULL, err, "");
+  return msg_local_exec(s, MSG_LOCAL_KEY_INDEX, NULL, err, "");
 }
 
 /* Sets item->id to an unfinished job of the same topic and key, or returns MSG_NOTFOUND. */
@@ -481,11 +478,15 @@ static int put_one(msg_local_session *s, const struct batch *b, msg_put *item, m
   item->existed = found == MSG_OK;
   if (found != MSG_NOTFOUND)
     return found;
+  /* Only queries need the index for this key, so an authorizer may deny it. */
+  int rc = m->key && !m->keeps && !m->replaces ? msg_local_create(s, index_keys, err) : MSG_OK;
+  if (rc != MSG_OK && rc != MSG_AUTH)
+    return rc;
   item->id = m->id;
   if (m->state == MSG_STATE_CLAIMED)
     return insert_claimed(s, m, err);
   enum msg_local_state state = state_of(m, now_ms);
-  int rc = msg_message_uses_sets(m) ? msg_local_will_change_sets(s, err) : MSG_OK;
+  rc = msg_message_uses_sets(m) ? msg_local_will_change_sets(s, err) : MSG_OK;
   if (rc != MSG_OK)
     return rc;
   rc = (is_ready(m, state) ? insert_ready : insert)(s, m, state, err);

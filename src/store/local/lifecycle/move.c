@@ -135,6 +135,11 @@ bool msg_local_seqs_sort(msg_local_seqs *seqs) {
   return msg_sort(seqs->at, seqs->n, sizeof *seqs->at, compare);
 }
 
+bool msg_local_seqs_have(const msg_local_seqs *seqs, int64_t seq) {
+  return seqs->n > 0 && seq <= seqs->at[seqs->n - 1] &&
+         bsearch(&seq, seqs->at, seqs->n, sizeof seq, compare);
+}
+
 int msg_local_seqs_delete(msg_local_session *s, msg_local_seqs *seqs, msg_err *err) {
   static const char sql_one[] = "DELETE FROM @.msg_store_message WHERE seq = ?1";
   static const char sql_run[] =

@@ -105,6 +105,8 @@ typedef struct msg_local_seqs {
 /** Append column 0 of every row of `stmt`, and give it back. */
 int msg_local_seqs_read(msg_local_session *s, sqlite3_stmt *stmt, msg_local_seqs *out,
                         msg_err *err);
+/** Tells whether the sorted `seqs` include this one. */
+bool msg_local_seqs_have(const msg_local_seqs *seqs, int64_t seq);
 /** How many of `seqs`, sorted, follow each other without a gap from the first on. At least 1. */
 size_t msg_local_seqs_run(const int64_t *seqs, size_t n);
 /** In ascending order. False: they were in another. */

@@ -151,7 +151,7 @@ static int add_run(msg_local_session *s, writer *w, sqlite3_stmt *job, int64_t k
   if (result)
     fields[RESULT] = *result;
   fields[RESULT].owned = false;
-  int rc = msg_local_column_value(job, STORED_VALUE, &fields[VALUE], err);
+  int rc = msg_local_value(sqlite3_column_value(job, STORED_VALUE), &fields[VALUE], err);
   fields[VALUE].json = sqlite3_column_int(job, JSON) != 0;
   size_t max = field_max(s);
   for (int i = 0; rc == MSG_OK && i < FIELDS; i++)

@@ -61,7 +61,7 @@ static int pass_row(const listing *l, sqlite3_stmt *row, msg_err *err) {
   if (is_signal != (token[0] == '\0'))
     return MSG_OK;
   sqlite3_snprintf(sizeof step.token, step.token, "%s", token);
-  int rc = msg_local_column_value(row, RESULT, &step.result, err);
+  int rc = msg_local_value(sqlite3_column_value(row, RESULT), &step.result, err);
   step.result.json = step.result.type == MSG_TEXT && sqlite3_column_int(row, JSON) != 0;
   return rc == MSG_OK && msg_oid_parse(id, &step.id) ? l->fn(l->arg, &step, err) : rc;
 }

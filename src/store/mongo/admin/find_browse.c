@@ -158,7 +158,7 @@ bson_t *msg_mongo_browse_projection(const msg_filter *f) {
     return NULL;
   unsigned needed = ~f->unused | (f->topics ? MSG_FIELD_BIT(TOPIC) : 0) |
                     (f->order == MSG_ORDER_DELIVERY ? MSG_FIELD_BIT(PRIORITY) : 0) |
-                    (f->order == MSG_ORDER_TIMESTAMP ? MSG_FIELD_BIT(TIMESTAMP) : 0);
+                    1U << msg_order_field(f->order);
   for (size_t i = 0; i < f->term_count; i++)
     needed |= 1U << f->terms[i].field;
   bson_t *projection = bson_new();

@@ -17,7 +17,7 @@
 #include "store/mongo/lifecycle/seen_marks.h"
 #include "store/mongo/lifecycle/steps.h"
 
-#define SORT_TIME "sq_sort_time"
+#define SORT_KEY "sq_sort_key"
 
 /* A statement can stop at any row, so each batch is only a few times what it has read so far. */
 enum { BATCH_GROWTH = 4, BATCH_MAX = 1 << 20 };
@@ -173,11 +173,13 @@ void msg_mongo_scan_end(msg_mongo_scan *scan) {
 /* ---- queries ---- */
 
 /* A document's timestamp is its time of delivery, unless the job waits for a set. */
-static bson_t *computed_time(const msg_mongo_scan *scan, const msg_filter *f, bool may_wait) {
+static bson_t *computed_key(const msg_mongo_scan *scan, const msg_filter *f, bool may_wait) {
   if (f->order < MSG_ORDER_TIMESTAMP || (f->order == MSG_ORDER_DELIVERY && !may_wait))
     return NULL;
   const char *override = f->order == MSG_ORDER_TIMESTAMP ? "$sq.sent" : "$sq.deliver_at";
-  bson_t *stored = MSG_BSON({"$ifNull": [Name(override), "$timestamp"]});
+  bson_t *stored = f->order == MSG_ORDER_ATTEMPTS
+      ? MSG_BSON({"$ifNull": ["$sq.attempts", 0]})
+                 : MSG_BSON({"$ifNull": [Name(override), "$timestamp"]});
   if (scan->s->store->plain)
     return stored;
   return MSG_BSON({"$convert": {"input": Take(stored), "to": "long", "onError": 0, "onNull": 0}});
@@ -197,7 +199,7 @@ static bson_t *limit_topics(const msg_mongo_scan *scan, const msg_filter *f) {
 
 struct query {
   bson_t *filter, *sort, *opts;
-  bson_t *projection, *time; /* These may be NULL. `time` computes SORT_TIME. */
+  bson_t *projection, *key; /* These may be NULL. `key` computes SORT_KEY. */
   bool limits_topics;
 };
 
@@ -208,10 +210,10 @@ static int query_many(msg_mongo_scan *scan, const msg_filter *f, const struct qu
   /* A projection with "timestamp" lists what to keep, not what to omit. */
   const bool keeps = q->projection && bson_has_field(q->projection, "timestamp");
   msg_auto_bson *each = MSG_BSON([
-    If(q->time) {"$addFields": {Name(SORT_TIME): Doc(q->time)}},
+    If(q->key) {"$addFields": {Name(SORT_KEY): Doc(q->key)}},
     If(scan->most < INT64_MAX && !f->without_step)
       ...[{"$sort": Doc(q->sort)}, {"$limit": Long(scan->most)}],
-    If(q->projection) {"$project": {...Doc(q->projection), If(keeps) Name(SORT_TIME): 1}}]);
+    If(q->projection) {"$project": {...Doc(q->projection), If(keeps) Name(SORT_KEY): 1}}]);
   msg_auto_bson *stages = MSG_BSON([
     ...Take(f->without_step ? msg_mongo_steps_exclude(scan->s, f->without_step) : NULL),
     ...Take(q->limits_topics ? limit_topics(scan, f) : NULL),
@@ -239,10 +241,10 @@ int msg_mongo_scan_query(msg_mongo_scan *scan, const msg_filter *f, const msg_mo
   msg_auto_bson *filter = msg_mongo_join("$and", query_of(scan, f, part),
                                          scan->search ? bson_copy(scan->search) : NULL);
   msg_auto_bson *projection = plain ? NULL : msg_mongo_browse_projection(f);
-  msg_auto_bson *time = computed_time(scan, f, part->may_wait);
+  msg_auto_bson *key = computed_key(scan, f, part->may_wait);
   msg_auto_bson *sort = MSG_BSON({
     If(f->order == MSG_ORDER_DELIVERY) "priority": Int32(direction),
-    If(f->order >= MSG_ORDER_TIMESTAMP) Name(time ? SORT_TIME : "timestamp"): Int32(direction),
+    If(f->order >= MSG_ORDER_TIMESTAMP) Name(key ? SORT_KEY : "timestamp"): Int32(direction),
     "_id": Int32(direction)});
   msg_auto_bson *opts = MSG_BSON({"allowDiskUse": true});
   if (f->topic_limit > 0)
@@ -258,8 +260,8 @@ int msg_mongo_scan_query(msg_mongo_scan *scan, const msg_filter *f, const msg_mo
   scan->most = most;
   if (part->query && bson_has_field(part->query, "_id.$in"))
     BSON_APPEND_UTF8(opts, "hint", "_id_");
-  if (scan->places.n > 1 || f->without_step || time || limits_topics)
-    return query_many(scan, f, &(struct query){filter, sort, opts, projection, time, limits_topics},
+  if (scan->places.n > 1 || f->without_step || key || limits_topics)
+    return query_many(scan, f, &(struct query){filter, sort, opts, projection, key, limits_topics},
                       err);
   MSG_BSON_APPEND(opts, {"sort": Doc(sort), If(projection) "projection": Doc(projection),
                          If(most < INT64_MAX) "limit": Long(most)});
@@ -328,8 +330,8 @@ int msg_mongo_scan_next(msg_mongo_scan *scan, const msg_filter *f, msg_message *
 /* ---- ties ---- */
 
 bool msg_mongo_scan_ties(const msg_filter *f, const msg_message *a, const msg_message *b) {
+  const enum msg_field key = msg_order_field(f->order);
   return msg_oid_seconds(&a->id) == msg_oid_seconds(&b->id) &&
-         (f->order != MSG_ORDER_TIMESTAMP || a->timestamp_ms == b->timestamp_ms) &&
-         (f->order < MSG_ORDER_DELIVER_AT || a->deliver_at_ms == b->deliver_at_ms) &&
+         msg_message_field(a, key).i == msg_message_field(b, key).i &&
          (f->order != MSG_ORDER_DELIVERY || a->priority == b->priority);
 }

@@ -26,6 +26,7 @@ static int read_page(msg_mongo_scan *scan, const msg_filter *f, const msg_mongo_
          admitted++) {
       *last = (msg_message){.id = m.id,
                             .priority = m.priority,
+                            .attempts = m.attempts,
                             .timestamp_ms = m.timestamp_ms,
                             .deliver_at_ms = m.deliver_at_ms};
       if (msg_list_has(first, 0, &m.id))
@@ -50,13 +51,12 @@ static msg_oid last_id(const msg_filter *f, msg_oid id, size_t bytes) {
 /* Makes a filter for the rest of the tie of `last`, from the id `from` on. */
 static int rest_of_tie(const msg_filter *f, const msg_message *last, msg_oid from,
                        msg_filter *out) {
-  enum msg_field time =
-      f->order == MSG_ORDER_TIMESTAMP ? MSG_FIELD_TIMESTAMP : MSG_FIELD_DELIVER_AT;
+  const enum msg_field key = msg_order_field(f->order);
   msg_oid to = last_id(f, last->id, SECOND_BYTES);
   int rc = msg_filter_copy(out, f);
   msg_filter_cut_ids(out, f->descending ? &to : &from, f->descending ? &from : &to);
   if (rc == MSG_OK && f->order != MSG_ORDER_SEQ)
-    rc = msg_filter_compare(out, time, MSG_TERM_IN, msg_message_field(last, time));
+    rc = msg_filter_compare(out, key, MSG_TERM_IN, msg_message_field(last, key));
   if (rc == MSG_OK && f->order == MSG_ORDER_DELIVERY)
     rc = msg_filter_compare(out, MSG_FIELD_PRIORITY, MSG_TERM_IN, msg_value_int(last->priority));
   return rc;
