@@ -16,7 +16,7 @@ TEXTS = ["id", "topic", "state", "sender", "owner", "key", '"group"', "reason", 
 TIMES = ["timestamp", "deliver_at", "delete_at", "since", "until"]
 NUMBERS = ["seq", "exclusive", "priority", "attempts", *TIMES]
 HIDDEN = ["part_of", "wait_for", "on_failure", "ttl_ms", "recipient", "max_attempts", "delete_after_processing_ms"]
-ORDERS = ["id", "seq", "timestamp, seq", "deliver_at, seq", "attempts, seq", *["priority, deliver_at, seq"] * 3]
+ORDERS = ["id", "seq", "timestamp, seq", "deliver_at, seq", *["attempts, seq"] * 2, *["priority, deliver_at, seq"] * 3]
 ODD_VALUES = ["NULL", "''", "5", "'5'", "0.5", "-1", "x'61'", "'$a'", "9223372036854775807", "CAST(x'ff' AS TEXT)"]
 # Times refuse blobs, and text that is not a number.
 ODD_TIMES = ["NULL", "'-0'", "5", "'5'", "0.5", "-1", "1e999", "' 5e20 '", "9223372036854775807", "-1e999"]
@@ -44,12 +44,13 @@ def contains(whole, part):
 def reference_contains(value, part):
     try:
         return contains(*(json.loads(text, parse_int=Decimal, parse_float=Decimal) for text in (value, part)))
-    except (TypeError, ValueError):
+    except TypeError, ValueError:
         return False
 
 
-@support.stores_differ
-class Pushdown(support.Case):
+class RandomQueue(support.Case):
+    """Makes a queue with messages in every state, and random queries on it."""
+
     def setUp(self):
         super().setUp()
         self.random = random.Random(SEED)
@@ -134,6 +135,9 @@ class Pushdown(support.Case):
         sql += " ORDER BY " + pick(ORDERS).replace(",", direction + ",") + direction
         return sql + pick(["", " LIMIT 1", " LIMIT 5", " LIMIT 25", " LIMIT 3 OFFSET 20"])
 
+
+@support.stores_differ
+class Pushdown(RandomQueue):
     def compare(self, db, count):
         self.columns = [
             f'"{name}"' for name in db.column("SELECT name FROM pragma_table_info('msg_messages')")

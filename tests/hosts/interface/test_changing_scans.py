@@ -1,0 +1,136 @@
+"""A scan returns exactly once each job that matches from its start to its end, whatever changes meanwhile.
+
+MSG_PUSHDOWN="SEED QUERIES" runs other or more scans.
+"""
+# test-labels: one-layout
+
+import collections
+import itertools
+import json
+import random
+from collections.abc import Iterable
+
+import support
+from support import HOUR_MS, clock
+from test_pushdown import QUERIES, SEED
+
+# No change in this file makes a job stop matching one of these, unless it removes the job.
+STEADY_TERMS = ["1", "topic = 'a'", "topic IN ('a', 'b')", "topic = 'a' AND \"group\" = 'g'", '"group" NOT NULL']
+STEADY_TERMS += ["key NOT NULL", "seq > 0", "state IN ('ready', 'delayed', 'claimed', 'blocked', 'dead')"]
+TERMS = [*STEADY_TERMS, "state = 'ready'", "state <> 'dead'", "state IN ('ready', 'blocked')", "attempts < 9"]
+TERMS += ["topic = 'a' AND state IN ('ready', 'claimed', 'delayed')", "state = 'ready' AND topic = 'b'", "priority > 0"]
+ORDERS = [""] * 5 + ["ORDER BY seq", "ORDER BY seq DESC", "ORDER BY id", "ORDER BY priority, deliver_at, seq"]
+ORDERS += ["ORDER BY attempts DESC, seq DESC", "ORDER BY deliver_at"]
+CHANGES = [
+    "SELECT msg_cancel(:id)",
+    "DELETE FROM msg_jobs WHERE id = :id",
+    "UPDATE msg_jobs SET priority = :priority WHERE id = :id AND state <> 'claimed'",
+    "UPDATE msg_jobs SET priority = :priority WHERE topic = :topic AND state = 'ready'",
+    "UPDATE msg_jobs SET state = 'ready' WHERE topic = :topic AND state IN ('dead', 'delayed')",
+    "UPDATE msg_jobs SET deliver_at = :later WHERE id = :id AND state = 'ready'",
+    "SELECT msg_enqueue(:topic, 'new', json_object('priority', :priority))",
+    "SELECT msg_redrive(:topic)",
+    "SELECT id FROM msg_claim(:topic, 3, '9h')",
+    "SELECT msg_release(:claimed)",
+    "SELECT msg_retry(:claimed, 'again')",
+    "SELECT msg_reject(:claimed, 'bad')",
+    "SELECT msg_ack(:claimed)",
+]
+
+
+@support.stores_differ
+class ChangingScans(support.Case):
+    def setUp(self) -> None:
+        super().setUp()
+        self.random = random.Random(SEED)
+        self.node = self.db("me", {"use_change_stream": False})
+        self.node.rows("PRAGMA journal_mode = wal")
+        self.node.rows("PRAGMA synchronous = off")
+        self.node.rows("INSERT INTO msg_policies(topic, backoff_ms, backoff_max_ms) VALUES ('*', '9h', '9h')")
+        self.keys = itertools.count()
+
+    def refill(self) -> None:
+        """Replaces the jobs. The larger number exceeds MongoDB's first batch."""
+        pick = self.random.choice
+        choices = {"group": ["g", "g", "h"], "priority": [1, 2000], "delay_ms": [HOUR_MS], "ttl_ms": [99 * HOUR_MS]}
+        jobs = [
+            {name: pick(values) for name, values in choices.items() if self.random.random() < 0.3}
+            | pick([{}, {"key": f"k{next(self.keys)}"}])
+            for _ in range(pick([30, 30, 30, 150]))
+        ]
+        self.node.rows("DELETE FROM msg_jobs")
+        self.node.rows(
+            "INSERT INTO msg_jobs(topic, options) SELECT iif(key % 3, 'a', 'b'), value FROM json_each(?)",
+            json.dumps(jobs),
+        )
+        self.node.one("SELECT msg_flush(60000)")
+        for job in self.node.claims("*", 6, 9 * HOUR_MS)[::2]:
+            self.node.one("SELECT msg_reject(?, 'bad')", job["id"])
+
+    def matches(self, terms: str) -> set[str]:
+        return set(self.node.column(f"SELECT id FROM msg_jobs WHERE {terms}"))
+
+    def change(self) -> str:
+        """Makes a random change with a statement of its own, and returns that statement."""
+        pick = self.random.choice
+        states = dict(self.node.rows("SELECT id, state FROM msg_jobs ORDER BY seq"))
+        values = {
+            "id": pick(list(states)),
+            "claimed": pick([id for id, state in states.items() if state == "claimed"] or list(states)),
+            "topic": pick("ab"),
+            "priority": pick([1, 500, 3000]),
+            "later": clock.now_ms() + HOUR_MS,
+        }
+        sql = pick(CHANGES)
+        self.node.con.execute(sql, values).fetchall()
+        self.node.one("SELECT msg_flush(60000)")
+        return sql
+
+    def assert_once(self, returned: Iterable[str], steady: set[str], *context: object) -> None:
+        counts = collections.Counter(returned)
+        self.assertEqual({id: counts[id] for id in steady if counts[id] != 1}, {}, context)
+
+    def test_cancelling_a_group_cancels_all_of_its_jobs(self) -> None:
+        for is_running in False, True:
+            ids = [self.node.enqueue("order", group="g") for _ in range(5)]
+            if is_running:
+                self.node.claim("order", HOUR_MS)
+            rows = self.node.rows("""SELECT id, msg_cancel(id) FROM msg_jobs WHERE topic = 'order' AND "group" = 'g'""")
+            self.assertCountEqual(rows, [(id, 1) for id in ids])
+            self.assertEqual(self.matches("1"), set())
+
+    def test_a_statement_that_changes_jobs_for_each_row(self) -> None:
+        calls = ["msg_cancel(id)", "msg_redrive(topic)", "msg_claim(topic, 1, '9h')", "msg_release(id)"]
+        calls += ["msg_reject(id, 'bad')", """msg_enqueue('c', 1, '{"priority": 1}')"""]
+        for call in itertools.islice(itertools.cycle(calls), max(len(calls), QUERIES // (5 if support.MONGODB else 1))):
+            self.refill()
+            terms = self.random.choice(STEADY_TERMS)
+            steady = self.matches(terms)
+            sql = f"SELECT id, {call} FROM msg_jobs WHERE {terms} {self.random.choice(ORDERS)}"
+            rows = self.node.con.execute(sql)
+            # A scan may also return the jobs that its statement adds, and would then never end.
+            returned = [id for id, _ in itertools.islice(rows, 1000)]
+            rows.close()
+            self.assert_once(returned, steady, sql)
+
+    def test_other_statements_change_jobs_between_the_rows(self) -> None:
+        checked = 0
+        for _ in range(rounds := QUERIES // (5 if support.MONGODB else 1)):
+            self.refill()
+            terms = self.random.choice(TERMS)
+            steady = self.matches(terms)
+            share = 8 / (len(steady) + 8)
+            sql = f"SELECT id FROM msg_jobs WHERE {terms} {self.random.choice(ORDERS)}"
+            returned, changes = [], []
+            for (id,) in itertools.islice(self.node.con.execute(sql), 1000):
+                returned.append(id)
+                if self.random.random() < share:
+                    changes.append(self.change())
+                    steady &= self.matches(terms)
+            self.assert_once(returned, steady, sql, changes)
+            checked += len(steady)
+        self.assertGreater(checked, rounds)
+
+
+if __name__ == "__main__":
+    support.main()
