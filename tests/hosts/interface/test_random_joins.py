@@ -26,7 +26,8 @@ RUN_ORDERS = ["finished_at, run_key", "id, run_key", "attempt, run_key"]
 STRICT = {"state", "outcome", "timestamp", "deliver_at", "delete_at", "since", "until", "started_at", "finished_at"}
 AFFINITIES = ["", "", "", "TEXT", "TEXT", "INTEGER", "REAL", "NUMERIC", "TEXT COLLATE NOCASE", "COLLATE RTRIM"]
 EQUALITIES = ["{0} = {1}"] * 8 + ["{1} = {0}", "{1} = {0}", "{0} IS {1}", "{0} = +{1}", "{0} = {1} COLLATE NOCASE"]
-EQUALITIES += ["{0} IN ({1}, {2})", "{0} IN (SELECT {1} UNION SELECT {2})", "({0} = {1} OR {0} = {2})"]
+# SQLite tests a virtual table's rows for IN without the affinity of the subquery, so the plus signs remove it.
+EQUALITIES += ["{0} IN ({1}, {2})", "{0} IN (SELECT +{1} UNION SELECT +{2})", "({0} = {1} OR {0} = {2})"]
 # Each entry has an outer table, an inner table, and the terms that join them.
 PAIRS = [
     ("messages", "messages", "j.in_answer_to = o.id"),
@@ -119,7 +120,8 @@ class RandomJoins(RandomQueue):
         if not is_ordered:
             got, expected = sorted(got), sorted(expected)
         if got != expected:
-            outer = list(db.con.execute("SELECT * FROM given")) if "given" in sql else ""
+            given = "SELECT sql FROM sqlite_temp_schema WHERE name = 'given'", "SELECT * FROM given"
+            outer = [db.rows(query) for query in given] if "given" in sql else ""
             missing, extra = ([row for row in a if row not in b][:5] for a, b in ((expected, got), (got, expected)))
             self.fail(f"{sql}\n{len(got)} rows for {len(expected)}\nmissing: {missing}\nextra: {extra}\n{outer}")
         return bool(expected)
