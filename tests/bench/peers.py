@@ -16,6 +16,7 @@ from pathlib import Path
 from statistics import median, quantiles
 
 import bus
+import queries
 import scale
 import sqlite_msg
 import task_queues
@@ -234,4 +235,4 @@ def bench_fairness():
 
 if __name__ == "__main__":
     multiprocessing.set_start_method("fork")
-    {**vars(bus), **vars(scale), **vars(task_queues), **globals()}["bench_" + sys.argv[1]]()
+    {**vars(bus), **vars(queries), **vars(scale), **vars(task_queues), **globals()}["bench_" + sys.argv[1]]()
