@@ -227,9 +227,10 @@ fn a_lost_job_is_logged_beside_a_later_failure_of_its_claim() {
     let mut previous = String::new();
     let ended = worker.max(1000).work("t", move |job| {
         let earlier = mem::replace(&mut previous, job.id.clone());
-        // Only a job of the same claim can still be cancelled.
-        let cancel = "SELECT msg_cancel(?)";
-        if job.get::<u32>()? % 20 != 0 || column::<u8>(&db, cancel, [&earlier]) == [0] {
+        // Only a job of the same claim still has its lock. A cancellation from this process would
+        // acknowledge that job first, but the removal of its lock does not.
+        let unlock = "DELETE FROM msg_locks WHERE id = ?";
+        if job.get::<u32>()? % 20 != 0 || db.execute(unlock, [&earlier])? == 0 {
             return Ok(Null);
         }
         report.send([earlier, job.id.clone()])?;
