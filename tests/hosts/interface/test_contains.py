@@ -85,10 +85,14 @@ class Tables(support.Case):
             self.me.enqueue("t", value, map={"of": value})
 
     def test_a_claim_leaves_the_other_jobs_alone(self):
-        sql = "SELECT value, id FROM msg_claim('t', 9, '1h') WHERE MSG_CONTAINS({}, ?) LIMIT 1"
-        self.assertEqual(self.me.column(sql.format("value"), '{"kind": "mail"}'), ['{"kind": "mail"}'])
-        self.assertEqual(self.me.column(sql.format("map"), '{"of": null}'), [None])
-        self.assertEqual(self.me.column("SELECT attempts FROM msg_jobs ORDER BY seq"), [0, 0, 1, 1, 0])
+        # A job that SQLite drops after its lease would use up the count of 1.
+        for attempts, count in enumerate((9, 1), start=1):
+            sql = f"SELECT value, id FROM msg_claim('t', {count}, '1h') WHERE MSG_CONTAINS({{}}, ?) LIMIT 1"
+            self.assertEqual(self.me.column(sql.format("value"), '{"kind": "mail"}'), ['{"kind": "mail"}'])
+            self.assertEqual(self.me.column(sql.format("map"), '{"of": null}'), [None])
+            counted = self.me.column("SELECT attempts FROM msg_jobs ORDER BY seq")
+            self.assertEqual(counted, [0, 0, attempts, attempts, 0])
+            self.me.rows("DELETE FROM msg_locks")
 
     def test_each_table_passes_the_terms_to_the_store(self):
         self.me.rows("SELECT msg_reject(id, 'bad', token) FROM msg_claim('t', 9, ?)", HOUR_MS)

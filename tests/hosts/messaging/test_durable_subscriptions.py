@@ -138,11 +138,12 @@ class Jobs(SubscriptionCase):
     def test_a_condition_on_the_event_leases_only_what_it_selects(self):
         self.subscribe()
         ids = [self.n.send(topic, topic) for topic in ("order.a", "order.b", "order.c")]
-        sql = "SELECT value, id FROM msg_claim('billing') WHERE event_id = ?"
-        self.assertEqual(self.n.column(sql, ids[2]), ["order.c"])
-        sql = "SELECT value, id FROM msg_claim('billing', 9) WHERE event_topic GLOB '*b'"
-        self.assertEqual(self.n.column(sql), ["order.b"])
-        self.assertEqual(self.n.column("SELECT state FROM msg_jobs WHERE event_topic = 'order.a'"), ["ready"])
+        for count in 1, 9:  # A job that SQLite drops after its lease would use up the count of 1.
+            claim = f"SELECT value, id FROM msg_claim('billing', {count})"
+            self.assertEqual(self.n.column(f"{claim} WHERE event_id = ?", ids[2]), ["order.c"])
+            self.assertEqual(self.n.column(f"{claim} WHERE event_topic GLOB '*b'"), ["order.b"])
+            self.assertEqual(self.n.column("SELECT state FROM msg_jobs WHERE event_topic = 'order.a'"), ["ready"])
+            self.n.rows("DELETE FROM msg_locks")
         self.assertFails("read only", self.n.rows, "INSERT INTO msg_jobs(topic, event_id) VALUES ('t', 'x')")
         self.assertFails("cannot be changed", self.n.rows, "UPDATE msg_jobs SET event_topic = 'x'")
 
