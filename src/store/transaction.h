@@ -67,7 +67,8 @@ struct msg_transaction_ops {
   /** Does what find_duplicate does for many sends, with few queries. It may reorder the list. */
   int (*find_duplicates)(msg_session *, msg_put **items, size_t n, msg_err *);
   /** Reads what is durably recorded about the batches of a list of receipts. `out` has one element
-   *  for each receipt. */
+   *  for each receipt. If a batch is delivered, its relay may not have decided about the sets in
+   *  asked->awaited yet, so this does that too, and may clear the list. */
   int (*receipt)(msg_session *, const msg_receipt *asked, msg_receipt_state *out, msg_err *);
 };
 

@@ -174,8 +174,9 @@ static inline bool msg_settle_may_be_late(const msg_settle *how) {
 typedef struct msg_receipt {
   msg_oid writer;
   int64_t first, last;
-  const char *refusal; /* unless NULL, the one batch is recorded as refused with this error */
-  bool retry;          /* the one batch was recorded as refused, and is delivered after all */
+  const char *refusal;       /* unless NULL, the one batch is recorded as refused with this error */
+  bool retry;                /* the one batch was recorded as refused, and is delivered after all */
+  struct msg_texts *awaited; /* This is NULL, or has the sets for which the jobs wait. */
   const struct msg_receipt *next; /* This is NULL, or the receipt of another writer. */
 } msg_receipt;
 

@@ -19,6 +19,7 @@ typedef struct msg_batches {
   msg_record *records;
   size_t n, cap;
   msg_holds holds;
+  msg_texts awaited;
   msg_err error; /* why the batches could not be decoded or applied */
 } msg_batches;
 

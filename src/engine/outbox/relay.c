@@ -46,6 +46,10 @@ static int deliver(msg_relay *r, msg_session *session, msg_batches *d, bool left
   /* In a transaction, writing the receipt detects a replay. Asking first is only cheaper there. */
   if (r->in_doubt || !msg_store_has(r->store, MSG_CAP_WHOLE) || receipt->retry ||
       !msg_relay_is_writer(r, &receipt->writer)) {
+    receipt->awaited = r->backlog.file.read_only ? NULL : &d->awaited;
+    for (size_t i = 0; i < d->n; i++)
+      if (d->records[i].message.wait_for) /* Without memory, the sweep decides about the set. */
+        (void)msg_texts_note(&d->awaited, d->records[i].message.wait_for);
     int rc = session->ops->transaction.receipt(session, d->receipts, d->outcomes, err);
     if (rc != MSG_OK || outcome->delivered >= receipt->first ||
         (outcome->refused && !receipt->retry))
@@ -147,6 +151,7 @@ static int deliver_next(msg_relay *r, msg_session *session, msg_err *err) {
   if (rc == MSG_OK)
     notify_local_nodes(r, &d);
   msg_holds_clear(&d.holds);
+  msg_texts_clear(&d.awaited);
   for (size_t i = 0; i < d.n; i++)
     msg_record_clear(&d.records[i]);
   msg_free(d.records);

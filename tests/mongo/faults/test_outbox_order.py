@@ -4,10 +4,11 @@ import json
 import os
 import random
 import sqlite3
+import threading
 import time
 import unittest
 
-from harness import Between, Case, main, scaled
+from harness import Between, Case, main, scaled, until
 
 TOPICS = "a", "b"
 QUERIES = (
@@ -31,6 +32,23 @@ class SlowRelay(Between):
     def observe(self, source, piece):
         if self.slows and b"commitTransaction\0" in piece:
             time.sleep(0.04)
+
+
+class HeldFollowUp(Between):
+    """While `holds` is set, a connection that has committed a transaction can send nothing more until `resumes`."""
+
+    holds = False
+
+    def __init__(self, host):
+        super().__init__(host)
+        self.committers, self.is_holding, self.resumes = set(), threading.Event(), threading.Event()
+
+    def observe(self, source, piece):
+        if source in self.committers:
+            self.is_holding.set()
+            self.resumes.wait()
+        elif self.holds and b"commitTransaction\0" in piece:
+            self.committers.add(source)
 
 
 class Program:
@@ -116,6 +134,19 @@ class Order(Case):
         for seed in range(scaled(8)):
             with self.subTest(seed=seed):
                 self.assertEqual(self.results(seed, True), self.results(seed, False))
+
+    def test_another_process_does_not_depend_on_the_writer_to_release_a_waiting_job(self):
+        other = self.worker()
+        other.rows("PRAGMA journal_mode = WAL")
+        other.rows("CREATE TABLE orders(job)")
+        link = self.link(HeldFollowUp)
+        writer = self.worker()
+        self.addCleanup(link.resumes.set)
+        writer.rows("SELECT msg_defer_commits(1)")
+        link.holds = True
+        writer.rows("INSERT INTO orders SELECT msg_enqueue('a', 1, json_object('wait_for', 'empty'))")
+        until(link.is_holding.is_set)
+        self.assertEqual(other.rows("SELECT value, state FROM msg_jobs"), [[1, "ready"]])
 
     @unittest.skipUnless(os.path.exists(THREAD_IO), "Only Linux counts the reads of a thread.")
     def test_each_run_of_a_statement_reads_the_file_once(self):

@@ -10,6 +10,7 @@
 #include "store/mongo/client/write.h"
 #include "store/mongo/format/document.h"
 #include "store/mongo/format/template.h"
+#include "store/mongo/lifecycle/sets.h"
 
 #define ID_MAX 64
 
@@ -35,15 +36,14 @@ static int replayed(msg_err *err) {
 
 static int insert(msg_mongo_session *s, msg_mongo_use *u, const char *id, int64_t batch,
                   const char *refusal, msg_err *err) {
-  bson_t *doc = BCON_NEW("_id", BCON_UTF8(id), "batch", BCON_INT64(batch), "at",
-                         BCON_DATE_TIME(msg_mongo_now_ms(s->store)));
+  msg_auto_bson *doc = BCON_NEW("_id", BCON_UTF8(id), "batch", BCON_INT64(batch), "at",
+                                BCON_DATE_TIME(msg_mongo_now_ms(s->store)));
   if (refusal)
     BSON_APPEND_UTF8(doc, "error",
                      bson_utf8_validate(refusal, strlen(refusal), false)
                          ? refusal
                          : "the server refused the batch");
   int rc = msg_mongo_insert(u, s->names.keys, "relay", &(const bson_t *){doc}, 1, NULL, err);
-  bson_destroy(doc);
   return rc == MSG_EXISTS ? replayed(err) : rc;
 }
 
@@ -75,9 +75,8 @@ int msg_mongo_outbox_receipt_write(msg_mongo_session *s, msg_mongo_use *u,
   receipt_id id = id_of(&receipt->writer, 0), refusal = id_of(&receipt->writer, receipt->first);
   int64_t changed = 0;
   if (receipt->retry) {
-    bson_t *filter = BCON_NEW("_id", BCON_UTF8(refusal.s));
+    msg_auto_bson *filter = BCON_NEW("_id", BCON_UTF8(refusal.s));
     int rc = msg_mongo_update(u, s->names.keys, "relay", filter, NULL, &changed, err);
-    bson_destroy(filter);
     return rc == MSG_OK && changed == 0 ? replayed(err) : rc;
   }
   /* Without a transaction, the refusal must exist before the receipt passes its batch. */
@@ -107,12 +106,11 @@ struct reading {
   bool advanced; /* One of the receipts has reached the batches in question. */
 };
 
-static int note(void *arg, const bson_t *doc, msg_err *err) {
+static int note(void *arg, const bson_t *doc, msg_err *) {
   struct reading *r = arg;
   const char *id = msg_mongo_get_text(doc, "_id"), *error = msg_mongo_get_text(doc, "error");
   int64_t batch = msg_mongo_get_int(doc, "batch", 0);
   msg_receipt_state *state = r->states;
-  (void)err;
   for (const msg_receipt *asked = r->asked; id && asked; asked = asked->next, state++) {
     if (strcmp(id, id_of(&asked->writer, error ? batch : 0).s) != 0)
       continue;
@@ -164,6 +162,8 @@ int msg_mongo_outbox_receipt_read(msg_session *base, const msg_receipt *asked,
   rc = read_all(s, &u, &r, false, err);
   if (rc == MSG_OK && (r.advanced || !s->store->replicated))
     rc = read_all(s, &u, &r, true, err);
+  if (rc == MSG_OK && r.advanced && r.asked->awaited)
+    msg_mongo_sets_decide(s, &u, r.asked->awaited);
   msg_mongo_give(&u);
   return rc;
 }
