@@ -35,15 +35,14 @@ static void mark_applied(const msg_channel *channel, size_t from, bool applied) 
       buffer->at[i]->applied = applied;
 }
 
-static int apply(msg_channel *channel, msg_err *err) {
-  msg_unit_builder builder = {0};
-  msg_unit *unit = &builder.unit;
+/* The builder has all unapplied writes except the edits, which this adds. */
+static int apply(msg_channel *channel, msg_unit_builder *builder, msg_err *err) {
+  msg_unit *unit = &builder->unit;
   msg_use use;
-  int rc = msg_commit_build_unit(channel, 0, false, &builder, err);
-  if (rc != MSG_OK || (rc = add_edits(channel, &builder, err)) != MSG_OK ||
-      (rc = msg_channel_check_steps(channel, unit, err)) != MSG_OK ||
+  int rc = add_edits(channel, builder, err);
+  if (rc != MSG_OK || (rc = msg_channel_check_steps(channel, unit, err)) != MSG_OK ||
       (rc = msg_use_begin(&use, channel->node, err)) != MSG_OK)
-    goto done;
+    return rc;
   rc = MSG_STORE(&use, channel->session, transaction.apply, &use.actor, unit, err);
   msg_use_end(&use);
   if (rc == MSG_OK)
@@ -55,8 +54,6 @@ static int apply(msg_channel *channel, msg_err *err) {
   /* A server without transactions also keeps a part of what it refuses, but leaves no doubt. */
   channel->txn->in_doubt =
       rc != MSG_OK && unit->reached && msg_store_has(channel->store, MSG_CAP_WHOLE);
-done:
-  msg_unit_builder_clear(&builder);
   return rc;
 }
 
@@ -99,15 +96,14 @@ done:
 }
 
 /* After the store has found a lease ended, takes back the lapsed claims and sends again. */
-static int retry_lapsed(msg_channel *channel, msg_err *err) {
-  msg_unit_builder builder = {0};
-  int rc = msg_commit_build_unit(channel, 0, false, &builder, err);
-  if (rc == MSG_OK && builder.unit.settle_count == 0)
+static int retry_lapsed(msg_channel *channel, msg_unit_builder *builder, msg_err *err) {
+  msg_unit_builder_clear(builder); /* The failed attempt has written its results into the unit. */
+  int rc = msg_commit_build_unit(channel, 0, false, builder, err);
+  if (rc == MSG_OK && builder->unit.settle_count == 0)
     rc = MSG_LOCKED;
   if (rc == MSG_OK)
-    rc = msg_channel_check_leases(channel, builder.unit.settles, builder.unit.settle_count, err);
-  msg_unit_builder_clear(&builder);
-  return rc == MSG_OK ? apply(channel, err) : rc;
+    rc = msg_channel_check_leases(channel, builder->unit.settles, builder->unit.settle_count, err);
+  return rc == MSG_OK ? apply(channel, builder, err) : rc;
 }
 
 static int send_directly(const msg_commit_plan *p, msg_err *err) {
@@ -119,16 +115,17 @@ static int send_directly(const msg_commit_plan *p, msg_err *err) {
     rc = msg_health_connect(p->channel->store, p->channel->session, err);
   if (rc == MSG_OK && (rc = msg_commit_build_unit(p->channel, 0, false, &builder, err)) == MSG_OK)
     rc = msg_barrier_wait(p->channel, NULL, write, err);
-  msg_unit_builder_clear(&builder);
   if (rc == MSG_OK && p->lone_edit) {
+    msg_unit_builder_clear(&builder);
     if ((rc = msg_edit_commit(p->channel, p->lone_edit, err)) == MSG_OK)
       mark_applied(p->channel, 0, true);
     return rc; /* Nothing was written on MSG_BUSY, so the host may retry the commit. */
   }
   if (rc == MSG_OK && p->checks_edits)
     rc = msg_channel_check_edits(p->channel, err);
-  if (rc == MSG_OK && (rc = apply(p->channel, err)) == MSG_LOCKED)
-    rc = retry_lapsed(p->channel, err);
+  if (rc == MSG_OK && (rc = apply(p->channel, &builder, err)) == MSG_LOCKED)
+    rc = retry_lapsed(p->channel, &builder, err);
+  msg_unit_builder_clear(&builder);
   return rc == MSG_BUSY ? MSG_UNAVAILABLE : rc; /* On BUSY the host would retry the commit. */
 }
 
