@@ -110,9 +110,11 @@ static int tell_hidden_tables(const struct examination *x, msg_err *err) {
                       names, sizeof names, err);
   if (rc != MSG_OK || !names[0])
     return rc == MSG_NOMEM || rc == MSG_INTERRUPTED ? rc : MSG_OK;
-  return tell(
-      x, "ordinary table", names,
-      "an INSERT into this table does not reach the queue: rename it if that is not intended");
+  rc =
+      tell(x, "ordinary table", names,
+           "an INSERT into this table does not reach the queue: rename it if that is not intended");
+  const bool has_jobs = sqlite3_strlike("%msg_jobs%", names, 0) == 0;
+  return rc == MSG_OK && has_jobs ? msg_doctor_stray_jobs(x->c, x->fn, x->arg, err) : rc;
 }
 
 static int tell_unattended_outbox(void *arg, const msg_destination *destination, msg_err *err) {
@@ -186,8 +188,6 @@ static int tell_connection(struct examination *x, msg_err *err) {
   int rc = tell_trust(x, err);
   if (rc == MSG_OK)
     rc = tell_hidden_tables(x, err);
-  if (rc == MSG_OK)
-    rc = msg_doctor_stray_jobs(x->c, x->fn, x->arg, err);
   if (rc == MSG_OK)
     rc = msg_connection_destinations(x->c, x->o ? x->o->channel : NULL, tell_unattended_outbox, x,
                                      err);

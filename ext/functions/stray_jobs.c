@@ -26,13 +26,8 @@ static int list_columns(msg_connection *c, char *out, size_t size, msg_err *err)
 }
 
 int msg_doctor_stray_jobs(msg_connection *c, msg_doctor_fn fn, void *arg, msg_err *err) {
-  char name[16], columns[512] = "", count[24], copy[48];
-  int rc = msg_nested_text(c,
-                           "SELECT name FROM main.sqlite_schema"
-                           " WHERE type = 'table' AND rootpage > 0 AND lower(name) = 'msg_jobs'",
-                           name, sizeof name, err);
-  if (rc == MSG_OK && name[0])
-    rc = list_columns(c, columns, sizeof columns, err);
+  char columns[512] = "", count[24], copy[48];
+  int rc = list_columns(c, columns, sizeof columns, err);
   if (rc == MSG_OK && columns[0])
     rc = msg_nested_text(c, "SELECT count(*) FROM main.msg_jobs", count, sizeof count, err);
   if (rc == MSG_OK && columns[0]) /* The rows of an earlier copy must not be inserted again. */

@@ -5,7 +5,7 @@
 
 #include "ext/functions/doctor.h"
 
-/** Reports such a table if it has the columns topic and value, with SQL that enqueues its rows. */
+/** Reports main's ordinary msg_jobs, which must exist, if it has the columns topic and value. */
 int msg_doctor_stray_jobs(msg_connection *c, msg_doctor_fn fn, void *arg, msg_err *err);
 
 #endif
