@@ -43,3 +43,4 @@ CREATE TABLE msg_store_outbox(seq INTEGER PRIMARY KEY, destination TEXT NOT NULL
 CREATE INDEX msg_store_outbox_destination ON msg_store_outbox(destination);
 CREATE TABLE msg_store_step(seq INTEGER PRIMARY KEY, id TEXT, sent_at INTEGER, name TEXT, token TEXT, recorded_at INTEGER, json INTEGER, result, UNIQUE(id, sent_at, name));
 CREATE TABLE msg_store_progress(id TEXT PRIMARY KEY, token TEXT, value TEXT) WITHOUT ROWID;
+CREATE INDEX msg_store_message_key ON msg_store_message(queue, topic, key, state) WHERE key IS NOT NULL;

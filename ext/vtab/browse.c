@@ -100,7 +100,8 @@ typedef struct request {
 static int find(msg_browse *b, msg_call *call, msg_filter *f, void **source, msg_err *err) {
   /* An edit needs these. */
   if (b->scan.is_writer)
-    f->unused &= ~(MSG_FIELD_BIT(STATE) | MSG_FIELD_BIT(EXCLUSIVE) | MSG_FIELD_BIT(TOKEN));
+    f->unused &= ~(MSG_FIELD_BIT(ID) | MSG_FIELD_BIT(STATE) | MSG_FIELD_BIT(EXCLUSIVE) |
+                   MSG_FIELD_BIT(TOKEN));
   if (b->scan.is_writer && b->opened->channel)
     f->unused &= ~(MSG_FIELD_BIT(TOPIC) | MSG_FIELD_BIT(KEY) | MSG_FIELD_BIT(GROUP) |
                    MSG_FIELD_BIT(TIMESTAMP) | MSG_FIELD_BIT(ATTEMPTS));
@@ -124,6 +125,7 @@ static int open_source(msg_scan_request *base, sqlite3_value **argv, void **sour
                       : MSG_OK;
   for (size_t i = 0, n = f->id_count ? 0 : base->id_count; rc == MSG_OK && i < n; i++)
     rc = msg_filter_add_id(f, &base->ids[i]) == MSG_OK ? MSG_OK : msg_err_nomem(err);
+  wide.unused &= ~MSG_FIELD_BIT(ID); /* The cache may keep only this. */
   if (rc == MSG_OK)
     rc = find(b, &r->call, f, source, err);
   msg_term_clear(&facts.rowids);

@@ -412,7 +412,8 @@ int msg_scan_close(sqlite3_vtab_cursor *cursor) {
 
 int msg_scan_next(sqlite3_vtab_cursor *cursor) {
   msg_err err = MSG_ERR_INIT;
-  int rc = msg_connection_check_fork(((msg_table *)cursor->pVtab)->c, &err);
+  msg_connection *c = ((msg_table *)cursor->pVtab)->c;
+  int rc = msg_connection_forked(c) ? msg_connection_check_fork(c, &err) : MSG_OK;
   if (rc == MSG_OK)
     rc = advance((msg_scan *)cursor, &err);
   return rc == MSG_OK ? SQLITE_OK : msg_vtab_error(cursor->pVtab, &err);

@@ -128,7 +128,7 @@ static int load_locks(msg_table *t, msg_rows *rows, msg_err *err) {
   msg_filter_init(&f);
   f.states = 1u << MSG_STATE_CLAIMED;
   f.bare = true;
-  f.unused = ~(MSG_FIELD_BIT(TOPIC) | MSG_FIELD_BIT(TOKEN) | MSG_TERM_OF_CLAIM);
+  f.unused = ~(MSG_FIELD_BIT(ID) | MSG_FIELD_BIT(TOPIC) | MSG_FIELD_BIT(TOKEN) | MSG_TERM_OF_CLAIM);
   rc = r.call.session->ops->admin.find(r.call.session, &f, &find, err);
   msg_filter_clear(&f);
   if (rc != MSG_OK)

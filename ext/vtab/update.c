@@ -42,6 +42,10 @@ static int note_columns(msg_connection *c, const msg_opened *o, const msg_messag
 int msg_update_rowid(sqlite3_vtab_cursor *cursor, sqlite3_int64 *out) {
   msg_browse *b = (msg_browse *)cursor;
   msg_err err = MSG_ERR_INIT;
+  const msg_message *m = b->scan.row;
+  *out = m->seq;
+  if (!b->scan.is_writer && msg_session_is_local(b->opened->session))
+    return SQLITE_OK; /* Such a rowid is unique, and the scan may have left out the id. */
   msg_rowid *row = msg_browse_record(b);
   if (!row)
     return SQLITE_NOMEM;
@@ -50,8 +54,7 @@ int msg_update_rowid(sqlite3_vtab_cursor *cursor, sqlite3_int64 *out) {
     return SQLITE_OK;
   if (!row->columns && !(row->columns = msg_alloc(sizeof *row->columns)))
     return SQLITE_NOMEM;
-  const int rc =
-      note_columns(((msg_table *)cursor->pVtab)->c, b->opened, b->scan.row, row->columns, &err);
+  const int rc = note_columns(((msg_table *)cursor->pVtab)->c, b->opened, m, row->columns, &err);
   return rc == MSG_OK ? SQLITE_OK : msg_vtab_error(cursor->pVtab, &err);
 }
 

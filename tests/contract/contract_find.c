@@ -86,6 +86,8 @@ static void check_order(const msg_filter *f, const msg_list *got) {
       assert_true(msg_oid_cmp(&x->id, &y->id) < 0);
     else if (f->order == MSG_ORDER_TIMESTAMP && x->timestamp_ms != y->timestamp_ms)
       assert_true(x->timestamp_ms < y->timestamp_ms);
+    else if (f->order == MSG_ORDER_ATTEMPTS && x->attempts != y->attempts)
+      assert_true(x->attempts < y->attempts);
     else if (f->order == MSG_ORDER_DELIVER_AT && x->deliver_at_ms != y->deliver_at_ms)
       assert_true(x->deliver_at_ms < y->deliver_at_ms);
     else if (f->order != MSG_ORDER_ANY)

@@ -22,7 +22,7 @@ static int interrupted_order;
 
 static int count_read(unsigned event, void *arg, void *stmt, void *text) {
   (void)event, (void)arg, (void)text;
-  rows_read += strstr(sqlite3_sql(stmt), "WHERE m.seq = ") != NULL;
+  rows_read += strncmp(sqlite3_sql(stmt), "SELECT seq, ", 12) == 0;
   return 0;
 }
 
@@ -50,7 +50,7 @@ static int setup(void **state) {
            "INSERT INTO orders SELECT value FROM json_each('[1, 2, 3, 4, 5, 6, 7, 8]');"
            "INSERT INTO msg_jobs(topic, value) SELECT 'bill', id FROM orders WHERE id <= %d",
            JOBS);
-  sqlite3_trace_v2(db, SQLITE_TRACE_STMT, count_read, NULL);
+  sqlite3_trace_v2(db, SQLITE_TRACE_ROW, count_read, NULL);
   rows_read = interrupted_order = 0;
   return 0;
 }

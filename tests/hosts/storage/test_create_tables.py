@@ -78,7 +78,7 @@ class Creating(support.Case):
         db.enqueue("work", 2, part_of="set")
         db.enqueue("work", 3, key="other", on_duplicate="keep")
         for kind, name, table, _ in schema(db) ^ before:
-            self.assertTrue(kind == "trigger" or name == "msg_store_message_key", name)
+            self.assertEqual(kind, "trigger", name)
             self.assertIn(table, ("msg_store_message", "msg_store_lane"))
 
 

@@ -26,7 +26,7 @@
 #define AWAITS_SET "m.due >= " MSG_LOCAL_WAIT_OFFSET_SQL
 
 /* Messages whose state a table says are in the arm of that table, with what it says of them. */
-#define HELD MSG_LOCAL_CLAIM("lease", "m.seq")
+#define HELD MSG_LOCAL_HELD("lease")
 static const struct table {
   const char *name, *as;
   const char *columns; /* that it has of its own, a space after each */
@@ -301,7 +301,7 @@ static void put_order(struct text *t) {
 /* index: the end of its name; NULL: by number, if that can be. */
 static void put_select(struct text *t, const char *index, const char *where) {
   t->may_wait = !index || (strcmp(index, "mortal") != 0 && strcmp(index, "live") != 0);
-  if (t->has_rows) /* Here too, the seq and the id come first. */
+  if (t->has_rows) /* Here too, the seq comes first, and then the id if that gives the order. */
     msg_local_select_row(&t->sql, t->filter->unused);
   else
     put_result(t, NULL);
@@ -395,16 +395,12 @@ static int bind(const struct text *t, sqlite3_stmt *stmt) {
   return rc;
 }
 
-/* The index of the keys exists once a message with a key has been sent. */
-static int finds_by_key(msg_local_session *s, const msg_filter *f, bool *out, msg_err *err) {
-  static const char sql[] = "SELECT 1 FROM @.sqlite_schema WHERE name = 'msg_store_message_key'";
-  return msg_filter_names_keys(f) && !f->id_count ? msg_local_has_row(s, sql, out, err) : MSG_OK;
-}
-
 int msg_local_browse_open(msg_local_session *s, const msg_filter *filter, int first, int64_t now_ms,
                           sqlite3_stmt **out, bool *has_rows, msg_err *err) {
   bool by_key = false;
-  const int found = finds_by_key(s, filter, &by_key, err);
+  const int found = msg_filter_names_keys(filter) && !filter->id_count
+                        ? msg_local_has_row(s, MSG_LOCAL_HAS_KEY_INDEX, &by_key, err)
+                        : MSG_OK;
   if (found != MSG_OK)
     return found;
   struct text *t = msg_zalloc(sizeof *t); /* large for a stack that may be a coroutine's */

@@ -163,6 +163,7 @@ int msg_local_find(msg_session *base, const msg_filter *filter, msg_find **out, 
   f->top = INT64_MAX;
   f->takers.bare = filter->bare || filter->unused & MSG_FIELD_BIT(PROCESSED_BY);
   int rc = msg_filter_copy(&f->filter, filter) == MSG_OK ? MSG_OK : msg_err_nomem(err);
+  f->filter.unused &= filter->order == MSG_ORDER_ID ? ~MSG_FIELD_BIT(ID) : ~0U;
   if (rc == MSG_OK && !filter->none && filter->limit != 0 && filter->seq.lo <= filter->seq.hi)
     rc = msg_local_read(f->s, "find", find_work, f, err);
   if (rc != MSG_OK)

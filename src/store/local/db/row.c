@@ -31,7 +31,7 @@ static int64_t number(sqlite3_value *v) {
   return v ? sqlite3_value_int64(v) : 0;
 }
 
-static char *copy_text(sqlite3_value *v, bool *nomem) {
+static inline char *copy_text(sqlite3_value *v, bool *nomem) {
   if (is_null(v))
     return NULL;
   char *copy = msg_strdup((const char *)sqlite3_value_text(v));
@@ -123,7 +123,9 @@ int msg_local_read_fields(sqlite3_stmt *stmt, unsigned unused, int64_t now_ms, m
                           msg_local_row_facts *facts, msg_err *err) {
   sqlite3_value *v[COLUMN_COUNT];
   bool nomem = false;
-  for (int i = 0, selected = 0; i < COLUMN_COUNT; i++)
+  int selected = 0;
+#pragma GCC unroll 32
+  for (int i = 0; i < COLUMN_COUNT; i++)
     v[i] = COLUMNS[i].fields & ~unused ? sqlite3_column_value(stmt, ++selected) : NULL;
   msg_message_init(m);
   m->seq = sqlite3_column_int64(stmt, 0);
@@ -149,26 +151,6 @@ int msg_local_read_fields(sqlite3_stmt *stmt, unsigned unused, int64_t now_ms, m
 
 /* ---- brief ---- */
 
-/* In the order of MSG_LOCAL_BRIEF_COLUMNS. */
-enum brief {
-  B_SEQ,
-  B_ID,
-  B_PRIORITY,
-  B_DELIVER_AT,
-  B_ATTEMPTS,
-  B_TIMESTAMP,
-  B_MSG,
-  B_VALUE,
-  B_JSON,
-  B_SENDER,
-  B_TTL,
-  B_TIMING_OUT,
-  B_DELETE_AFTER,
-  B_KEY,
-  B_GROUP,
-  B_MAX_ATTEMPTS
-};
-
 /* Consecutive messages of one sender share a copy. Searching all earlier senders would make a claim
  * from many senders quadratic. Returns NULL when memory is out. */
 static char *lend_sender(msg_texts *lends, const char *sender) {
@@ -180,33 +162,15 @@ static char *lend_sender(msg_texts *lends, const char *sender) {
 
 int msg_local_read_brief(sqlite3_stmt *stmt, char *topic, msg_list *list, msg_message *out,
                          msg_err *err) {
-  msg_message *m = out;
-  bool nomem = false;
-  m->seq = sqlite3_column_int64(stmt, B_SEQ);
-  if (!msg_oid_parse((const char *)sqlite3_column_text(stmt, B_ID), &m->id))
-    return corrupt(stmt, m->seq, err);
-  m->topic = topic;
-  m->lent = true;
-  m->exclusive = true;
-  m->priority = sqlite3_column_int(stmt, B_PRIORITY);
-  m->deliver_at_ms = sqlite3_column_int64(stmt, B_DELIVER_AT);
-  m->attempts = sqlite3_column_int(stmt, B_ATTEMPTS);
-  m->max_attempts = sqlite3_column_int(stmt, B_MAX_ATTEMPTS);
-  m->timestamp_ms = sqlite3_column_int64(stmt, B_TIMESTAMP);
-  m->ttl_ms = sqlite3_column_int64(stmt, B_TTL);
-  m->timing_out = sqlite3_column_int(stmt, B_TIMING_OUT) != 0;
-  m->delete_after_processing = !is_null(sqlite3_column_value(stmt, B_DELETE_AFTER));
-  if (m->delete_after_processing)
-    m->delete_after_processing_ms = sqlite3_column_int(stmt, B_DELETE_AFTER);
-  m->sender = lend_sender(&list->lends, (const char *)sqlite3_column_text(stmt, B_SENDER));
-  nomem = !m->sender;
-  m->msg = msg_local_column_dup(stmt, B_MSG, &nomem);
-  m->key = msg_local_column_dup(stmt, B_KEY, &nomem);
-  m->group = msg_local_column_dup(stmt, B_GROUP, &nomem);
-  read_value(sqlite3_column_value(stmt, B_VALUE), sqlite3_column_value(stmt, B_JSON), &m->value,
-             &nomem);
-  if (!nomem)
-    return MSG_OK;
-  msg_message_clear(m);
-  return msg_err_nomem(err);
+  const unsigned used = F(ID) | F(PRIORITY) | F(DELIVER_AT) | F(ATTEMPTS) | F(GROUP) |
+                        F(TIMESTAMP) | F(TTL) | F(DELETE_AFTER_PROCESSING) | F(MSG) | F(VALUE) |
+                        F(KEY) | MSG_FIELDS_OTHER;
+  const int rc = msg_local_read_fields(stmt, ~used, 0, out, &(msg_local_row_facts){}, err);
+  if (rc != MSG_OK)
+    return rc;
+  out->topic = topic;
+  out->lent = out->exclusive = true;
+  out->sender = lend_sender(
+      &list->lends, (const char *)sqlite3_column_text(stmt, sqlite3_column_count(stmt) - 1));
+  return out->sender ? MSG_OK : msg_err_nomem(err);
 }

@@ -69,6 +69,7 @@ enum msg_local_state {
 #define MSG_LOCAL_KEY_INDEX                                                                        \
   "CREATE INDEX IF NOT EXISTS @.msg_store_message_key"                                             \
   " ON msg_store_message(queue, topic, key, state) WHERE key IS NOT NULL"
+#define MSG_LOCAL_HAS_KEY_INDEX "SELECT 1 FROM @.sqlite_schema WHERE name = 'msg_store_message_key'"
 
 enum msg_schema_state { MSG_SCHEMA_NONE, MSG_SCHEMA_CURRENT, MSG_SCHEMA_OLD };
 

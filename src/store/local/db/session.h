@@ -58,13 +58,14 @@ typedef struct msg_local_session {
                                  recipients */
   int64_t marks_left;         /* seen: marks until the next compaction of floors; 0 at first */
   int compactions;
-  int64_t uncounted_at_ms; /* When a send last found that the file has no counters. */
-  bool counters_seen;      /* See msg_local_is_counting. */
-  bool creates_tables;     /* The write under way creates and repairs the tables itself. */
-  bool rights_deferred;    /* See msg_local_defer_rights. */
-  bool owns_transaction;   /* A call further up the stack runs msg_local_prepare_commit. */
-  bool signal_due;         /* A write that may end a wait has not been signalled yet (signal.h). */
-  bool locks_unchecked;    /* A write has not passed msg_local_check_locks yet. */
+  int64_t uncounted_at_ms;   /* When a send last found that the file has no counters. */
+  int64_t keys_indexed_at_s; /* In this second a send last looked for the index of the keys. */
+  bool counters_seen;        /* See msg_local_is_counting. */
+  bool creates_tables;       /* The write under way creates and repairs the tables itself. */
+  bool rights_deferred;      /* See msg_local_defer_rights. */
+  bool owns_transaction;     /* A call further up the stack runs msg_local_prepare_commit. */
+  bool signal_due;      /* A write that may end a wait has not been signalled yet (signal.h). */
+  bool locks_unchecked; /* A write has not passed msg_local_check_locks yet. */
   bool tries_only, try_failed; /* See try_lock_only in store/transaction.h. */
   bool sets_changed;           /* `before_commit` has to run in this transaction. */
   int (*before_commit)(struct msg_local_session *s, bool for_host, msg_err *err);
@@ -207,14 +208,16 @@ int msg_local_sweep(msg_local_session *s, int64_t now_ms, bool force, bool *back
 int msg_local_sweep_due(msg_local_session *s, int64_t now_ms, bool *due, msg_err *err);
 
 /* ---- row.c ---- */
-/* SQL: of the claim of a row of msg_store_message AS m. */
+/* SQL: of the claim of a row of msg_store_message AS m. SQLite finds the last claim only once for
+ * each run of a statement, which spares the later jobs their lookups. */
 #define MSG_LOCAL_HELD(column)                                                                     \
-  "CASE WHEN m.state = 1 OR m.state = 6 THEN " MSG_LOCAL_CLAIM(column, "m.seq") " END"
+  "CASE WHEN (m.state = 1 OR m.state = 6) AND m.seq <= (SELECT max(seq) FROM @.msg_store_claim)"   \
+  " THEN " MSG_LOCAL_CLAIM(column, "m.seq") " END"
 /* A message's own max_attempts is in the upper half of `redriven`. */
 #define MSG_LOCAL_MAX_ATTEMPTS "redriven >> 32"
 /* This lists the columns of a row after its seq, with the fields that need each. */
 #define MSG_LOCAL_ROW(X, lease, attempts)                                                          \
-  X(ID, ~0U, "id")                                                                                 \
+  X(ID, F(ID), "id")                                                                               \
   X(TOPIC, F(TOPIC) | F(PROCESSED_BY), "topic")                                                    \
   X(STATE, OF_STATE, "state")                                                                      \
   X(PRIORITY, F(PRIORITY) | F(PROCESSED_BY), "priority")                                           \
@@ -271,11 +274,11 @@ static inline int msg_local_read_row(sqlite3_stmt *stmt, int64_t now_ms, msg_mes
   return msg_local_read_fields(stmt, 0, now_ms, out, &(msg_local_row_facts){}, err);
 }
 
-/** The same into *out, which is initialised, for what a brief claim (store/types.h) shows of a
+/** The same for what a brief claim (store/types.h) shows of a
  * READY message. Its topic is borrowed from `topic`, and its sender from `list`. */
 #define MSG_LOCAL_BRIEF_COLUMNS                                                                    \
-  "seq, id, priority, deliver_at, attempts, timestamp, msg, value, json, sender, ttl,"             \
-  " timing_out, delete_after, key, grp, " MSG_LOCAL_MAX_ATTEMPTS
+  "seq, id, priority, deliver_at, attempts, grp, timestamp, ttl, timing_out, delete_after, msg,"   \
+  " value, json, key, " MSG_LOCAL_MAX_ATTEMPTS ", 0, sender"
 int msg_local_read_brief(sqlite3_stmt *stmt, char *topic, msg_list *list, msg_message *out,
                          msg_err *err);
 

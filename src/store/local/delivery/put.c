@@ -367,6 +367,19 @@ static int index_keys(msg_local_session *s, msg_err *err) {
   return msg_local_exec(s, MSG_LOCAL_KEY_INDEX, NULL, err, "");
 }
 
+/* Queries also work without the index, so an authorizer may deny it. A rollback may remove it, so
+ * this looks again after a second. */
+static int index_keys_for_queries(msg_local_session *s, int64_t now_ms, msg_err *err) {
+  bool exists = s->keys_indexed_at_s == now_ms / 1000;
+  int rc = exists ? MSG_OK : msg_local_has_row(s, MSG_LOCAL_HAS_KEY_INDEX, &exists, err);
+  if (rc == MSG_OK && !exists)
+    rc = msg_local_create(s, index_keys, err);
+  if (rc != MSG_OK && rc != MSG_AUTH)
+    return rc;
+  s->keys_indexed_at_s = now_ms / 1000;
+  return MSG_OK;
+}
+
 /* Sets item->id to an unfinished job of the same topic and key, or returns MSG_NOTFOUND. */
 static int find_unfinished(msg_local_session *s, msg_put *item, int64_t now_ms, msg_err *err) {
   /* clang-format off */
@@ -478,9 +491,8 @@ static int put_one(msg_local_session *s, const struct batch *b, msg_put *item, m
   item->existed = found == MSG_OK;
   if (found != MSG_NOTFOUND)
     return found;
-  /* Only queries need the index for this key, so an authorizer may deny it. */
-  int rc = m->key && !m->keeps && !m->replaces ? msg_local_create(s, index_keys, err) : MSG_OK;
-  if (rc != MSG_OK && rc != MSG_AUTH)
+  int rc = m->key ? index_keys_for_queries(s, now_ms, err) : MSG_OK;
+  if (rc != MSG_OK)
     return rc;
   item->id = m->id;
   if (m->state == MSG_STATE_CLAIMED)

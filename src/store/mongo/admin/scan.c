@@ -70,9 +70,17 @@ static bool reads_lock_last(const msg_filter *f) {
   return f->id_count == 1 && !f->states && !f->term_count && !f->ignores_locks;
 }
 
-static int apply_lock(msg_mongo_scan *scan, const msg_filter *f, msg_message *m, msg_err *err) {
+/* One command can then bring both. Older servers join no sharded collection. */
+static bool joins_lock(const msg_mongo_scan *scan, const msg_filter *f) {
+  return reads_lock_last(f) && !scan->s->store->plain && !scan->s->store->sharded;
+}
+
+static int apply_lock(msg_mongo_scan *scan, const msg_filter *f, const bson_t *doc, msg_message *m,
+                      msg_err *err) {
   int rc = MSG_OK;
-  if (reads_lock_last(f) && m->exclusive && m->state != MSG_STATE_CLAIMED)
+  if (joins_lock(scan, f))
+    rc = msg_mongo_locks_add(&scan->locks, doc, scan->now_ms, err);
+  else if (reads_lock_last(f) && m->exclusive && m->state != MSG_STATE_CLAIMED)
     rc = msg_mongo_locks_read(&scan->u, &scan->places, &m->id, scan->now_ms, &scan->locks, err);
   if (rc == MSG_OK)
     return msg_mongo_locks_apply(&scan->locks, m, err);
@@ -218,7 +226,8 @@ static int query_many(msg_mongo_scan *scan, const msg_filter *f, const struct qu
     ...Take(f->without_step ? msg_mongo_steps_exclude(scan->s, f->without_step) : NULL),
     ...Take(q->limits_topics ? limit_topics(scan, f) : NULL),
     {"$sort": Doc(q->sort)}]);
-  const msg_mongo_pipe pipe = {&scan->places, .match = q->filter, .each = each, .stages = stages};
+  const msg_mongo_pipe pipe = {&scan->places, .match = q->filter, .each = each,
+                               .joins_lock = joins_lock(scan, f), .stages = stages};
   msg_auto_bson *pipeline = msg_mongo_pipe_build(&pipe);
   mongoc_cursor_t *cursor;
   const bson_t *first = NULL;
@@ -260,7 +269,7 @@ int msg_mongo_scan_query(msg_mongo_scan *scan, const msg_filter *f, const msg_mo
   scan->most = most;
   if (part->query && bson_has_field(part->query, "_id.$in"))
     BSON_APPEND_UTF8(opts, "hint", "_id_");
-  if (scan->places.n > 1 || f->without_step || key || limits_topics)
+  if (scan->places.n > 1 || f->without_step || key || limits_topics || joins_lock(scan, f))
     return query_many(scan, f, &(struct query){filter, sort, opts, projection, key, limits_topics},
                       err);
   MSG_BSON_APPEND(opts, {"sort": Doc(sort), If(projection) "projection": Doc(projection),
@@ -315,7 +324,7 @@ int msg_mongo_scan_next(msg_mongo_scan *scan, const msg_filter *f, msg_message *
       continue;
     }
     if (rc == MSG_OK)
-      rc = apply_lock(scan, f, out, err);
+      rc = apply_lock(scan, f, doc, out, err);
     if (rc != MSG_OK)
       return rc;
     if (msg_message_uses_sets(out))

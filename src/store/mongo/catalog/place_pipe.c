@@ -21,6 +21,8 @@ static msg_mongo_source read_place(const void *pipe, size_t i) {
   bson_t *stages = MSG_BSON([
     If(p->match) {"$match": Doc(p->match)},
     ...Doc(p->each),
+    If(p->joins_lock) {"$lookup": {"from": Name(p->places->at[i]->at.locks), "localField": "_id",
+                                   "foreignField": "_id", "as": "sq_lock"}},
     If(p->one) {"$limit": 1},
     If(p->project) {"$project": Doc(p->project)},
     If(p->places->n > 1 || lane) {"$addFields": {"sq_at": {"$literal": Int32((int32_t)i)},

@@ -13,8 +13,9 @@ typedef struct msg_mongo_pipe {
   const msg_mongo_places *places; /* This list is not empty. */
   bool locks;                     /* The pipeline reads the locks instead of the messages. */
   const bson_t *match;
-  const bson_t *each;    /* A $limit among these stages only saves work, and may be left out. */
-  bool one;              /* Each place gives at most one row. */
+  const bson_t *each; /* A $limit among these stages only saves work, and may be left out. */
+  bool joins_lock;    /* Each row gets the array "sq_lock", which has its lock if there is one. */
+  bool one;           /* Each place gives at most one row. */
   const bson_t *project; /* This projection lists the fields to keep. */
   const bson_t *stages;  /* These stages run on the rows of all places. */
 } msg_mongo_pipe;

@@ -11,10 +11,9 @@
 
 #define LOCKS_MAX 10000
 
-static int note(void *arg, const bson_t *doc, msg_err *err) {
-  msg_mongo_locks *l = arg;
-  const char *owner = msg_mongo_get_text(doc, "lock_id");
-  struct msg_mongo_lock one = {.until_ms = msg_mongo_get_int(doc, "delete_at", MSG_NEVER)};
+static int add(msg_mongo_locks *l, const bson_t *doc, const char *owner, int64_t until_ms,
+               msg_err *err) {
+  struct msg_mongo_lock one = {.until_ms = until_ms};
   if (!msg_mongo_get_oid(doc, "_id", &one.id))
     return MSG_OK;
   one.owner = msg_strdup(owner ? owner : "");
@@ -24,6 +23,18 @@ static int note(void *arg, const bson_t *doc, msg_err *err) {
   }
   l->at[l->n++] = one;
   return l->n < LOCKS_MAX ? MSG_OK : MSG_NOTFOUND;
+}
+
+static int note(void *l, const bson_t *doc, msg_err *err) {
+  return add(l, doc, msg_mongo_get_text(doc, "lock_id"),
+             msg_mongo_get_int(doc, "delete_at", MSG_NEVER), err);
+}
+
+int msg_mongo_locks_add(msg_mongo_locks *l, const bson_t *row, int64_t now_ms, msg_err *err) {
+  const int64_t until_ms = msg_mongo_get_int(row, "sq_lock.0.delete_at", MSG_NEVER);
+  return bson_has_field(row, "sq_lock.0") && until_ms > now_ms
+             ? add(l, row, msg_mongo_get_text(row, "sq_lock.0.lock_id"), until_ms, err)
+             : MSG_OK;
 }
 
 int msg_mongo_locks_read(msg_mongo_use *u, const msg_mongo_places *places, const msg_oid *id,

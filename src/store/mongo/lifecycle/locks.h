@@ -19,6 +19,8 @@ typedef struct msg_mongo_locks {
  *  given. */
 int msg_mongo_locks_read(msg_mongo_use *u, const msg_mongo_places *places, const msg_oid *id,
                          int64_t now_ms, msg_mongo_locks *out, msg_err *err);
+/** Adds the lock that a pipe has joined to this row, if that holds at `now_ms`. */
+int msg_mongo_locks_add(msg_mongo_locks *l, const bson_t *row, int64_t now_ms, msg_err *err);
 void msg_mongo_locks_clear(msg_mongo_locks *l);
 /** Returns an array with the ids of the locked messages. The caller destroys it. */
 bson_t *msg_mongo_lock_ids(const msg_mongo_locks *locks);
