@@ -14,6 +14,7 @@ CREATE INDEX msg_store_message_expiry ON msg_store_message(delete_at) WHERE dele
 CREATE INDEX msg_store_message_grp ON msg_store_message(queue, topic, grp, state) WHERE grp IS NOT NULL AND state <> 7;
 CREATE INDEX msg_store_message_other ON msg_store_message(queue, topic, state) WHERE state > 2 AND state <> 6 AND state <> 7 AND state <> 8;
 CREATE INDEX msg_store_message_answer ON msg_store_message(in_answer_to) WHERE in_answer_to IS NOT NULL;
+CREATE INDEX msg_store_message_key ON msg_store_message(queue, topic, key, state) WHERE key IS NOT NULL;
 CREATE TABLE msg_store_ready( queue TEXT NOT NULL, topic TEXT NOT NULL, priority INTEGER NOT NULL, deliver_at INTEGER NOT NULL, seq INTEGER NOT NULL, PRIMARY KEY(queue, topic, priority, deliver_at, seq)) WITHOUT ROWID;
 CREATE TABLE msg_store_claim( seq INTEGER PRIMARY KEY, lease INTEGER, attempts INTEGER, owner TEXT, token TEXT, holder TEXT, since INTEGER, messages INTEGER, first INTEGER, last INTEGER);
 CREATE TABLE msg_store_holder(process TEXT NOT NULL PRIMARY KEY) WITHOUT ROWID;
@@ -43,4 +44,3 @@ CREATE TABLE msg_store_outbox(seq INTEGER PRIMARY KEY, destination TEXT NOT NULL
 CREATE INDEX msg_store_outbox_destination ON msg_store_outbox(destination);
 CREATE TABLE msg_store_step(seq INTEGER PRIMARY KEY, id TEXT, sent_at INTEGER, name TEXT, token TEXT, recorded_at INTEGER, json INTEGER, result, UNIQUE(id, sent_at, name));
 CREATE TABLE msg_store_progress(id TEXT PRIMARY KEY, token TEXT, value TEXT) WITHOUT ROWID;
-CREATE INDEX msg_store_message_key ON msg_store_message(queue, topic, key, state) WHERE key IS NOT NULL;

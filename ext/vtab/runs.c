@@ -171,8 +171,8 @@ static int narrow(msg_run_filter *filter, msg_oid *id, enum condition condition,
   if (v.type == MSG_NULL)
     return MSG_NOTFOUND;
   if (condition == BY_ID) {
-    filter->id = id;
-    return v.type == MSG_TEXT && msg_oid_parse(v.p, id) ? MSG_OK : MSG_NOTFOUND;
+    filter->id = v.type == MSG_TEXT ? id : NULL; /* An id of digits can equal a number. */
+    return !filter->id || msg_oid_parse(v.p, id) ? MSG_OK : MSG_NOTFOUND;
   }
   if (condition == BY_TOPIC) {
     filter->topic = v.type == MSG_TEXT ? v.p : NULL;

@@ -327,8 +327,7 @@ static int look_up(msg_scan_request *r, msg_err *err) {
   c->repeats = cost > 0 && c->recent[c->hash % RECENT_KEYS] == c->hash;
   c->recent[c->hash % RECENT_KEYS] = c->hash;
   c->credit += is_indexed ? cost : 0;
-  const bool waits =
-      c->scans < (c->keys ? 2U : 1U) << c->sources || (is_indexed && c->credit < CREDIT_MIN);
+  const bool waits = c->scans < 1U << c->sources || (is_indexed && c->credit < CREDIT_MIN);
   if (c->kept.is_open ? is_exact && c->kept.bytes > BYTES_MAX : waits)
     return MSG_OK;
   int rc = c->kept.is_open ? MSG_OK : open_kept(r, err);

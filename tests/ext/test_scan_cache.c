@@ -22,7 +22,7 @@ static int interrupted_order;
 
 static int count_read(unsigned event, void *arg, void *stmt, void *text) {
   (void)event, (void)arg, (void)text;
-  rows_read += strncmp(sqlite3_sql(stmt), "SELECT seq, ", 12) == 0;
+  rows_read += sqlite3_sql(stmt) && strncmp(sqlite3_sql(stmt), "SELECT seq, ", 12) == 0;
   return 0;
 }
 
@@ -165,6 +165,53 @@ static void only_repeated_scans_keep_rows_and_only_64_megabytes(void **state) {
   assert_int_equal(rows_read, 4 * 80);
 }
 
+static void above_64_megabytes_a_join_finds_its_rows_by_their_ids(void **state) {
+  (void)state;
+  host_run(
+      db,
+      "CREATE TABLE n AS WITH RECURSIVE n(i) AS (SELECT 0 UNION ALL SELECT i + 1 FROM n LIMIT 90)"
+      " SELECT i FROM n;"
+      "INSERT INTO msg_jobs(topic, value, priority) SELECT 'big', zeroblob(%d), i / 2 FROM n"
+      " WHERE i < 80",
+      MEGABYTE);
+  assert_in_range(peak_of("SELECT sum(length(value)) >> 20 FROM n CROSS JOIN msg_jobs"
+                          " WHERE topic = 'big' AND priority = i",
+                          80),
+                  60, 72);
+  /* One scan reads all rows, and each finds its own in the store. */
+  assert_int_equal(rows_read, 80 + 80);
+}
+
+static void a_join_without_memory_is_right_or_an_error(void **state) {
+  (void)state;
+  host_run(db, "INSERT INTO msg_policies(topic, keep_ms) VALUES ('ran', '1h');"
+               "INSERT INTO msg_jobs(topic, value) SELECT 'ran', id FROM orders WHERE id %% 2;"
+               "SELECT msg_ack(id, token) FROM msg_claim('ran', 4)");
+  bool has_failed = true;
+  for (long nth = 1; has_failed; nth += scaled_step(1)) {
+    fail_alloc_arm(nth, false);
+    const char *result = host_text(
+        db, "SELECT count(j.id) || count(r.topic) FROM orders o"
+            " LEFT JOIN msg_jobs j ON j.value = o.id LEFT JOIN msg_runs r ON r.value = o.id");
+    has_failed = fail_alloc_disarm();
+    if (!has_failed || strncmp(result, "error 7:", 8) != 0)
+      assert_string_equal(result, "64");
+  }
+}
+
+static void a_statement_that_keeps_sending_rarely_reads_all(void **state) {
+  (void)state;
+  host_run(
+      db,
+      "CREATE TABLE n AS WITH RECURSIVE n(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n LIMIT 200)"
+      " SELECT i FROM n");
+  assert_int_equal(host_int(db,
+                            "SELECT count(CASE WHEN i %% 4 = 0 THEN msg_send('news', i) END) FROM n"
+                            " WHERE NOT EXISTS (SELECT 1 FROM msg_jobs WHERE priority = i)"),
+                   50);
+  assert_int_equal(rows_read, 2 * JOBS);
+}
+
 #define TEST(test) cmocka_unit_test_setup_teardown(test, setup, teardown)
 
 int main(void) {
@@ -175,6 +222,9 @@ int main(void) {
       TEST(the_rows_do_not_return_through_another_statement),
       TEST(an_error_or_an_interrupt_drops_the_rows),
       TEST(without_memory_the_result_is_right_or_an_error),
+      TEST(above_64_megabytes_a_join_finds_its_rows_by_their_ids),
+      TEST(a_join_without_memory_is_right_or_an_error),
+      TEST(a_statement_that_keeps_sending_rarely_reads_all),
       TEST(only_repeated_scans_keep_rows_and_only_64_megabytes),
   };
   return cmocka_run_group_tests(tests, install, NULL);

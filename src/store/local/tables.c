@@ -13,9 +13,9 @@
 /* The triggers on the messages still wait for their first use, because they make writes slower.
  * Every release takes those triggers as the sign that a feature is on. */
 static const char *const FIRST_USE[] = {
-    msg_local_counters_sql, msg_local_depth_sql, msg_local_lapsed_sql, msg_local_records_sql,
-    msg_local_runs_sql,     msg_local_sets_sql,  msg_local_outbox_sql, msg_local_outbox_index_sql,
-    msg_local_steps_sql,    MSG_LOCAL_KEY_INDEX,
+    msg_local_counters_sql, msg_local_depth_sql,        msg_local_lapsed_sql,
+    msg_local_records_sql,  msg_local_runs_sql,         msg_local_sets_sql,
+    msg_local_outbox_sql,   msg_local_outbox_index_sql, msg_local_steps_sql,
 };
 
 static int create_missing(msg_local_session *s, msg_err *err) {

@@ -3,6 +3,7 @@
 
 import contextlib
 import json
+import math
 from collections.abc import Iterator
 
 import support
@@ -33,21 +34,21 @@ class RepeatedScans(support.Case):
         return sum(read.get("nreturned", 0) for read in self.admin.find(self.database, "system.profile", reads))
 
     @contextlib.contextmanager
-    def reads_at_most(self, most: int) -> Iterator[None]:
-        """Counts the documents that the server returns, or the local statements that read one message."""
+    def reads_at_most(self, scans: int, jobs: int = JOBS) -> Iterator[None]:
+        """Counts the documents that the server returns, or the scans of the file."""
         if support.MONGODB:
             before = self.downloaded()
             self.admin.run(self.database, {"profile": 2})
             yield
             self.admin.run(self.database, {"profile": 0})
-            count = self.downloaded() - before
+            count = math.ceil((self.downloaded() - before) / jobs)
         else:
             statements: list[str] = []
             self.node.con.set_trace_callback(statements.append)
             yield
             self.node.con.set_trace_callback(None)
-            count = sum("WHERE m.seq = " in sql for sql in statements)
-        self.assertIn(count, range(1, most + 1))
+            count = sum("SELECT coalesce(max(seq), 0)" in sql for sql in statements)
+        self.assertIn(count, range(1, scans + 1))
 
     @support.fresh_database
     def test_joins_and_subqueries_read_the_queue_twice(self) -> None:
@@ -62,18 +63,69 @@ class RepeatedScans(support.Case):
             f"SELECT ({value} ORDER BY seq DESC) FROM orders o": ORDERS[:20] + [None] * 4,
             "SELECT (SELECT count(*) FROM msg_jobs WHERE +key = '' || o.id) FROM orders o": [1] * 20 + [0] * 4,
         }.items():
-            with self.subTest(sql), self.reads_at_most(2 * JOBS):
+            with self.subTest(sql), self.reads_at_most(2):
                 self.assertEqual(self.node.column(sql), expected)
 
     @support.fresh_database
+    def test_equalities_that_vary_are_looked_up_by_hash(self) -> None:
+        self.node.rows("CREATE VIEW names AS SELECT id, '' || id AS key FROM orders")
+        for term in "j.key = o.key", "j.key = o.id", "j.key = o.key AND j.seq > o.id - 1000":
+            with self.subTest(term), self.reads_at_most(2):
+                sql = f"SELECT o.id FROM names o LEFT JOIN msg_jobs j ON {term} WHERE j.id IS NULL"
+                self.assertEqual(self.node.column(sql), ORDERS[20:])
+
+    @support.fresh_database
+    def test_many_indexed_lookups_end_in_one_scan(self) -> None:
+        keys = json.dumps([str(n) for n in range(1, 10 * JOBS)])
+        sql = "SELECT count(j.id) FROM json_each(?) o LEFT JOIN msg_jobs j ON j.topic = 'bill' AND j.key = o.value"
+        with self.reads_at_most(2 if support.MONGODB else 260):
+            self.assertEqual(self.node.one(sql, keys), JOBS)
+
+    @support.fresh_database
+    @support.mongodb_only("It counts commands.")
+    def test_a_join_by_id_takes_one_command_for_each_row_until_one_scan_is_cheaper(self) -> None:
+        ids = self.node.column("SELECT id FROM msg_jobs")
+        sql = "SELECT count(j.state) FROM json_each(?) o LEFT JOIN msg_jobs j ON j.id = o.value"
+        reads = {"ns": {"$in": [f"{self.database}.msg", f"{self.database}.msg_lck"]}}
+        for wanted, most in (ids[:20], 20), (ids * 5, 20 + 260):
+            self.admin.run(self.database, {"profile": 2})
+            self.assertEqual(self.node.one(sql, json.dumps(wanted)), len(wanted))
+            self.admin.run(self.database, {"profile": 0})
+            self.assertIn(len(self.admin.find(self.database, "system.profile", reads)), range(20, most + 1))
+
+    @support.fresh_database
+    @support.stores_differ
+    def test_a_lookup_by_key_examines_only_its_job(self) -> None:
+        steps: list[None] = []
+        self.node.con.set_progress_handler(lambda: steps.append(None), 10)
+        if support.MONGODB:
+            self.admin.run(self.database, {"profile": 2})
+        self.node.rows("DELETE FROM msg_jobs WHERE topic = 'bill' AND key = '150'")
+        self.assertEqual(self.node.one("SELECT changes()"), 1)
+        if support.MONGODB:
+            self.admin.run(self.database, {"profile": 0})
+            reads = self.admin.find(self.database, "system.profile", {"ns": f"{self.database}.msg"})
+            self.assertIn(sum(read.get("docsExamined", 0) for read in reads), range(1, 10))
+        self.assertLess(len(steps), JOBS)
+
+    @support.local_only("The index is part of the file.")
+    def test_a_file_without_the_index_of_the_keys_gets_it_from_msg_create_tables(self) -> None:
+        lookup = "SELECT key FROM msg_jobs WHERE topic = 'bill' AND key IN ('15', '150') ORDER BY seq"
+        self.node.rows("DROP INDEX msg_store_message_key")
+        self.assertEqual(self.node.column(lookup), ["15", "150"])
+        self.node.one("SELECT msg_create_tables()")
+        self.assertEqual(self.node.one("SELECT count(*) FROM sqlite_schema WHERE name = 'msg_store_message_key'"), 1)
+        self.assertEqual(self.node.column(lookup), ["15", "150"])
+
+    @support.fresh_database
     def test_scans_that_stop_early_leave_the_rest_unread(self) -> None:
-        with self.reads_at_most(2 * 101):  # This is the size of MongoDB's first batch.
+        with self.reads_at_most(2, jobs=101):  # This is the size of MongoDB's first batch.
             self.assertEqual(self.node.column(f"{MISSING} AND id < 100"), [])
 
     @support.fresh_database
     def test_each_scan_of_a_statement_keeps_its_own_rows(self) -> None:
         sql = f"{MISSING} AND NOT EXISTS ({HAS_JOB} - 15)"
-        with self.reads_at_most(4 * JOBS):
+        with self.reads_at_most(4):
             self.assertEqual(self.node.column(sql), ORDERS[21:])
 
     def test_a_changed_filter_gets_other_rows(self) -> None:
@@ -132,7 +184,7 @@ class RepeatedScans(support.Case):
 
     @support.fresh_database
     def test_edits_use_the_kept_rows(self) -> None:
-        with self.reads_at_most(2 * JOBS):
+        with self.reads_at_most(2):
             self.node.rows(f"DELETE FROM orders AS o WHERE NOT EXISTS ({HAS_JOB})")
         self.assertEqual(self.node.column("SELECT id FROM orders"), ORDERS[:20])
         joined = "SELECT j.rowid FROM orders o CROSS JOIN msg_jobs j ON j.value ->> 'order' = o.id"

@@ -397,9 +397,12 @@ static int bind(const struct text *t, sqlite3_stmt *stmt) {
 
 int msg_local_browse_open(msg_local_session *s, const msg_filter *filter, int first, int64_t now_ms,
                           sqlite3_stmt **out, bool *has_rows, msg_err *err) {
+  /* A file of an earlier release may lack this index. */
+  static const char has_index[] =
+      "SELECT 1 FROM @.sqlite_schema WHERE name = 'msg_store_message_key'";
   bool by_key = false;
   const int found = msg_filter_names_keys(filter) && !filter->id_count
-                        ? msg_local_has_row(s, MSG_LOCAL_HAS_KEY_INDEX, &by_key, err)
+                        ? msg_local_has_row(s, has_index, &by_key, err)
                         : MSG_OK;
   if (found != MSG_OK)
     return found;

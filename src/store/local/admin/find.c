@@ -88,11 +88,16 @@ static int browse_rest(local_find *f, msg_err *err) {
   msg_local_seqs_sort(&f->given);
   const int rc = browse(f, 0, err);
   msg_range all = {INT64_MAX, 0};
+  size_t n = 0;
   for (size_t i = 0; i < f->list.n; i++) {
-    all.lo = f->list.at[i] < all.lo ? f->list.at[i] : all.lo;
-    all.hi = f->list.at[i] > all.hi ? f->list.at[i] : all.hi;
+    const int64_t seq = f->list.at[i];
+    if (seq > f->top || msg_local_seqs_have(&f->given, seq))
+      continue;
+    all = (msg_range){seq < all.lo ? seq : all.lo, seq > all.hi ? seq : all.hi};
+    f->list.at[n++] = seq;
   }
-  if (rc == MSG_OK && f->list.n > 0 && (all.hi - all.lo) / DENSE < (int64_t)f->list.n) {
+  f->list.n = n;
+  if (rc == MSG_OK && n > 0 && (all.hi - all.lo) / DENSE < (int64_t)n) {
     f->filter.seq = all;
     return browse(f, 0, err);
   }

@@ -65,12 +65,6 @@ enum msg_local_state {
 #define MSG_LOCAL_WAIT_OFFSET     INT64_C(0x4000000000000000)
 #define MSG_LOCAL_WAIT_OFFSET_SQL "0x4000000000000000"
 
-/* This index is created at first use, so that sends without a key do not pay for it. */
-#define MSG_LOCAL_KEY_INDEX                                                                        \
-  "CREATE INDEX IF NOT EXISTS @.msg_store_message_key"                                             \
-  " ON msg_store_message(queue, topic, key, state) WHERE key IS NOT NULL"
-#define MSG_LOCAL_HAS_KEY_INDEX "SELECT 1 FROM @.sqlite_schema WHERE name = 'msg_store_message_key'"
-
 enum msg_schema_state { MSG_SCHEMA_NONE, MSG_SCHEMA_CURRENT, MSG_SCHEMA_OLD };
 
 /** A schema's name as an SQL identifier, in its quotes; the caller's (msg_free). NULL when

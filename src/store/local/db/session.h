@@ -58,14 +58,13 @@ typedef struct msg_local_session {
                                  recipients */
   int64_t marks_left;         /* seen: marks until the next compaction of floors; 0 at first */
   int compactions;
-  int64_t uncounted_at_ms;   /* When a send last found that the file has no counters. */
-  int64_t keys_indexed_at_s; /* In this second a send last looked for the index of the keys. */
-  bool counters_seen;        /* See msg_local_is_counting. */
-  bool creates_tables;       /* The write under way creates and repairs the tables itself. */
-  bool rights_deferred;      /* See msg_local_defer_rights. */
-  bool owns_transaction;     /* A call further up the stack runs msg_local_prepare_commit. */
-  bool signal_due;      /* A write that may end a wait has not been signalled yet (signal.h). */
-  bool locks_unchecked; /* A write has not passed msg_local_check_locks yet. */
+  int64_t uncounted_at_ms; /* When a send last found that the file has no counters. */
+  bool counters_seen;      /* See msg_local_is_counting. */
+  bool creates_tables;     /* The write under way creates and repairs the tables itself. */
+  bool rights_deferred;    /* See msg_local_defer_rights. */
+  bool owns_transaction;   /* A call further up the stack runs msg_local_prepare_commit. */
+  bool signal_due;         /* A write that may end a wait has not been signalled yet (signal.h). */
+  bool locks_unchecked;    /* A write has not passed msg_local_check_locks yet. */
   bool tries_only, try_failed; /* See try_lock_only in store/transaction.h. */
   bool sets_changed;           /* `before_commit` has to run in this transaction. */
   int (*before_commit)(struct msg_local_session *s, bool for_host, msg_err *err);

@@ -363,21 +363,11 @@ static int remember_key(msg_local_session *s, const msg_put *item, msg_err *err)
                         item->key_until_ms);
 }
 
+/* A file of an earlier release may lack this index. */
 static int index_keys(msg_local_session *s, msg_err *err) {
-  return msg_local_exec(s, MSG_LOCAL_KEY_INDEX, NULL, err, "");
-}
-
-/* Queries also work without the index, so an authorizer may deny it. A rollback may remove it, so
- * this looks again after a second. */
-static int index_keys_for_queries(msg_local_session *s, int64_t now_ms, msg_err *err) {
-  bool exists = s->keys_indexed_at_s == now_ms / 1000;
-  int rc = exists ? MSG_OK : msg_local_has_row(s, MSG_LOCAL_HAS_KEY_INDEX, &exists, err);
-  if (rc == MSG_OK && !exists)
-    rc = msg_local_create(s, index_keys, err);
-  if (rc != MSG_OK && rc != MSG_AUTH)
-    return rc;
-  s->keys_indexed_at_s = now_ms / 1000;
-  return MSG_OK;
+  static const char sql[] = "CREATE INDEX IF NOT EXISTS @.msg_store_message_key"
+                            " ON msg_store_message(queue, topic, key, state) WHERE key IS NOT NULL";
+  return msg_local_exec(s, sql, NULL, err, "");
 }
 
 /* Sets item->id to an unfinished job of the same topic and key, or returns MSG_NOTFOUND. */
@@ -491,14 +481,11 @@ static int put_one(msg_local_session *s, const struct batch *b, msg_put *item, m
   item->existed = found == MSG_OK;
   if (found != MSG_NOTFOUND)
     return found;
-  int rc = m->key ? index_keys_for_queries(s, now_ms, err) : MSG_OK;
-  if (rc != MSG_OK)
-    return rc;
   item->id = m->id;
   if (m->state == MSG_STATE_CLAIMED)
     return insert_claimed(s, m, err);
   enum msg_local_state state = state_of(m, now_ms);
-  rc = msg_message_uses_sets(m) ? msg_local_will_change_sets(s, err) : MSG_OK;
+  int rc = msg_message_uses_sets(m) ? msg_local_will_change_sets(s, err) : MSG_OK;
   if (rc != MSG_OK)
     return rc;
   rc = (is_ready(m, state) ? insert_ready : insert)(s, m, state, err);

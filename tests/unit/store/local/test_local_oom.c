@@ -71,9 +71,6 @@ static void set_up(scene *k, bool store) {
     return;
   assert_int_equal(k->s->ops->membership.listen(k->s, &k->actor, "t", false, &k->err), MSG_OK);
   assert_int_equal(k->s->ops->membership.listen(k->s, &k->actor, "t*", false, &k->err), MSG_OK);
-  /* The index of the keys belongs to the first verb, like the tables. */
-  assert_int_equal(
-      msg_local_script((msg_local_session *)k->s, MSG_LOCAL_KEY_INDEX, "index", &k->err), MSG_OK);
   for (int i = 0; i < 4; i++) {
     put_one(k, "t", true, NULL, i > 1 ? "g" : NULL, &k->ids[i]);
     put_one(k, i % 2 ? "t" : "t2", false, NULL, NULL, NULL);

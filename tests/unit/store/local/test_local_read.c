@@ -137,7 +137,7 @@ static int note_statement(unsigned event, void *arg, void *stmt, void *text) {
   (void)arg;
   (void)text;
   const char *sql = sqlite3_sql(stmt);
-  if (sql && strstr(sql, " AS seq, ") && strstr(sql, "queue") && seen_count < 32)
+  if (sql && strstr(sql, " = +?1 AND (") && seen_count < 32)
     snprintf(seen_sql[seen_count++], sizeof seen_sql[0], "%s", sql);
   return 0;
 }
@@ -208,7 +208,10 @@ static void finds_go_by_their_indexes(void **state) {
   f.states = 1u << MSG_STATE_READY;
   PLAN_HAS(&f, "message_id (id=?)");
   msg_filter_clear(&f);
-  msg_filter_init(&f);
+  assert_int_equal(msg_filter_add_topic(&f, "t"), MSG_OK);
+  assert_int_equal(msg_filter_compare(&f, MSG_FIELD_KEY, MSG_TERM_IN, msg_value_text("k")), MSG_OK);
+  PLAN_HAS(&f, "message_key (queue=? AND topic=? AND key=?)");
+  msg_filter_clear(&f);
   f.has_id_lo = true;
   f.id_lo = id;
   PLAN_HAS(&f, "message_id (id>?)");
