@@ -12,7 +12,7 @@
 
 #include "ext/vtab/tables.h"
 
-#define MSG_SCAN_KEY "~"
+#define MSG_SCAN_KEY "#"
 /* These are the usual costs of a scan that an index serves, and of one that none does. */
 #define MSG_SCAN_INDEXED   64
 #define MSG_SCAN_UNINDEXED SIZE_MAX

@@ -149,7 +149,7 @@ static const struct allowed {
     {"FROM main.msg_store_run NOT INDEXED WHERE queue", "SCAN main.msg_store_run"},
     {"min(seq)", "SEARCH main.msg_store_run"},
     /* The last claim is the last row. */
-    {"(SELECT max(seq) FROM main.msg_store_claim)", "SEARCH main.msg_store_claim"},
+    {"m.seq <= (SELECT max(seq) FROM ", "SEARCH main.msg_store_claim"},
     /* The steps of one job are sorted, and a SELECT without an id scans all steps. */
     {"msg_store_step_1 WHERE id = +?1 ORDER BY seq", "USE TEMP B-TREE FOR ORDER BY"},
     {"FROM main.msg_store_step NOT INDEXED", "SCAN main.msg_store_step"},
