@@ -89,25 +89,26 @@ static int read_option(void *arg, const char *key, const msg_value *v, bool is_b
 }
 
 /* A broadcast can itself be an answer. Two responders would answer each other's without end. */
-static bool is_request(void *arg, size_t i, const msg_message *m) {
-  (void)arg, (void)i;
+static bool is_request(void *, size_t, const msg_message *m) {
   return m->token[0] || msg_oid_is_zero(&m->in_answer_to);
 }
 
-static int note_idle(void *arg, msg_err *err) {
-  (void)err;
+static int note_idle(void *arg, msg_err *) {
   ((struct loop *)arg)->worker.has_backlog = false;
   return MSG_OK;
 }
 
 static void yield_to_other_connections(struct loop *l, int64_t batch_began_ms) {
-  if (!l->worker.has_backlog)
+  msg_worker *w = &l->worker;
+  if (!w->has_backlog)
     l->busy_since_ms = batch_began_ms;
-  l->worker.has_backlog = true;
-  int64_t busy_ms = msg_clock_mono_ms() - l->busy_since_ms;
-  int64_t pause_ms = msg_worker_yield_ms(l->worker.c, l->worker.o, busy_ms);
-  if (pause_ms > 0)
-    msg_clock_sleep_ms(pause_ms);
+  w->has_backlog = true;
+  int64_t pause_ms = msg_worker_yield_ms(w->c, w->o, msg_clock_mono_ms() - l->busy_since_ms);
+  if (pause_ms > 0 || msg_worker_is_stopping(w)) {
+    msg_unfinished_give_back(w->o, w->next.at, w->next.n, w->next.n, true);
+    msg_list_clear(&w->next);
+  }
+  msg_clock_sleep_ms(pause_ms);
 }
 
 /* Takes a request that is already waiting, for as long as the batch of answers has room.
@@ -124,10 +125,6 @@ static int receive_for_batch(struct loop *l, msg_call *call, msg_list *out, msg_
   return rc == MSG_OK ? MSG_NOTFOUND : rc;
 }
 
-static size_t at_most(int64_t count, int64_t limit) {
-  return (size_t)(count < limit ? count : limit);
-}
-
 static int receive(struct loop *l, int64_t left, int64_t wait_ms, msg_list *out, msg_err *err) {
   msg_worker *w = &l->worker;
   msg_call call;
@@ -137,7 +134,8 @@ static int receive(struct loop *l, int64_t left, int64_t wait_ms, msg_list *out,
   if (rc != MSG_OK)
     return rc;
   call.waker = &w->c->waker; /* While the waker is reserved, no other call gets it. */
-  const size_t count = at_most(l->option[BATCH] ? l->option[BATCH] : DEFAULT_BATCH, left);
+  const int64_t most = l->option[BATCH] ? l->option[BATCH] : DEFAULT_BATCH;
+  const size_t count = (size_t)(most < left ? most : left);
   const msg_claim_options options = {.brief = !w->handler.reads_map && !w->on_error.reads_map,
                                      .slots = 1,
                                      .history = &w->history,
@@ -157,6 +155,22 @@ static int receive(struct loop *l, int64_t left, int64_t wait_ms, msg_list *out,
   }
   msg_list_keep(out, is_request, NULL);
   return rc;
+}
+
+/* Saves the next claim its own commit, if the worker expects to start those jobs at once and could
+ * give them back. The claim follows the store's last step, which can make further jobs ready. */
+static int claim_next(msg_worker *w, int64_t n, msg_err *err) {
+  struct loop *l = (struct loop *)w;
+  const int64_t left = l->option[MAX] - w->delivered - n;
+  if (!w->o->schema || w->handler.answers || !w->has_backlog || left == 0 ||
+      msg_worker_is_stopping(w) ||
+      msg_worker_expects_pause(w->o, msg_clock_mono_ms() - l->busy_since_ms))
+    return MSG_OK;
+  if (w->spent_us / n > w->history.job_us) /* Slow jobs already shrink this claim. */
+    msg_claim_note_job_time(&w->history, w->spent_us / n);
+  int rc = w->o->adapter->before_commit(w->o->session, err);
+  rc = rc == MSG_OK ? receive(l, left, 0, &w->next, err) : rc;
+  return rc == MSG_TIMEOUT && !sqlite3_get_autocommit(w->c->db) ? MSG_OK : rc;
 }
 
 /* A batch frees the write lock if it is repeated or split. A call has no second attempt, so its
@@ -197,18 +211,21 @@ static int process(msg_worker *w, const msg_list *batch, msg_err *err) {
 }
 
 static int run_loop(struct loop *l, msg_err *err) {
+  msg_worker *w = &l->worker;
   int64_t left = l->option[MAX], idle_at_ms = msg_clock_mono_ms() + l->option[IDLE_MS];
   bool outage = false;
-  while ((left > 0 || l->worker.answers) && !msg_worker_is_stopping(&l->worker)) {
-    msg_list batch = MSG_LIST_INIT;
+  while (w->next.n > 0 || ((left > 0 || w->answers) && !msg_worker_is_stopping(w))) {
+    msg_list batch = w->next;
+    w->next = (msg_list)MSG_LIST_INIT;
     int64_t wait_ms = idle_at_ms - msg_clock_mono_ms();
-    int rc = left > 0 ? receive(l, left, wait_ms > 0 ? wait_ms : 0, &batch, err)
-                      : msg_worker_flush_answers(&l->worker, false, err);
+    int rc = batch.n > 0 ? MSG_OK
+             : left > 0  ? receive(l, left, wait_ms > 0 ? wait_ms : 0, &batch, err)
+                         : msg_worker_flush_answers(w, false, err);
     if (rc == MSG_OK && batch.n > 0) {
       int64_t began_ms = msg_clock_mono_ms();
-      rc = process(&l->worker, &batch, err);
-      left = l->option[MAX] - l->worker.delivered;
-      if (rc == MSG_OK && left > 0 && msg_worker_locks(&l->worker))
+      rc = process(w, &batch, err);
+      left = l->option[MAX] - w->delivered;
+      if (rc == MSG_OK && left > 0 && msg_worker_locks(w))
         yield_to_other_connections(l, began_ms);
       idle_at_ms = msg_clock_mono_ms() + l->option[IDLE_MS];
     }
@@ -217,14 +234,14 @@ static int run_loop(struct loop *l, msg_err *err) {
       break;
 
     /* A worker outlasts a locked file or an unreachable server for as long as it may be idle. */
-    bool temporary = (rc == MSG_BUSY || rc == MSG_UNAVAILABLE) && (left > 0 || l->worker.answers) &&
+    bool temporary = (rc == MSG_BUSY || rc == MSG_UNAVAILABLE) && (left > 0 || w->answers) &&
                      msg_clock_mono_ms() < idle_at_ms;
     if (rc != MSG_OK && !temporary)
       return rc;
     if (temporary && !outage)
-      sqlite3_log(SQLITE_WARNING, "msg: %s keeps trying: %s", l->worker.function, err->text);
+      sqlite3_log(SQLITE_WARNING, "msg: %s keeps trying: %s", w->function, err->text);
     outage = temporary;
-    if (outage && msg_nested_interrupted(l->worker.c))
+    if (outage && msg_nested_interrupted(w->c))
       return MSG_INTERRUPTED;
     if (outage)
       msg_clock_sleep_ms(OUTAGE_PAUSE_MS);
@@ -303,8 +320,7 @@ static int work(msg_invocation *in, struct loop *l, bool answers, msg_err *err) 
     rc = run_loop(l, err);
   if (l->run)
     msg_waker_reserve(&in->c->waker, false);
-  msg_err ignored = MSG_ERR_INIT; /* Answers are left only if the loop has failed. */
-  msg_worker_flush_answers(w, true, &ignored);
+  msg_worker_flush_answers(w, true, &(msg_err)MSG_ERR_INIT); /* Only a failed loop leaves any. */
   if (rc == MSG_OK)
     sqlite3_result_int64(in->ctx, w->done);
   if (rc == MSG_INTERRUPTED)
@@ -317,7 +333,7 @@ static int work(msg_invocation *in, struct loop *l, bool answers, msg_err *err) 
 }
 
 static int run(msg_invocation *in, bool answers, msg_err *err) {
-  struct loop l = {.worker = {.c = in->c, .function = in->name},
+  struct loop l = {.worker = {.c = in->c, .function = in->name, .claim_next = claim_next},
                    .option = {[MAX] = INT64_MAX, [IDLE_MS] = MSG_DURATION_MAX_MS}};
   int rc = read_arguments(in, &l, err);
   if (rc == MSG_OK)

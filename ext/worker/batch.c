@@ -213,20 +213,25 @@ static int commit_jobs(msg_worker *w, msg_job *jobs, size_t *finished, size_t *n
   while (rc == MSG_OK && *finished < *n) {
     msg_job *first = &jobs[*finished];
     const size_t wanted = singly ? 1 : *n - *finished;
-    size_t size = wanted;
+    size_t size = wanted, succeeded = 0;
     rc = run_jobs(w, first, &size, err);
     if (size < wanted)
       *n = *finished + size;
     bool committing = rc == MSG_OK;
-    if (committing)
+    for (size_t i = 0; committing && i < size; i++)
+      succeeded += msg_job_succeeded(&first[i]);
+    if (!singly && jobs + succeeded == w->jobs_end) /* Only the commit is left of this batch. */
+      rc = w->claim_next(w, (int64_t)size, err);
+    const bool is_shared = size > 1 || w->next.n > 0 || (committing && rc != MSG_OK);
+    if (rc == MSG_OK)
       rc = msg_worker_commit(w, err);
     if (rc == MSG_OK) {
-      for (size_t i = 0; i < size; i++)
-        w->done += msg_job_succeeded(&first[i]);
+      w->done += (int64_t)succeeded;
       *finished += size;
       continue;
     }
     msg_worker_roll_back(w);
+    msg_list_clear(&w->next);
     if (rc == MSG_BUSY && (!committing || is_table_locked(w, err))) {
       rc = msg_patience_wait(&backoff, msg_nested_interrupted(w->c), w->function, err);
       continue;
@@ -236,10 +241,10 @@ static int commit_jobs(msg_worker *w, msg_job *jobs, size_t *finished, size_t *n
       rc = MSG_OK;
       continue;
     }
-    /* Each job gets its own transaction, because a refused commit does not name the job at fault,
-     * and one job that stops the worker must not hold back those before it. After SQLITE_NOMEM the
-     * connection runs no statement until this call has ended. */
-    if (size > 1 && (refused || (msg_worker_is_resource_error(rc) && rc != MSG_NOMEM))) {
+    /* Each job gets its own transaction, without a claim, because a refused commit does not name
+     * its cause, and one job that stops the worker must not hold back those before it. After
+     * SQLITE_NOMEM the connection runs no statement until this call has ended. */
+    if (is_shared && (refused || (msg_worker_is_resource_error(rc) && rc != MSG_NOMEM))) {
       singly = true;
       rc = MSG_OK;
     } else if (refused && !first->error) {

@@ -92,7 +92,7 @@ int msg_worker_begin(const msg_worker *w, msg_err *err) {
     return execute_waiting(w, MSG_WORKER_BEGIN, err);
   for (int tries = 0;; tries++) {
     int rc = execute_waiting(w, MSG_WORKER_BEGIN_IMMEDIATE, err);
-    int64_t pause_ms = w->has_backlog ? msg_worker_short_pause_ms(w->o) : 0;
+    int64_t pause_ms = w->has_backlog ? msg_worker_short_pause_ms(w->o, msg_clock_mono_ms()) : 0;
     if (rc != MSG_OK || pause_ms == 0 || tries == YIELD_TRIES)
       return rc;
     msg_worker_roll_back(w);

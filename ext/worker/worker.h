@@ -35,6 +35,9 @@ typedef struct msg_worker {
   bool has_backlog;          /* The worker has not had to wait since its last batch. */
   bool batches_answers;      /* The answers to broadcasts and direct messages may share a write. */
   msg_answer_batch *answers; /* Unless this is NULL, it has answers that may not be stored yet. */
+  /* This may fill `next`, in the transaction in which a whole batch of n jobs has succeeded. */
+  int (*claim_next)(struct msg_worker *w, int64_t n, msg_err *err);
+  msg_list next;
 } msg_worker;
 
 /** Compile the handler and the control statements. Clear the worker also after a failure. */

@@ -86,10 +86,21 @@ int msg_worker_note_settled(msg_connection *c, const msg_opened *o, msg_err *err
   return msg_err_set(err, rc, "%s", own.text); /* SQLite has rolled the settlement back. */
 }
 
-int64_t msg_worker_short_pause_ms(const msg_opened *o) {
-  int64_t now_ms = msg_clock_mono_ms(), early_ms = o->yield.early_ms;
+int64_t msg_worker_short_pause_ms(const msg_opened *o, int64_t now_ms) {
+  int64_t early_ms = o->yield.early_ms;
   int64_t left_ms = early_ms + SHORT_PAUSE_MS - (now_ms + early_ms) % SHORT_PERIOD_MS;
   return left_ms > 0 && now_ms < o->yield.shared_until_ms ? left_ms : 0;
+}
+
+static bool is_long_pause_due(const msg_opened *o, int64_t now_ms, int64_t busy_ms) {
+  return now_ms / LONG_PERIOD_MS > o->yield.resumed_at_ms / LONG_PERIOD_MS &&
+         busy_ms >= LONG_PERIOD_MS / 2;
+}
+
+bool msg_worker_expects_pause(const msg_opened *o, int64_t busy_ms) {
+  const int64_t now_ms = msg_clock_mono_ms(), end_ms = now_ms + o->yield.early_ms + 1;
+  return is_long_pause_due(o, end_ms, busy_ms) || msg_worker_short_pause_ms(o, now_ms) > 0 ||
+         msg_worker_short_pause_ms(o, end_ms) > 0;
 }
 
 static int64_t pause_ms(msg_connection *c, msg_opened *o, int64_t now_ms, int64_t busy_ms) {
@@ -98,7 +109,7 @@ static int64_t pause_ms(msg_connection *c, msg_opened *o, int64_t now_ms, int64_
     o->yield.data_version = 0; /* The commits that ended the wait met no busy worker. */
     return 0;
   }
-  if (now_ms / LONG_PERIOD_MS > began_ms / LONG_PERIOD_MS && busy_ms >= LONG_PERIOD_MS / 2)
+  if (is_long_pause_due(o, now_ms, busy_ms))
     return LONG_PAUSE_MS;
   if (now_ms >= o->yield.looked_at_ms + SHORT_PERIOD_MS)
     look_for_other_writers(c, o, now_ms);
@@ -108,12 +119,12 @@ static int64_t pause_ms(msg_connection *c, msg_opened *o, int64_t now_ms, int64_
     o->yield.early_ms = now_ms > began_ms ? now_ms - began_ms : 0;
   else if (o->yield.early_ms < EARLY_MAX_MS)
     o->yield.early_ms++;
-  return msg_worker_short_pause_ms(o);
+  return msg_worker_short_pause_ms(o, now_ms);
 }
 
 int64_t msg_worker_yield_ms(msg_connection *c, msg_opened *o, int64_t busy_ms) {
   if (!sqlite3_get_autocommit(msg_connection_db(c)))
-    return busy_ms < SHORT_PERIOD_MS ? 0 : msg_worker_short_pause_ms(o);
+    return busy_ms < SHORT_PERIOD_MS ? 0 : msg_worker_short_pause_ms(o, msg_clock_mono_ms());
   int64_t now_ms = msg_clock_mono_ms(), ms = pause_ms(c, o, now_ms, busy_ms);
   o->yield.resumed_at_ms = now_ms + ms;
   return ms;

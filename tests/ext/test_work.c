@@ -68,6 +68,33 @@ static void a_failed_allocation(void **state) {
   }
 }
 
+/* The worker claims the last two jobs of this group with the acknowledgement of the one before. */
+static const char GROUP[] =
+    "PRAGMA synchronous = OFF; CREATE TABLE done(value); SELECT msg_open(); INSERT INTO"
+    " msg_jobs(topic, value, \"group\") SELECT 't', value, 'g' FROM json_each('[1, 2, 3, 4]')";
+
+static void a_failed_allocation_in_a_group(void **) {
+  static const char work[] =
+      "SELECT msg_work('t', 'INSERT INTO done VALUES (:value)', '{\"idle_ms\": 0}')";
+  slow_with_tsan();
+  bool fired = true;
+  for (long nth = 1; fired; nth += scaled_step(7)) {
+    long before = fail_alloc_live();
+    sqlite3 *db = host_open_static(":memory:");
+    host_run(db, GROUP);
+    fail_alloc_arm(nth, false);
+    sqlite3_exec(db, work, NULL, NULL, NULL);
+    fired = fail_alloc_disarm();
+    assert_true(sqlite3_get_autocommit(db));
+    host_run(db, "SELECT msg_open(); DELETE FROM msg_locks"); /* This ends the leases. */
+    host_run(db, work);
+    assert_string_equal(host_text(db, "SELECT group_concat(value) FROM done"), "1,2,3,4");
+    assert_int_equal(host_int(db, "SELECT count(*) FROM msg_jobs"), 0);
+    host_close(db);
+    assert_int_equal(fail_alloc_live(), before);
+  }
+}
+
 /* fail_with(code, text) fails with that code. A NULL text stands for the code's standard text. */
 static void fail_with(sqlite3_context *ctx, int argc, sqlite3_value **argv) {
   (void)argc;
@@ -255,6 +282,7 @@ int main(void) {
       cmocka_unit_test_prestate(an_interrupt_after_any_statement, (void *)SERVE_WITH_RUN),
       cmocka_unit_test_prestate(a_failed_allocation, (void *)SERVE),
       cmocka_unit_test_prestate(a_failed_allocation, (void *)SERVE_WITH_RUN),
+      cmocka_unit_test(a_failed_allocation_in_a_group),
       cmocka_unit_test(another_thread_stops_a_worker_with_run),
       cmocka_unit_test(the_worker_makes_a_rejection_that_met_a_lock),
       cmocka_unit_test(a_busy_worker_pauses_beside_another_writer),
