@@ -20,6 +20,7 @@ static const char *const SQL[MSG_NESTED_COUNT] = {
     [MSG_NESTED_TEMP] = "SELECT 1 FROM temp.sqlite_schema LIMIT 1",
     [MSG_NESTED_MAIN_VERSION] = "PRAGMA main.schema_version",
     [MSG_NESTED_TEMP_VERSION] = "PRAGMA temp.schema_version",
+    [MSG_NESTED_MARKER] = "INSERT INTO temp.msg_outbox(marker) VALUES(1)",
     [MSG_NESTED_EACH] = "SELECT key, type, value FROM json_each(?1)",
     [MSG_NESTED_INNER] = "SELECT key, type, value FROM json_each(?1)",
     [MSG_NESTED_NUL] = OWN_NULS,
@@ -163,8 +164,9 @@ static msg_kept *slot_of(msg_nested *n, const sqlite3_stmt *stmt) {
 }
 
 static void drop(msg_kept *kept) {
-  sqlite3_finalize(kept->stmt);
+  sqlite3_stmt *stmt = kept->stmt;
   *kept = (msg_kept){0};
+  sqlite3_finalize(stmt); /* This can disconnect a table, which drops the kept statements again. */
 }
 
 void msg_nested_give(msg_connection *c, sqlite3_stmt *stmt) {
@@ -177,7 +179,8 @@ void msg_nested_give(msg_connection *c, sqlite3_stmt *stmt) {
   }
   kept->busy = false;
   bool on_host = sqlite3_db_handle(stmt) == c->db;
-  if (on_host && !c->owner_up) {
+  if ((on_host && !c->owner_up) ||
+      (kept == &c->nested.fixed[MSG_NESTED_MARKER] && !c->keeps_marker)) {
     drop(kept);
     return;
   }

@@ -17,6 +17,7 @@ enum msg_nested_sql {
   MSG_NESTED_TEMP,  /* reads temp */
   MSG_NESTED_MAIN_VERSION,
   MSG_NESTED_TEMP_VERSION,
+  MSG_NESTED_MARKER, /* This is kept only while `keeps_marker` is set. */
   /* on the scratch connection */
   MSG_NESTED_EACH,   /* key, type, value of json_each(?1) */
   MSG_NESTED_INNER,  /* The same for an element, while MSG_NESTED_EACH walks its container. */

@@ -32,7 +32,8 @@ struct msg_connection {
   int handlers;            /* This many SQL handlers are running in their savepoints. */
   int up;                  /* connected tables of ours, eponymous ones included */
   bool owner_up;           /* msg_owner is connected: statements may be kept */
-  bool temp_up;            /* temp.msg_outbox is connected: the temp tables exist */
+  int temp_up;             /* temp.msg_outbox is connected: the temp tables exist */
+  bool keeps_marker;       /* That table is committed, so no ROLLBACK can remove it. */
   bool preloaded;          /* Loading has created the temp tables that receive. */
   uint64_t noisy;          /* hash of the last statement found unsafe for DDL */
   unsigned watches_import; /* see import.h */

@@ -60,15 +60,15 @@ void msg_undo_clear(msg_connection *c) {
 }
 
 /* Nests the marker. The entry stands behind the list's end until xUpdate lets it in, which shows in
- * `open`; from then on it is the list's, whatever becomes of the statement. That is not kept: it
- * would hold the table, and a temp table that a ROLLBACK removed would not disconnect. */
+ * `open`; from then on it is the list's, whatever becomes of the statement. A kept statement holds
+ * the table, so a temp table that a ROLLBACK removed would not disconnect: see `keeps_marker`. */
 static int insert_marker(msg_connection *c, msg_err *err) {
   sqlite3_stmt *stmt;
   /* An interrupt inside the write would roll the host's whole transaction back. */
   if (msg_nested_interrupted(c))
     return msg_err_set(err, MSG_INTERRUPTED,
                        "transaction marker: call again if it is still wanted");
-  int rc = msg_nested_prepare(c, "INSERT INTO temp.msg_outbox(marker) VALUES(1)", &stmt, err);
+  int rc = msg_nested_take(c, MSG_NESTED_MARKER, &stmt, err);
   if (rc != MSG_OK)
     return rc;
   int step;
@@ -76,8 +76,10 @@ static int insert_marker(msg_connection *c, msg_err *err) {
     ;
   if (step != SQLITE_DONE)
     rc = msg_sqlite_fail(c->db, step, "transaction marker", err);
+  const bool retries = rc == MSG_BUSY && c->keeps_marker; /* A new one waits for the schema. */
+  c->keeps_marker &= rc == MSG_OK;
   msg_nested_give(c, stmt);
-  return rc;
+  return retries ? insert_marker(c, err) : rc;
 }
 
 int msg_undo_enter(msg_connection *c, msg_opened *o, msg_undo_fn undone, const msg_oid *ids,

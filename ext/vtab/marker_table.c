@@ -45,8 +45,7 @@ static int marker_connect(sqlite3 *db, void *aux, int argc, const char *const *a
   if (rc != SQLITE_OK)
     return rc;
   t->temp = temp;
-  if (temp)
-    c->temp_up = true;
+  c->temp_up += temp; /* The kept marker can still hold the table of an earlier schema. */
   msg_connection_table_up(c);
   *out = &t->base;
   return SQLITE_OK;
@@ -55,8 +54,8 @@ static int marker_connect(sqlite3 *db, void *aux, int argc, const char *const *a
 static int marker_disconnect(sqlite3_vtab *vtab) {
   marker_table *t = (marker_table *)vtab;
   msg_connection *c = t->c;
-  if (t->temp)
-    c->temp_up = false;
+  c->temp_up -= t->temp;
+  c->keeps_marker &= !t->temp;
   msg_free(t);
   msg_connection_table_down(c);
   msg_connection_unref(c);
@@ -104,8 +103,10 @@ static int marker_sync(sqlite3_vtab *vtab) {
 }
 
 int msg_table_marker_commit(sqlite3_vtab *vtab) {
-  journal_of(vtab)->joined = false;
-  msg_txn_commit(&((marker_table *)vtab)->c->txn);
+  msg_connection *c = ((marker_table *)vtab)->c;
+  c->undo.joined = false;
+  c->keeps_marker = c->temp_up > 0;
+  msg_txn_commit(&c->txn);
   msg_undo_finish(journal_of(vtab), false);
   return msg_table_commit(vtab);
 }

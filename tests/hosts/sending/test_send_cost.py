@@ -123,6 +123,34 @@ class Sends(support.Case):
         db.rows(SENDS[0])
         self.assertEqual([sql for sql in statements(db, SENDS[0]) if "SAVEPOINT" in sql], [])
 
+    def send_in_transaction(self, db, end="COMMIT"):
+        for sql in "BEGIN", SENDS[1], end:
+            db.rows(sql)
+
+    def test_the_marker_is_compiled_only_after_a_change_of_the_schema(self):
+        db, other, asked = self.db("me"), self.plain(), []
+        db.con.set_authorizer(lambda *question: asked.append(question[:2]) or sqlite3.SQLITE_OK)
+        for change in "SELECT 1", "CREATE TABLE app(x)":
+            other.execute(change)
+            for _ in range(3):
+                self.send_in_transaction(db)
+            asked.clear()
+            for end in "COMMIT", "ROLLBACK", "COMMIT":
+                self.send_in_transaction(db, end)
+            self.assertNotIn((sqlite3.SQLITE_INSERT, "msg_outbox"), asked)
+            self.assertNotIn(sqlite3.SQLITE_CREATE_VTABLE, [action for action, _ in asked])
+
+    def test_the_marker_does_not_hide_that_the_temp_tables_are_gone(self):
+        db = self.db()
+        self.send_in_transaction(db, "ROLLBACK")
+        for removal in "SELECT 1", "DROP TABLE temp.msg_outbox", "PRAGMA temp_store = memory":
+            with self.subTest(removal=removal):
+                db.rows(removal)
+                for _ in range(3):
+                    self.send_in_transaction(db)
+                self.assertEqual(db.one("SELECT count(*) FROM temp.sqlite_schema WHERE name = 'msg_outbox'"), 1)
+        self.assertEqual(db.one("SELECT count(*) FROM msg_jobs"), 9)
+
     def test_a_send_writes_four_pages(self):
         db = self.db("me")
         db.rows("PRAGMA journal_mode = wal")
