@@ -200,6 +200,11 @@ class Local(Case):
                 self.click(self.pack)
         self.assertRaisesRegex(sqlite3.ProgrammingError, "the queue 'third'", self.pack.enqueue, self.db)
 
+    def test_a_connection_that_one_application_has_accepted_is_still_refused_by_another(self):
+        self.click(self.pack)
+        other = msg.Tasks(self.tasks.path, self.target, queue="other").task(name="other")(lambda: None)
+        self.assertRaisesRegex(sqlite3.ProgrammingError, "use the queue 'other'", other.enqueue, self.db)
+
     def keep(self, topic, keep_ms):
         with self.db:
             self.db.execute("INSERT OR REPLACE INTO msg_policies(topic, keep_ms) VALUES (?, ?)", (topic, keep_ms))

@@ -47,6 +47,7 @@ class _Opened:
     serial: int | None = None  # This is the node whose store and queue are in `place`.
     place: tuple[str, str] = ("", "")
     store_id: int = 0
+    accepted_by: object = None  # Tasks with this location have found that their workers use `place`.
 
 
 # The key is id(connection). A connection accepts neither attributes nor weak references.
@@ -247,7 +248,7 @@ def _with_current_node(db: sqlite3.Connection, at_once: bool = False) -> _Opened
             # transaction with a snapshot, from which its first write could not wait for another writer.
             query(db, "SELECT msg_config('queue')")
             [(store, store_id, queue, serial)] = query(db, sql)
-        opened.place, opened.store_id, opened.serial = (store, queue), store_id, serial
+        opened.place, opened.store_id, opened.serial, opened.accepted_by = (store, queue), store_id, serial, None
     return opened
 
 

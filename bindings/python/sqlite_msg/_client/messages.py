@@ -7,7 +7,7 @@ from collections.abc import Iterable, Iterator, Mapping
 from contextlib import contextmanager
 from dataclasses import dataclass
 from itertools import groupby
-from typing import Any, cast
+from typing import Any
 
 from .connection import begin_implicitly, query
 from .content import CONTENT_COLUMNS, Content
@@ -20,7 +20,8 @@ Value = str | int | float | bytes | None
 Payload = Value | dict[str, Any] | list[Any] | tuple[Any, ...]
 MESSAGE_COLUMNS = f"id, topic, value, sender, {CONTENT_COLUMNS}"
 _SQL_TYPES = (str, int, float, bytes, bytearray, memoryview)
-_encode = json.JSONEncoder(ensure_ascii=False, allow_nan=False).encode
+# This encodes only what check_json() has accepted, so the value cannot contain itself.
+_encode = json.JSONEncoder(ensure_ascii=False, allow_nan=False, check_circular=False).encode
 
 
 @dataclass(frozen=True)
@@ -52,6 +53,13 @@ def enqueue(db: Host, topic: str, value: Payload, **options: object) -> str:
 async def enqueue_async(db: AwaitableHost, topic: str, value: Payload, **options: object) -> str:
     """Do what enqueue() does on an AsyncSession, an AsyncConnection, or a connection of aiosqlite or Django."""
     return await write_on_async(db, lambda inner: enqueue(inner, topic, value, **options))
+
+
+def enqueue_checked(db: sqlite3.Connection, topic: str, value: dict[str, object], options: dict[str, object]) -> str:
+    """Do what enqueue() does inside write_on(), for a value that check_json() has accepted."""
+    if enqueue_hooks:
+        return _write(db, "msg_enqueue", topic, value, options, enqueue_hooks)
+    return _select_id(db, *_send_call("msg_enqueue", topic, "json(?)", _encode(value), options))
 
 
 def enqueue_many(db: Host, topic: str, values: Iterable[Payload], **options: object) -> None:
@@ -115,15 +123,23 @@ def _write(
     if hooks:
         with in_hooks(hooks, address, options):
             return _write(host, function, address, value, options)
-    placeholder, parameter = _bind(value)
-    encoded = encode_send_options(options) if options else None
+    sql, parameters = _send_call(function, address, *_bind(value), options)
+    return write_on(host, lambda db: _select_id(db, sql, parameters))
 
-    def select(db: sqlite3.Connection) -> str:
-        begin_implicitly(db)  # Only the functions return the id, so this is no INSERT.
-        rows = query(db, f"SELECT {function}(?, {placeholder}, ?)", address, parameter, encoded)
-        return cast(str, rows[0][0])
 
-    return write_on(host, select)
+def _send_call(
+    function: str, address: str, placeholder: str, value: Value, options: dict[str, object]
+) -> tuple[str, tuple[Value, ...]]:
+    """Return the SQL and the parameters of a send. Binding None is slow, because sqlite3 looks for an adapter."""
+    if options:
+        return f"SELECT {function}(?, {placeholder}, ?)", (address, value, encode_send_options(options))
+    return f"SELECT {function}(?, {placeholder})", (address, value)
+
+
+def _select_id(db: sqlite3.Connection, sql: str, parameters: tuple[Value, ...]) -> str:
+    begin_implicitly(db)  # Only the functions return the id, so this is no INSERT.
+    message_id: str = query(db, sql, *parameters)[0][0]
+    return message_id
 
 
 def encode_send_options(options: Mapping[str, object]) -> str:

@@ -7,7 +7,7 @@ from contextlib import suppress
 from typing import Any
 
 from .._client import hosts
-from .._client.connection import _load, _opened, loaded_by_job, query, store_and_queue
+from .._client.connection import _load, _opened, _with_current_node, loaded_by_job, query
 from .._client.defaults import default_to_wal, from_environment
 from .._work.transaction import is_same_file
 
@@ -70,14 +70,17 @@ class Database:
 
 def open_queue(tasks: Database, db: sqlite3.Connection, announce: bool = True) -> None:
     """Open the tasks' queue on `db`. Refuse a connection whose jobs no worker would see."""
-    path, target, settings = tasks._location()
+    path, target, settings = location = tasks._location()
     if id(db) not in _opened:
         if getattr(db, "in_transaction", False):
             settings = {**settings, "journal_mode": None}  # It cannot change now. The workers will set it.
         elif _has_main_file(db, path):
             default_to_wal(db, settings)
         _load(db, target, dict(settings), announce)
-    store, queue = store_and_queue(db)
+    opened = _with_current_node(db)
+    if opened.accepted_by == location:
+        return
+    store, queue = opened.place
     target, own_queue = _target_and_queue(target, settings)
     if target == "local" and store != path and not is_same_file(store, path):
         found, wanted = store if is_file(store) else "MongoDB", path
@@ -86,6 +89,7 @@ def open_queue(tasks: Database, db: sqlite3.Connection, announce: bool = True) -
     elif queue != own_queue:
         found, wanted = f"the queue {queue!r}", f"the queue {own_queue!r}"
     else:
+        opened.accepted_by = location
         return
     raise sqlite3.ProgrammingError(
         f"This connection sends jobs to {found}, but the workers of these tasks use {wanted}. "

@@ -16,7 +16,7 @@ from typing import TYPE_CHECKING, Any, cast
 from .._client.connection import query
 from .._client.hosts import AwaitableHost, Host, write_on, write_on_async
 from .._client.json_values import check_json, json_copy
-from .._client.messages import enqueue
+from .._client.messages import enqueue_checked
 from .._client.options import checked_duration, encode_options
 from .._work.attempt import Attempt, is_write_cursor
 from .._work.endings import Reject
@@ -57,6 +57,7 @@ class Task[**P, R]:
                 f"{self.name!r} cannot name a task. Give it a name= of letters, digits and _.:-"
             )
         self.topic = PREFIX + self.name
+        self._arguments_name = f"the arguments of the task {self.name!r}"
         self._tasks = tasks
         self._function = function
         # A script that is also imported has two module names, but one file.
@@ -91,7 +92,7 @@ class Task[**P, R]:
 
     def call(self, /, *args: P.args, **kwargs: P.kwargs) -> Call:
         """Describe a call for another task's after(), without enqueueing it."""
-        return Call(self, json_copy(self._value_of(args, kwargs), f"the arguments of the task {self.name!r}", _ADVICE))
+        return Call(self, json_copy(self._value_of(args, kwargs), self._arguments_name, _ADVICE))
 
     def using(self, **options: object) -> Task[P, R]:
         """Return this task with another timeout_ms or other options of a send."""
@@ -161,7 +162,7 @@ class Task[**P, R]:
         self, db: sqlite3.Connection, args: tuple[object, ...], kwargs: dict[str, object]
     ) -> TaskJob:
         value = self._value_of(args, kwargs)
-        check_json(value, f"the arguments of the task {self.name!r}", _ADVICE)
+        check_json((value["args"], value["kwargs"]), self._arguments_name, _ADVICE)
         return self._enqueue(db, value)
 
     def _enqueue(self, db: sqlite3.Connection, value: dict[str, object]) -> TaskJob:
@@ -186,7 +187,7 @@ class Task[**P, R]:
             members = tuple(call._task._send(db, call._value, {"part_of": name}) for call in self._after)
         elif self._after is not None and not options.get("wait_for"):
             options.pop("on_failure", None)
-        return TaskJob(self._tasks, enqueue(db, self.topic, value, **options), members)
+        return TaskJob(self._tasks, enqueue_checked(db, self.topic, value, options), members)
 
 
 @dataclass(frozen=True)
