@@ -272,6 +272,7 @@ void msg_connection_table_up(msg_connection *c) {
 
 /* What a statement of a closing connection still used is given back behind the owner. */
 void msg_connection_table_down(msg_connection *c) {
+  msg_nested_release(c); /* The kept marker would hide that the temp tables have gone. */
   if (--c->up == 0 && !c->owner_up)
     msg_connection_release(c);
 }

@@ -60,14 +60,16 @@ void msg_undo_clear(msg_connection *c) {
 }
 
 /* Nests the marker. The entry stands behind the list's end until xUpdate lets it in, which shows in
- * `open`; from then on it is the list's, whatever becomes of the statement. A kept statement holds
- * the table, so a temp table that a ROLLBACK removed would not disconnect: see `keeps_marker`. */
+ * `open`; from then on it is the list's, whatever becomes of the statement. A kept statement keeps
+ * its table connected, so we connect a second one, which tells when the temp tables have gone. */
 static int insert_marker(msg_connection *c, msg_err *err) {
-  sqlite3_stmt *stmt;
+  sqlite3_stmt *stmt = c->nested.fixed[MSG_NESTED_MARKER].stmt;
   /* An interrupt inside the write would roll the host's whole transaction back. */
   if (msg_nested_interrupted(c))
     return msg_err_set(err, MSG_INTERRUPTED,
                        "transaction marker: call again if it is still wanted");
+  static const char second[] = "SELECT 1 FROM temp.msg_lanes WHERE 0";
+  const bool keeps = c->keeps_marker && (stmt || msg_nested_exec(c, second, NULL) == MSG_OK);
   int rc = msg_nested_take(c, MSG_NESTED_MARKER, &stmt, err);
   if (rc != MSG_OK)
     return rc;
@@ -76,10 +78,9 @@ static int insert_marker(msg_connection *c, msg_err *err) {
     ;
   if (step != SQLITE_DONE)
     rc = msg_sqlite_fail(c->db, step, "transaction marker", err);
-  const bool retries = rc == MSG_BUSY && c->keeps_marker; /* A new one waits for the schema. */
-  c->keeps_marker &= rc == MSG_OK;
+  c->keeps_marker &= keeps && rc == MSG_OK;
   msg_nested_give(c, stmt);
-  return retries ? insert_marker(c, err) : rc;
+  return keeps && rc == MSG_BUSY ? insert_marker(c, err) : rc; /* Compiling waits for a lock. */
 }
 
 int msg_undo_enter(msg_connection *c, msg_opened *o, msg_undo_fn undone, const msg_oid *ids,

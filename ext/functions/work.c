@@ -163,8 +163,7 @@ static int claim_next(msg_worker *w, int64_t n, msg_err *err) {
   struct loop *l = (struct loop *)w;
   const int64_t left = l->option[MAX] - w->delivered - n;
   if (!w->o->schema || w->handler.answers || !w->has_backlog || left == 0 ||
-      msg_worker_is_stopping(w) ||
-      msg_worker_expects_pause(w->o, msg_clock_mono_ms() - l->busy_since_ms))
+      msg_worker_is_stopping(w) || msg_worker_expects_pause(w->o, l->busy_since_ms))
     return MSG_OK;
   if (w->spent_us / n > w->history.job_us) /* Slow jobs already shrink this claim. */
     msg_claim_note_job_time(&w->history, w->spent_us / n);
@@ -243,8 +242,7 @@ static int run_loop(struct loop *l, msg_err *err) {
     outage = temporary;
     if (outage && msg_nested_interrupted(w->c))
       return MSG_INTERRUPTED;
-    if (outage)
-      msg_clock_sleep_ms(OUTAGE_PAUSE_MS);
+    msg_clock_sleep_ms(outage ? OUTAGE_PAUSE_MS : 0);
   }
   return MSG_OK;
 }

@@ -97,10 +97,10 @@ static bool is_long_pause_due(const msg_opened *o, int64_t now_ms, int64_t busy_
          busy_ms >= LONG_PERIOD_MS / 2;
 }
 
-bool msg_worker_expects_pause(const msg_opened *o, int64_t busy_ms) {
+bool msg_worker_expects_pause(const msg_opened *o, int64_t busy_since_ms) {
   const int64_t now_ms = msg_clock_mono_ms(), end_ms = now_ms + o->yield.early_ms + 1;
-  return is_long_pause_due(o, end_ms, busy_ms) || msg_worker_short_pause_ms(o, now_ms) > 0 ||
-         msg_worker_short_pause_ms(o, end_ms) > 0;
+  return is_long_pause_due(o, end_ms, end_ms - busy_since_ms) ||
+         msg_worker_short_pause_ms(o, now_ms) > 0 || msg_worker_short_pause_ms(o, end_ms) > 0;
 }
 
 static int64_t pause_ms(msg_connection *c, msg_opened *o, int64_t now_ms, int64_t busy_ms) {

@@ -15,7 +15,7 @@ int64_t msg_worker_yield_ms(msg_connection *c, msg_opened *o, int64_t busy_ms);
 /** Return what is left of the short pause that busy workers make at this monotonic time, or 0. */
 int64_t msg_worker_short_pause_ms(const msg_opened *o, int64_t now_ms);
 /** Predict whether msg_worker_yield_ms will ask for a pause once the open transaction has ended. */
-bool msg_worker_expects_pause(const msg_opened *o, int64_t busy_ms);
+bool msg_worker_expects_pause(const msg_opened *o, int64_t busy_since_ms);
 /** Call this after a settlement. If it is a busy worker's, the other workers will not pause for its
  *  commit. Errors: only one that has rolled the transaction back. */
 int msg_worker_note_settled(msg_connection *c, const msg_opened *o, msg_err *err);

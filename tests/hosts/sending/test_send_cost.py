@@ -151,6 +151,16 @@ class Sends(support.Case):
                 self.assertEqual(db.one("SELECT count(*) FROM temp.sqlite_schema WHERE name = 'msg_outbox'"), 1)
         self.assertEqual(db.one("SELECT count(*) FROM msg_jobs"), 9)
 
+    def test_a_call_that_only_reads_restores_the_temp_tables_after_a_change_of_the_schema(self):
+        db = self.db("me")
+        self.send_in_transaction(db)
+        self.plain().execute("CREATE TABLE app(x)")
+        for _ in range(4):
+            self.send_in_transaction(db)
+        db.rows("PRAGMA temp_store = memory")  # This drops them.
+        db.rows("SELECT msg_config('queue')")
+        self.assertIn("msg_await", db.column("SELECT name FROM temp.sqlite_schema"))
+
     def test_a_send_writes_four_pages(self):
         db = self.db("me")
         db.rows("PRAGMA journal_mode = wal")
