@@ -84,10 +84,7 @@ class Commits(Case):
     def test_another_process_finds_the_job_claimed_and_gets_it_after_a_kill(self):
         self.enqueue(4)
         other = self.worker("other")
-        self.app.con.executescript(
-            """CREATE TABLE numbers(n);
-            INSERT INTO numbers WITH RECURSIVE n(i) AS (SELECT 1 UNION SELECT i + 1 FROM n LIMIT 1000) SELECT i FROM n"""
-        )
+        self.app.rows("CREATE TABLE numbers AS SELECT key FROM json_each(?)", str([0] * 1000))
         run = "SELECT iif(:value = 3, (SELECT count(*) FROM numbers a, numbers b, numbers c, numbers d), 0)"
         other.start("SELECT msg_work('t', 'INSERT INTO done VALUES (:value, :attempts)', ?)", json.dumps({"run": run}))
         support.until(lambda: self.jobs() == [(3, "claimed", 1), (4, "blocked", 0)])
