@@ -19,8 +19,8 @@ static void entry_clear(msg_undo_entry *entry) {
 
 /* Newest first: the transaction is walked back. */
 static void cut(msg_undo_journal *journal, size_t n, bool undone) {
-  if (n < journal->spoiled)
-    journal->spoiled = 0;
+  if (n < journal->failed_update_end)
+    journal->failed_update_end = 0;
   while (journal->n > n) {
     msg_undo_entry *entry = &journal->at[--journal->n];
     if (undone && entry->undone)

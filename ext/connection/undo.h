@@ -35,10 +35,11 @@ typedef struct msg_undo_journal {
   /* If msg_acks has joined the transaction first, it alone reports the savepoints, and
    * msg_undo_add needs no marker. A table that joins later would misplace the open savepoint. */
   const void *reporter;
-  size_t spoiled; /* If not 0, the commit fails until a rollback leaves fewer entries than this. */
-  bool keeps;     /* The transaction has remembered a send: see engine/write/keep.h. */
-  bool joined;    /* The marker's table takes part in the transaction. */
-  bool enlisting; /* A marker for buffered writes is being inserted. */
+  /* If this is not 0, the commit fails until a rollback leaves fewer entries. */
+  size_t failed_update_end;
+  bool keeps;         /* The transaction has remembered a send: see engine/write/keep.h. */
+  bool joined;        /* The marker's table takes part in the transaction. */
+  bool enlisting;     /* A marker for buffered writes is being inserted. */
   size_t first_write; /* The open savepoints are older than this one of those writes. */
   bool open;          /* A marker is being inserted for at[n], which is not counted yet. */
 } msg_undo_journal;

@@ -91,7 +91,7 @@ static int marker_sync(sqlite3_vtab *vtab) {
   if (code != SQLITE_OK)
     return code;
   msg_err err = MSG_ERR_INIT;
-  if (c->undo.spoiled)
+  if (c->undo.failed_update_end)
     msg_err_set(&err, MSG_MISUSE,
                 "the transaction is rolled back, because an UPDATE ... FROM of the queue failed "
                 "halfway: to continue after such an error, roll back to an earlier SAVEPOINT");

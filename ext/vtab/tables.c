@@ -169,11 +169,11 @@ static int update_row(sqlite3_vtab *table, int argc, sqlite3_value **argv, msg_t
       (rc == MSG_EXISTS && (conflict == SQLITE_IGNORE || conflict == SQLITE_FAIL)))
     return rc;
   msg_txn_rollback_to(&c->txn, c->txn.buffer.n - s->buffered_writes);
-  if (!s->has_updated_file || sqlite3_get_autocommit(c->db) || c->undo.spoiled)
+  if (!s->has_updated_file || sqlite3_get_autocommit(c->db) || c->undo.failed_update_end)
     return rc;
   if (msg_undo_enter(c, c->nodes, NULL, NULL, 0, err) != MSG_OK)
     return err->rc;
-  c->undo.spoiled = c->undo.n;
+  c->undo.failed_update_end = c->undo.n;
   return rc;
 }
 
