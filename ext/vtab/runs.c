@@ -9,22 +9,7 @@
 #include "ext/vtab/time_bounds.h"
 #include "ext/vtab/words.h"
 
-enum column {
-  ID,
-  TOPIC,
-  VALUE,
-  ATTEMPT,
-  NODE,
-  SENT_AT,
-  STARTED_AT,
-  FINISHED_AT,
-  OUTCOME,
-  RESULT,
-  ERROR,
-  DETAIL,
-  RUN_KEY /* The job's id, followed by the store's key of the run. */
-};
-
+/* The column run_key has the job's id, followed by the store's key of the run. */
 static const char SCHEMA[] =
     "CREATE TABLE x(id TEXT, topic TEXT, value, attempt INTEGER, node TEXT, sent_at INTEGER,"
     " started_at INTEGER, finished_at INTEGER, outcome TEXT, result, error TEXT, detail TEXT,"
@@ -46,13 +31,6 @@ typedef struct row {
   msg_run run;
   char *texts; /* Unless this is NULL, it has the texts of the run, which otherwise borrows them. */
 } row;
-
-static const char *column_name(int column) {
-  static const char *const NAMES[RUN_KEY + 1] = {"id",      "topic",   "value",      "attempt",
-                                                 "node",    "sent_at", "started_at", "finished_at",
-                                                 "outcome", "result",  "error",      "detail"};
-  return column >= 0 ? NAMES[column] : NULL;
-}
 
 static int runs_connect(sqlite3 *db, void *aux, int argc, const char *const *argv,
                         sqlite3_vtab **out, char **text) {
@@ -79,10 +57,11 @@ static enum condition condition_of(sqlite3_index_info *info, int i) {
   bool equals = c->op == SQLITE_INDEX_CONSTRAINT_EQ;
   if (!c->usable)
     return CONDITIONS;
-  if (equals && (c->iColumn == ID || c->iColumn == TOPIC || c->iColumn == OUTCOME) &&
+  if (equals &&
+      (c->iColumn == MSG_RUN_ID || c->iColumn == MSG_RUN_TOPIC || c->iColumn == MSG_RUN_OUTCOME) &&
       sqlite3_stricmp(sqlite3_vtab_collation(info, i), "BINARY") == 0)
-    return c->iColumn == ID ? BY_ID : c->iColumn == TOPIC ? BY_TOPIC : BY_OUTCOME;
-  if (c->iColumn != FINISHED_AT)
+    return c->iColumn == MSG_RUN_ID ? BY_ID : c->iColumn == MSG_RUN_TOPIC ? BY_TOPIC : BY_OUTCOME;
+  if (c->iColumn != MSG_RUN_FINISHED_AT)
     return CONDITIONS;
   if (c->op == SQLITE_INDEX_CONSTRAINT_GT || c->op == SQLITE_INDEX_CONSTRAINT_GE)
     return FROM;
@@ -119,29 +98,31 @@ static int runs_best_index(sqlite3_vtab *table, sqlite3_index_info *info) {
   for (int i = 0; i < info->nConstraint; i++) {
     const struct sqlite3_index_constraint *term = &info->aConstraint[i];
     const char *search;
-    if (!term->usable || term->iColumn != VALUE ||
+    if (!term->usable || term->iColumn != MSG_RUN_VALUE ||
         !(search = msg_search_word(((msg_table *)table)->c, term->op, &kinds)))
       continue;
     info->aConstraintUsage[i].argvIndex = ++arguments;
     sqlite3_str_appendf(words, "%s%s", arguments > 1 ? " " : "", search);
   }
   for (int i = 0; i < info->nConstraint; i++) {
-    const char *name = column_name(info->aConstraint[i].iColumn);
+    const char *name = msg_run_member_name(info->aConstraint[i].iColumn);
     if (!name || info->aConstraintUsage[i].argvIndex || !msg_scan_may_be_key(info, i))
       continue;
     info->aConstraintUsage[i].argvIndex = ++arguments;
     sqlite3_str_appendf(words, "%s%s" MSG_SCAN_KEY, arguments > 1 ? " " : "", name);
   }
   info->orderByConsumed = !(plan & OUTCOME_LIST) && info->nOrderBy == 1 &&
-                          info->aOrderBy[0].iColumn == FINISHED_AT && info->aOrderBy[0].desc;
+                          info->aOrderBy[0].iColumn == MSG_RUN_FINISHED_AT &&
+                          info->aOrderBy[0].desc;
   if (info->orderByConsumed) {
     plan |= NEWEST_FIRST;
     sqlite3_str_appendall(words, arguments ? " newest" : "newest");
   }
-  info->idxNum = (int)(plan | (info->colUsed & ((1U << RUN_KEY) - 1)) << USED_SHIFT);
+  info->idxNum = (int)(plan | (info->colUsed & ((1U << MSG_RUN_KEY) - 1)) << USED_SHIFT);
   msg_table_estimate(info, rows, rows);
-  const int rc = msg_words_end_plan(&msg_outcome_words, table, info, OUTCOME, words);
-  msg_time_bounds_plan(info, 1U << SENT_AT | 1U << STARTED_AT | 1U << FINISHED_AT);
+  const int rc = msg_words_end_plan(&msg_outcome_words, table, info, MSG_RUN_OUTCOME, words);
+  msg_time_bounds_plan(info,
+                       MSG_RUN_BIT(SENT_AT) | MSG_RUN_BIT(STARTED_AT) | MSG_RUN_BIT(FINISHED_AT));
   return rc;
 }
 
@@ -259,13 +240,10 @@ static void clear_run(void *r) {
 }
 
 static int read_filter(listing *l, const msg_scan_request *r, sqlite3_value **argv, msg_err *err) {
-  const unsigned plan = (unsigned)r->number, unused = ~plan >> USED_SHIFT;
+  const unsigned plan = (unsigned)r->number;
   msg_run_filter *filter = &l->filter;
   filter->newest_first = plan & NEWEST_FIRST;
-  filter->omits_value = unused >> VALUE & 1;
-  filter->omits_result = unused >> RESULT & 1;
-  filter->omits_error = unused >> ERROR & 1;
-  filter->omits_detail = unused >> DETAIL & 1;
+  filter->unused = ~plan >> USED_SHIFT;
   /* The listings of later outcomes need the arguments after xFilter has returned. */
   for (int i = 0; i < r->argc; i++)
     if (argv[i] && !(l->arguments[i] = sqlite3_value_dup(argv[i])))
@@ -312,30 +290,31 @@ static int open_listing(msg_scan_request *r, sqlite3_value **argv, void **source
 
 static msg_value value_of(const void *r, int column, char hex[MSG_OID_HEX + 1]) {
   const msg_run *run = r;
-  switch ((enum column)column) {
-  case TOPIC: return msg_value_text(run->topic);
-  case VALUE: return run->value;
-  case ATTEMPT: return msg_value_int(run->attempt);
-  case NODE: return msg_value_text(run->node);
-  case SENT_AT: return msg_value_int(run->sent_ms);
-  case STARTED_AT: return run->started_ms ? msg_value_int(run->started_ms) : (msg_value){};
-  case FINISHED_AT: return msg_value_int(run->finished_ms);
-  case OUTCOME: return msg_value_text(msg_outcome_name(run->outcome));
-  case RESULT: return run->result;
-  case ERROR: return msg_value_text(run->error);
-  case DETAIL: return msg_value_text(run->detail);
+  switch ((enum msg_run_member)column) {
+  case MSG_RUN_TOPIC: return msg_value_text(run->topic);
+  case MSG_RUN_VALUE: return run->value;
+  case MSG_RUN_ATTEMPT: return msg_value_int(run->attempt);
+  case MSG_RUN_NODE: return msg_value_text(run->node);
+  case MSG_RUN_SENT_AT: return msg_value_int(run->sent_ms);
+  case MSG_RUN_STARTED_AT: return run->started_ms ? msg_value_int(run->started_ms) : (msg_value){};
+  case MSG_RUN_FINISHED_AT: return msg_value_int(run->finished_ms);
+  case MSG_RUN_OUTCOME: return msg_value_text(msg_outcome_name(run->outcome));
+  case MSG_RUN_RESULT: return run->result;
+  case MSG_RUN_ERROR: return msg_value_text(run->error);
+  case MSG_RUN_DETAIL: return msg_value_text(run->detail);
   default: msg_oid_hex(&run->id, hex); return msg_value_text(hex);
   }
 }
 
 static size_t cost_of_scan(const msg_scan_request *r, uint64_t keys) {
-  const uint64_t indexed = 1U << TOPIC | 1U << OUTCOME | 1U << FINISHED_AT;
+  const uint64_t indexed = MSG_RUN_BIT(TOPIC) | MSG_RUN_BIT(OUTCOME) | MSG_RUN_BIT(FINISHED_AT);
   return r->number & 1 << BY_ID || !(keys & ~indexed) ? MSG_SCAN_INDEXED : MSG_SCAN_UNINDEXED;
 }
 
 static int runs_open(sqlite3_vtab *table, sqlite3_vtab_cursor **out) {
-  static const msg_scan_ops OPS = {sizeof(row), open_listing, next_run, close_listing, keep_run,
-                                   clear_run,   column_name,  value_of, cost_of_scan};
+  static const msg_scan_ops OPS = {sizeof(row),         open_listing, next_run,
+                                   close_listing,       keep_run,     clear_run,
+                                   msg_run_member_name, value_of,     cost_of_scan};
   return msg_scan_open(table, &OPS, sizeof(msg_scan), out);
 }
 
@@ -356,12 +335,12 @@ static int runs_column(sqlite3_vtab_cursor *cursor, sqlite3_context *ctx, int co
   const msg_run *run = ((msg_scan *)cursor)->row;
   char hex[MSG_OID_HEX + 1];
   const msg_value v = value_of(run, column, hex);
-  char *key = column == RUN_KEY ? sqlite3_mprintf("%s%s", hex, run->key) : NULL;
-  if (column != RUN_KEY)
+  char *key = column == MSG_RUN_KEY ? sqlite3_mprintf("%s%s", hex, run->key) : NULL;
+  if (column != MSG_RUN_KEY)
     msg_result_value(ctx, &v);
   else if (key)
     sqlite3_result_text(ctx, key, -1, sqlite3_free);
-  return column != RUN_KEY || key ? SQLITE_OK : SQLITE_NOMEM;
+  return column != MSG_RUN_KEY || key ? SQLITE_OK : SQLITE_NOMEM;
 }
 
 /* --- deleting ------------------------------------------------------------------------------ */

@@ -15,6 +15,13 @@ enum { MARKS_MAX = sizeof(GAP MARK_START MARK_END) - 1 + 20 };
 
 static const char *const OUTCOMES[] = {NULL, "done", "failed", "lost", "dead", "cancelled"};
 
+const char *msg_run_member_name(int member) {
+  static const char *const MEMBERS[] = {"id",      "topic",   "value",      "attempt",
+                                        "node",    "sent_at", "started_at", "finished_at",
+                                        "outcome", "result",  "error",      "detail"};
+  return member >= 0 && member < MSG_RUN_KEY ? MEMBERS[member] : NULL;
+}
+
 const char *msg_outcome_name(enum msg_outcome outcome) {
   return (unsigned)outcome <= MSG_OUTCOME_CANCELLED ? OUTCOMES[outcome] : NULL;
 }

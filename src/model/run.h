@@ -39,6 +39,26 @@ enum msg_outcome {
 /* A value, result, error or detail is cut to the maximum, or to less if the store needs that. */
 enum { MSG_RUN_FIELD_MAX = 1 << 20, MSG_RUN_FIELD_MIN = 64 };
 
+/* These are in the column order of msg_runs. A set of them has one bit for each. */
+enum msg_run_member {
+  MSG_RUN_ID,
+  MSG_RUN_TOPIC,
+  MSG_RUN_VALUE,
+  MSG_RUN_ATTEMPT,
+  MSG_RUN_NODE,
+  MSG_RUN_SENT_AT,
+  MSG_RUN_STARTED_AT,
+  MSG_RUN_FINISHED_AT,
+  MSG_RUN_OUTCOME,
+  MSG_RUN_RESULT,
+  MSG_RUN_ERROR,
+  MSG_RUN_DETAIL,
+  MSG_RUN_KEY
+};
+#define MSG_RUN_BIT(name) (1U << MSG_RUN_##name)
+#define MSG_RUN_PAYLOAD                                                                            \
+  (MSG_RUN_BIT(VALUE) | MSG_RUN_BIT(RESULT) | MSG_RUN_BIT(ERROR) | MSG_RUN_BIT(DETAIL))
+
 /* A run borrows its texts. */
 typedef struct msg_run {
   msg_oid id;      /* The job's id. */
@@ -54,6 +74,8 @@ typedef struct msg_run {
   const char *error, *detail; /* Either may be NULL. */
 } msg_run;
 
+/** Returns the name of a member's column, or NULL for any other number and for the key. */
+const char *msg_run_member_name(int member);
 /** Return "done", "failed" and so on, or NULL for a number that is no outcome. */
 const char *msg_outcome_name(enum msg_outcome outcome);
 /** Return MSG_OUTCOME_NONE for any other text. */

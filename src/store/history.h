@@ -36,11 +36,12 @@ typedef struct msg_run_filter {
   msg_search search;
   bool newest_first; /* The runs come by descending finished_ms. */
   bool durable;      /* A replica set shows only what a failover cannot undo. */
-  /* The caller does not read these members of a run, so the store may leave them out. */
-  bool omits_value, omits_result, omits_error, omits_detail;
+  /* The caller does not read these members of a run, so the store may leave out all but the id
+   * and the key. */
+  unsigned unused;
   size_t batch; /* Unless this is 0, a server sends at most this many runs at a time. */
   /* Unless topic_count is 0, the listing has only these topics, and may leave out all but the
-   * newest `batch` runs of each. The filter must then set newest_first and omit all four members.
+   * newest `batch` runs of each. The filter must then set newest_first and not use MSG_RUN_PAYLOAD.
    * Only with MSG_CAP_SERVER. */
   char *const *topics;
   size_t topic_count;

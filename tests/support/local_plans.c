@@ -144,9 +144,8 @@ static const struct allowed {
     {"msg_store_undecided AS u LIMIT 1", "SCAN u"},
     {"SELECT 1 FROM main.msg_store_undecided", "SCAN main.msg_store_undecided"},
     {"SELECT name, sum(unfinished)", "USE TEMP B-TREE FOR GROUP BY"},
-    /* The runs of one job are sorted, and all runs are scanned. The oldest run is the first row. */
+    /* The runs of one job are sorted. The oldest run is the first row. */
     {"INDEXED BY sqlite_autoindex_msg_store_run_1 WHERE queue", "USE TEMP B-TREE FOR ORDER BY"},
-    {"FROM main.msg_store_run NOT INDEXED WHERE queue", "SCAN main.msg_store_run"},
     {"min(seq)", "SEARCH main.msg_store_run"},
     /* The last claim is the last row. */
     {"m.seq <= (SELECT max(seq) FROM ", "SEARCH main.msg_store_claim"},

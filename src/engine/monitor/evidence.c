@@ -327,10 +327,7 @@ static int read_runs_of(const survey *s, char *const *names, size_t n, msg_err *
                                  .from_ms = s->now_ms - RECENT_MS,
                                  .to_ms = INT64_MAX,
                                  .newest_first = true,
-                                 .omits_value = true,
-                                 .omits_result = true,
-                                 .omits_error = true,
-                                 .omits_detail = true,
+                                 .unused = MSG_RUN_PAYLOAD,
                                  .batch = ROWS_MAX};
   msg_runs *runs;
   msg_run run;

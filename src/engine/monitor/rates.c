@@ -86,10 +86,7 @@ int msg_rates_list(msg_session *s, const char *topic, int64_t span_ms, msg_rate_
                                  .to_ms = now_ms,
                                  .newest_first = true,
                                  .batch = RUNS_MAX + 1,
-                                 .omits_value = true,
-                                 .omits_result = true,
-                                 .omits_error = true,
-                                 .omits_detail = true};
+                                 .unused = MSG_RUN_PAYLOAD};
   endings list = {0};
   int rc = read_endings(s, &filter, &list, err);
   if (rc == MSG_OK && list.n > 0)

@@ -205,7 +205,7 @@ static int look_at_runs(msg_use *u, msg_session *session, const msg_message *job
   msg_run run;
   filter.id = job ? &job->id : s->id;
   filter.durable = s->durable;
-  filter.omits_value = true;
+  filter.unused = MSG_RUN_BIT(VALUE);
   int rc = MSG_STORE(u, session, history.find, &filter, &runs, s->err);
   if (rc != MSG_OK)
     return rc;

@@ -19,7 +19,7 @@ MESSAGE_KEYS += [[name] for name in [*TEXTS, *NUMBERS, "in_answer_to", "value"]]
 MESSAGE_KEYS += [["topic", "state"], ["id", "key"], ["priority", "attempts", "sender"]]
 MESSAGE_BOUNDS = ["seq", "id", "priority", "attempts", "timestamp", "deliver_at", "key", "topic"]
 RUN_KEYS = [["id"], ["id"], ["topic"], ["outcome"], ["node"], ["attempt"], ["error"], ["result"], ["finished_at"]]
-RUN_KEYS += [["id", "attempt"], ["topic", "outcome"], ["id", "outcome"], ["node", "topic"]]
+RUN_KEYS += [["value"], ["id", "attempt"], ["topic", "outcome"], ["id", "outcome"], ["node", "topic"]]
 RUN_BOUNDS = ["finished_at", "started_at", "attempt", "id", "topic"]
 RUN_ORDERS = ["finished_at, run_key", "id, run_key", "attempt, run_key"]
 # A comparison of these columns refuses values of another kind.

@@ -387,12 +387,12 @@ static void build(struct text *t, const msg_filter *f, bool by_key) {
   put_order(t);
 }
 
-static int bind(const struct text *t, sqlite3_stmt *stmt) {
+static int bind(msg_local_session *s, const struct text *t, sqlite3_stmt *stmt, msg_err *err) {
   int rc = SQLITE_OK;
   for (int i = 0; rc == SQLITE_OK && i < t->n && i < sqlite3_bind_parameter_count(stmt); i++)
     rc = t->at[i].text ? sqlite3_bind_text(stmt, i + 1, t->at[i].text, -1, SQLITE_TRANSIENT)
                        : sqlite3_bind_int64(stmt, i + 1, t->at[i].number);
-  return rc;
+  return rc == SQLITE_OK ? MSG_OK : msg_local_fail(s, rc, s->what, err);
 }
 
 int msg_local_browse_open(msg_local_session *s, const msg_filter *filter, int first, int64_t now_ms,
@@ -416,21 +416,17 @@ int msg_local_browse_open(msg_local_session *s, const msg_filter *filter, int fi
   *has_rows = t->has_rows;
   if (first > 0 && !t->has_rows)
     msg_str_appendf(&t->sql, " LIMIT %d", first);
-  int rc = SQLITE_NOMEM;
-  if (!t->sql.nomem && !t->terms.nomem && !t->sets.nomem) {
-    rc = msg_schema_prepare(s->db, s->schema, t->sql.s, 0, &stmt);
-    if (rc == SQLITE_OK)
-      rc = bind(t, stmt);
-  }
-  msg_str_clear(&t->sql);
+  t->sql.nomem |= t->terms.nomem || t->sets.nomem;
+  int rc = msg_local_prepare(s, &t->sql, &stmt, err);
+  if (rc == MSG_OK)
+    rc = bind(s, t, stmt, err);
   msg_str_clear(&t->terms);
   msg_str_clear(&t->sets);
   msg_texts_clear(&t->lists);
   msg_free(t);
-  if (rc == SQLITE_OK) {
+  if (rc == MSG_OK)
     *out = stmt;
-    return MSG_OK;
-  }
-  sqlite3_finalize(stmt);
-  return rc == SQLITE_NOMEM ? msg_err_nomem(err) : msg_local_fail(s, rc, s->what, err);
+  else
+    sqlite3_finalize(stmt);
+  return rc;
 }

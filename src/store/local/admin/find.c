@@ -59,10 +59,7 @@ static int prepare_lookup(local_find *f, msg_err *err) {
   msg_str sql = MSG_STR_INIT;
   msg_local_select_row(&sql, f->filter.unused);
   msg_str_append(&sql, FROM "m.seq = ?1");
-  const int rc =
-      sql.nomem ? SQLITE_NOMEM : msg_schema_prepare(f->s->db, f->s->schema, sql.s, 0, &f->rows);
-  msg_str_clear(&sql);
-  return rc == SQLITE_OK ? MSG_OK : msg_local_fail(f->s, rc, "find", err);
+  return msg_local_prepare(f->s, &sql, &f->rows, err);
 }
 
 /* Replaces the statement and the list. */
@@ -127,11 +124,8 @@ static int start(local_find *f, msg_err *err) {
 /* Moves `rows` to its next row. A listed message may have been deleted meanwhile. */
 static int step(local_find *f, msg_err *err) {
   int rc = MSG_NOTFOUND;
-  while (f->is_listed && rc == MSG_NOTFOUND && f->next < f->list.n) {
-    sqlite3_reset(f->rows);
-    sqlite3_bind_int64(f->rows, 1, f->list.at[f->next++]);
-    rc = msg_local_row(f->s, f->rows, err);
-  }
+  while (f->is_listed && rc == MSG_NOTFOUND && f->next < f->list.n)
+    rc = msg_local_row_at(f->s, f->rows, f->list.at[f->next++], err);
   if (rc == MSG_NOTFOUND && f->is_first)
     return (rc = browse_rest(f, err)) == MSG_OK ? step(f, err) : rc;
   return f->is_listed ? rc : msg_local_row(f->s, f->rows, err);

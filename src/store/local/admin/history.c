@@ -5,43 +5,29 @@
 #include "store/local/db/reading.h"
 #include "store/local/lifecycle/runs.h"
 
-enum column {
-  SEQ,
-  ID,
-  TOPIC,
-  NODE,
-  ERROR,
-  DETAIL,
-  TEXTS, /* The columns before this one are read as text. */
-  OUTCOME = TEXTS,
-  ATTEMPT,
-  SENT_AT,
-  STARTED_AT,
-  FINISHED_AT,
-  JSON,
-  RESULT,
-  VALUE
-};
-
 /* clang-format off */
-/* SQLite does not read the pages of a large column that is left out. */
-#define UNLESS(omitted, column) "CASE WHEN NOT " omitted " THEN " column " END"
+/* After the first two, these are in the order of enum msg_run_member. */
 #define COLUMNS                                                                                    \
-  "SELECT seq, id, topic, node, " UNLESS("?8", "error") ", " UNLESS("?9", "detail") ", outcome,"   \
-  " attempt, sent_at, started_at, finished_at, json, " UNLESS("?10", "result") ", "                \
-  UNLESS("?11", "value") " FROM "
+  "SELECT seq, json, id, topic, value, attempt, node, sent_at, started_at, finished_at, outcome,"  \
+  " result, error, detail FROM "
 #define WANTED " WHERE queue = ?1 AND +seq >= ?2 AND ?7 IN (0, outcome) AND "
 #define BY_ID(order)                                                                               \
   COLUMNS "@.msg_store_run " MSG_LOCAL_RUNS_BY_ID WANTED "finished_at BETWEEN ?3 AND ?4"           \
   " AND id = ?6 AND topic = coalesce(?5, topic) ORDER BY finished_at " order ", seq " order
 
-/* The index orders the runs of each topic and outcome by time. MERGED merges these lists, so a
- * reader that stops early pays only for its rows and for one search in each list. The queue of the
+/* The index orders the runs of each topic and outcome by time. OF_TOPIC and MERGED merge these
+ * lists, so a reader that stops early pays only for its rows and one search in each. The queue of the
  * recursive query holds the next run of each list. Without the LIMIT, SQLite 3.40 may drop its
- * order. With a join, outdated statistics could make SQLite scan the runs, so MERGED gives only
- * the seq, and SQL_AT reads the run. The plus in `+at` removes that column's affinity, which
+ * order. With a join, outdated statistics could make SQLite scan the runs, so both give only
+ * the seq, by which the run is read. The plus in `+at` removes that column's affinity, which
  * would make SQLite 3.54 sort all runs of one millisecond to find the next one. */
 #define INDEX " FROM @.msg_store_run " MSG_LOCAL_RUNS_BY_TOPIC " WHERE queue = ?1"
+#define LIST(outcome)                                                                              \
+  "SELECT seq, finished_at" INDEX " AND topic = ?5 AND outcome = " #outcome " AND +seq >= ?2"      \
+  " AND ?7 IN (0, " #outcome ") AND finished_at BETWEEN ?3 AND ?4"
+#define OF_TOPIC(order)                                                                            \
+  LIST(1) " UNION ALL " LIST(2) " UNION ALL " LIST(3) " UNION ALL " LIST(4) " UNION ALL " LIST(5)  \
+  " ORDER BY 2 " order ", 1 " order
 #define FIRST(column, range, order)                                                                \
   "(SELECT " column INDEX " AND topic = t AND outcome = o AND +seq >= ?2 AND " range               \
   " ORDER BY finished_at " order ", seq " order " LIMIT 1)"
@@ -49,9 +35,9 @@ enum column {
   "coalesce(" FIRST(column, "finished_at = +at AND seq " beyond " s", order) ", "                  \
   FIRST(column, "finished_at " beyond " at AND finished_at " end, order) ")"
 #define MERGED(order, beyond, end)                                                                 \
-  "WITH RECURSIVE topics(t) AS (SELECT coalesce(?5, (SELECT min(topic)" INDEX "))"                 \
+  "WITH RECURSIVE topics(t) AS (SELECT (SELECT min(topic)" INDEX ")"                               \
   " UNION ALL SELECT (SELECT min(topic)" INDEX " AND topic > t) FROM topics"                       \
-  " WHERE t NOT NULL AND ?5 IS NULL), outcomes(o) AS (VALUES (1), (2), (3), (4), (5)),"            \
+  " WHERE t NOT NULL), outcomes(o) AS (VALUES (1), (2), (3), (4), (5)),"                           \
   " merged(at, s, t, o) AS (SELECT " FIRST("finished_at", "finished_at BETWEEN ?3 AND ?4", order)  \
   " AS found, " FIRST("seq", "finished_at BETWEEN ?3 AND ?4", order) ", t, o"                      \
   " FROM topics CROSS JOIN outcomes WHERE ?7 IN (0, o) AND found NOT NULL UNION ALL SELECT "       \
@@ -59,12 +45,14 @@ enum column {
   " FROM merged WHERE at NOT NULL ORDER BY 1 " order ", 2 " order " LIMIT -1)"                     \
   " SELECT s FROM merged WHERE s NOT NULL"
 
-/* The index of these two is newest_first. */
+/* The index of these three is newest_first. */
 static const char *const SQL_BY_ID[] = {BY_ID("ASC"), BY_ID("DESC")};
 static const char *const SQL_MERGED[] = {MERGED("ASC", ">", "<= ?4"), MERGED("DESC", "<", ">= ?3")};
-static const char SQL_AT[] = COLUMNS "@.msg_store_run WHERE seq = ?1";
-static const char SQL_ALL[] =
-    COLUMNS "@.msg_store_run NOT INDEXED" WANTED "finished_at BETWEEN ?3 AND ?4 ORDER BY seq";
+static const char *const SQL_OF_TOPIC[] = {OF_TOPIC("ASC"), OF_TOPIC("DESC")};
+/* These follow the columns that the filter uses. */
+static const char FROM_ONE[] = " FROM @.msg_store_run WHERE seq = ?1";
+static const char FROM_ALL[] =
+    " FROM @.msg_store_run NOT INDEXED" WANTED "finished_at BETWEEN ?3 AND ?4 ORDER BY seq";
 /* clang-format on */
 
 typedef struct listing {
@@ -74,8 +62,7 @@ typedef struct listing {
   char id[MSG_OID_HEX + 1], *topic;
   sqlite3_stmt *stmt; /* It is NULL after the last row. */
   bool on_row;        /* The statement is on a row that was not returned yet. */
-  bool merges;        /* The statement is MERGED, and `run` holds the current run. */
-  sqlite3_stmt *run;
+  sqlite3_stmt *run;  /* Unless this is NULL, it reads the run whose seq `stmt` gives. */
 } listing;
 
 static void finish(listing *l) {
@@ -84,54 +71,44 @@ static void finish(listing *l) {
   l->stmt = l->run = NULL;
 }
 
-static void omit_columns(sqlite3_stmt *stmt, const msg_run_filter *f) {
-  const bool omits[] = {f->omits_error, f->omits_detail, f->omits_result, f->omits_value};
-  for (int i = 0; i < 4; i++)
-    sqlite3_bind_int(stmt, 8 + i, omits[i]);
+static int prepare(listing *l, const char *from, sqlite3_stmt **out, msg_err *err) {
+  msg_str sql = MSG_STR_INIT;
+  msg_str_append(&sql, "SELECT seq, json");
+  for (int i = 0; i < MSG_RUN_KEY; i++)
+    if (!(l->filter.unused >> i & 1))
+      msg_str_appendf(&sql, ", %s", msg_run_member_name(i));
+  msg_str_append(&sql, from);
+  return msg_local_prepare(l->s, &sql, out, err);
 }
 
-static int read_run(sqlite3_stmt *stmt, msg_run *out, msg_err *err) {
-  sqlite3_value *v[VALUE + 1];
-  const char *text[TEXTS];
-  for (int i = 0; i <= VALUE; i++)
-    v[i] = sqlite3_column_value(stmt, i);
-  for (int i = 0; i < TEXTS; i++)
-    if (!(text[i] = (const char *)sqlite3_value_text(v[i])) &&
-        sqlite3_value_type(v[i]) != SQLITE_NULL)
-      return msg_err_nomem(err);
-  *out = (msg_run){.key = text[SEQ],
-                   .topic = text[TOPIC],
-                   .node = text[NODE],
-                   .attempt = sqlite3_value_int(v[ATTEMPT]),
-                   .outcome = (enum msg_outcome)sqlite3_value_int(v[OUTCOME]),
-                   .sent_ms = sqlite3_value_int64(v[SENT_AT]),
-                   .started_ms = sqlite3_value_int64(v[STARTED_AT]),
-                   .finished_ms = sqlite3_value_int64(v[FINISHED_AT]),
-                   .error = text[ERROR],
-                   .detail = text[DETAIL]};
-  if (!text[ID] || !msg_oid_parse(text[ID], &out->id))
+static int read_run(sqlite3_stmt *stmt, unsigned unused, msg_run *out, msg_err *err) {
+  msg_value v[MSG_RUN_KEY] = {};
+  int rc = MSG_OK;
+  for (int i = 0, column = 2; rc == MSG_OK && i < MSG_RUN_KEY; i++)
+    if (!(unused >> i & 1))
+      rc = msg_local_value(sqlite3_column_value(stmt, column++), &v[i], err);
+  *out = (msg_run){.key = (const char *)sqlite3_column_text(stmt, 0),
+                   .topic = v[MSG_RUN_TOPIC].p,
+                   .node = v[MSG_RUN_NODE].p,
+                   .attempt = (int32_t)v[MSG_RUN_ATTEMPT].i,
+                   .outcome = (enum msg_outcome)v[MSG_RUN_OUTCOME].i,
+                   .sent_ms = v[MSG_RUN_SENT_AT].i,
+                   .started_ms = v[MSG_RUN_STARTED_AT].i,
+                   .finished_ms = v[MSG_RUN_FINISHED_AT].i,
+                   .value = v[MSG_RUN_VALUE],
+                   .result = v[MSG_RUN_RESULT],
+                   .error = v[MSG_RUN_ERROR].p,
+                   .detail = v[MSG_RUN_DETAIL].p};
+  if (rc != MSG_OK || !out->key)
+    return msg_err_nomem(err);
+  if (v[MSG_RUN_ID].type != MSG_TEXT || !msg_oid_parse(v[MSG_RUN_ID].p, &out->id))
     return msg_err_set(err, MSG_CORRUPT,
                        "the run with seq %s has no valid id: delete the row from msg_store_run",
-                       text[SEQ]);
-  int rc = msg_local_value(v[VALUE], &out->value, err);
-  if (rc != MSG_OK)
-    return rc;
-  rc = msg_local_value(v[RESULT], &out->result, err);
-  unsigned json = (unsigned)sqlite3_value_int(v[JSON]);
+                       out->key);
+  const unsigned json = (unsigned)sqlite3_column_int(stmt, 1);
   out->value.json = json & 1U;
   out->result.json = json & 2U;
-  return rc;
-}
-
-/* Errors: MSG_NOTFOUND if the host has deleted the run meanwhile. */
-static int look_up(listing *l, msg_err *err) {
-  msg_local_done(l->s, l->run);
-  l->run = NULL;
-  const int rc = msg_local_bound(l->s, SQL_AT, &l->run, err, "i", sqlite3_column_int64(l->stmt, 0));
-  if (rc != MSG_OK)
-    return rc;
-  omit_columns(l->run, &l->filter);
-  return msg_local_row(l->s, l->run, err);
+  return MSG_OK;
 }
 
 static int listing_next(msg_runs *base, msg_run *out, msg_err *err) {
@@ -142,10 +119,11 @@ static int listing_next(msg_runs *base, msg_run *out, msg_err *err) {
   int rc;
   while ((rc = l->on_row ? MSG_OK : msg_local_row(l->s, l->stmt, err)) == MSG_OK) {
     l->on_row = false;
-    rc = l->merges ? look_up(l, err) : MSG_OK;
+    if (l->run)
+      rc = msg_local_row_at(l->s, l->run, sqlite3_column_int64(l->stmt, 0), err);
     if (rc == MSG_OK)
-      return read_run(l->merges ? l->run : l->stmt, out, err);
-    if (rc != MSG_NOTFOUND)
+      return read_run(l->run ? l->run : l->stmt, l->filter.unused, out, err);
+    if (rc != MSG_NOTFOUND) /* The host may have deleted the run meanwhile. */
       break;
   }
   finish(l);
@@ -167,23 +145,24 @@ static int open_listing(msg_local_session *s, void *arg, msg_err *err) {
   /* Most runs are done, so one pass finds those faster than the index. */
   const bool wants_most =
       !f->outcome || (f->outcome == MSG_OUTCOME_DONE && f->from_ms == 0 && f->to_ms == INT64_MAX);
-  l->merges = !id && (l->topic || !wants_most || f->newest_first);
-  const char *sql = l->merges ? SQL_MERGED[f->newest_first]
-                    : id      ? SQL_BY_ID[f->newest_first]
-                              : SQL_ALL;
+  const char *sql = id                               ? SQL_BY_ID[f->newest_first]
+                    : l->topic                       ? SQL_OF_TOPIC[f->newest_first]
+                    : !wants_most || f->newest_first ? SQL_MERGED[f->newest_first]
+                                                     : NULL;
+  l->filter.unused &= id ? 0 : ~MSG_RUN_BIT(ID);
   /* msg_local_has_table would miss a table that another connection has just created. */
   bool exists;
   int rc = msg_local_has_row(s, "SELECT 1 FROM @.sqlite_schema WHERE name = 'msg_store_run'",
                              &exists, err);
   if (rc != MSG_OK || !exists)
     return rc;
-  rc = msg_local_bound(s, sql, &l->stmt, err, "tiiitti", s->queue,
-                       (msg_clock_now_ms() + 1) << MSG_LOCAL_RUN_BITS, f->from_ms, f->to_ms,
-                       l->topic, id, (int64_t)f->outcome);
-  if (rc == MSG_OK && !l->merges)
-    omit_columns(l->stmt, f);
+  rc = sql ? msg_local_stmt(s, sql, &l->stmt, err) : prepare(l, FROM_ALL, &l->stmt, err);
   if (rc == MSG_OK)
-    rc = msg_local_row(s, l->stmt, err);
+    rc = msg_local_bind(s, l->stmt, err, "tiiitti", s->queue,
+                        (msg_clock_now_ms() + 1) << MSG_LOCAL_RUN_BITS, f->from_ms, f->to_ms,
+                        l->topic, id, (int64_t)f->outcome);
+  if (rc == MSG_OK && (rc = msg_local_row(s, l->stmt, err)) == MSG_OK && sql && !id)
+    rc = prepare(l, FROM_ONE, &l->run, err);
   l->on_row = rc == MSG_OK;
   if (!l->on_row)
     finish(l);

@@ -18,6 +18,18 @@ int msg_local_row(msg_local_session *s, sqlite3_stmt *stmt, msg_err *err) {
   return rc;
 }
 
+int msg_local_row_at(msg_local_session *s, sqlite3_stmt *stmt, int64_t seq, msg_err *err) {
+  sqlite3_reset(stmt);
+  sqlite3_bind_int64(stmt, 1, seq);
+  return msg_local_row(s, stmt, err);
+}
+
+int msg_local_prepare(msg_local_session *s, msg_str *sql, sqlite3_stmt **out, msg_err *err) {
+  const int rc = sql->nomem ? SQLITE_NOMEM : msg_schema_prepare(s->db, s->schema, sql->s, 0, out);
+  msg_str_clear(sql);
+  return rc == SQLITE_OK ? MSG_OK : msg_local_fail(s, rc, s->what, err);
+}
+
 int msg_local_number(msg_local_session *s, sqlite3_stmt *stmt, int64_t *out, msg_err *err) {
   int rc = msg_local_row(s, stmt, err);
   *out = rc == MSG_OK ? sqlite3_column_int64(stmt, 0) : 0;
@@ -52,6 +64,14 @@ static int bind_all(msg_local_session *s, sqlite3_stmt *stmt, msg_err *err, cons
     }
   }
   return rc == SQLITE_OK ? MSG_OK : msg_local_fail(s, rc, "bind", err);
+}
+
+int msg_local_bind(msg_local_session *s, sqlite3_stmt *stmt, msg_err *err, const char *types, ...) {
+  va_list args;
+  va_start(args, types);
+  const int rc = bind_all(s, stmt, err, types, args);
+  va_end(args);
+  return rc;
 }
 
 static int bound(msg_local_session *s, const char *sql, sqlite3_stmt **out, msg_err *err,

@@ -66,7 +66,7 @@ static int report_runs(msg_local_session *s, const local_feed *f, msg_feed_job *
   if (!f->has_runs)
     return MSG_OK;
   msg_run_filter filter = MSG_RUN_FILTER_INIT;
-  filter.omits_value = filter.omits_result = filter.omits_error = filter.omits_detail = true;
+  filter.unused = MSG_RUN_PAYLOAD;
   if (msg_oid_is_zero(&job->id)) {
     filter.outcome = MSG_OUTCOME_DONE;
     filter.from_ms = f->looked_ms;
