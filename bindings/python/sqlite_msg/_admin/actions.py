@@ -85,7 +85,7 @@ def select(
     jobs: list[SelectedJob] = []
     after = None
     while limit is None or len(jobs) < limit:
-        page = read_page(scan_jobs(db, which, after, "part_of, wait_for"), limit or 20_000)
+        page = read_page(scan_jobs(db, which, after, "part_of, wait_for", sparse=True), limit or 20_000)
         jobs += [
             SelectedJob(row["id"], sys.intern(row["topic"]), sys.intern(row["state"]), row["part_of"], row["wait_for"])
             for row in page.rows

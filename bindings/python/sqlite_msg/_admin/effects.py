@@ -161,7 +161,7 @@ def unknown_topic(db: Database, topic: str) -> str | None:
 
 
 def _is_empty(db: Database, which: Filter) -> bool:
-    page = read_page(scan_jobs(db, which, None, "attempts"), 1)
+    page = read_page(scan_jobs(db, which, None, "attempts", page_size=1), 1)
     return not page.rows and not page.next
 
 

@@ -96,7 +96,7 @@ def job_terms(db: Database, which: Filter) -> tuple[Terms, Terms]:
         "state IN (SELECT value FROM json_each(?))": json.dumps(states) if states else None,
         "part_of = ?": which.part_of,
         "wait_for = ?": which.wait_for,
-        "timestamp >= ?": which.since,
+        "timestamp > ?": None if which.since is None else which.since - 1,  # The store would get no LIMIT with >=.
         "timestamp < ?": which.until,
     }
     if which.topic is not None and is_pattern(which.topic):

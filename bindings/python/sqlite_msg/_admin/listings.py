@@ -33,19 +33,28 @@ class DeadLetters:
 
 
 def jobs(
-    db: Database, which: Filter = EVERYTHING, *, after: str | None = None, limit: int = 50, cut: int | None = None
+    db: Database,
+    which: Filter = EVERYTHING,
+    *,
+    after: str | None = None,
+    limit: int = 50,
+    cut: int | None = None,
+    sparse: bool = False,
 ) -> Page:
     """Return unfinished and dead jobs, newest first, each with its `wait` and that wait's `signal`, or None.
 
-    `cut` shortens values and errors to that length.
+    `cut` shortens values and errors to that length. A `sparse` page passes over far more jobs that do not match.
     """
-    return _with_waits(db, read_page(scan_jobs(db, which, after), limit, cut, SEARCH_S if which.search else None))
+    scan = scan_jobs(db, which, after, page_size=limit, sparse=sparse)
+    return _with_waits(db, read_page(scan, limit, cut, SEARCH_S if which.search else None))
 
 
 def _with_waits(db: Database, page: Page) -> Page:
     for row in page.rows:
         if "state" in row:  # A run has none.
-            row["wait"] = wait_of(db, row["id"]) if row["state"] in ("delayed", "blocked") else None
+            # A status takes round trips, and a blocked job that was due when it was sent has not been postponed.
+            may_wait = row["state"] == "delayed" or (row["state"] == "blocked" and row["deliver_at"] > row["sent_at"])
+            row["wait"] = wait_of(db, row["id"]) if may_wait else None
             row["signal"] = row["wait"] and row["wait"].get("signal")
     return page
 
@@ -62,10 +71,19 @@ def due_time(ms: int | None, signal: str | None) -> int | None:
 
 
 def runs(
-    db: Database, which: Filter = EVERYTHING, *, after: str | None = None, limit: int = 50, cut: int | None = None
+    db: Database,
+    which: Filter = EVERYTHING,
+    *,
+    after: str | None = None,
+    limit: int = 50,
+    cut: int | None = None,
+    sparse: bool = False,
 ) -> Page:
-    """Return attempts that have ended, newest first. `cut` shortens values, results and errors to that length."""
-    return read_page(scan_runs(db, which, after), limit, cut, SEARCH_S if which.search else None)
+    """Return attempts that have ended, newest first. `cut` shortens values, results and errors to that length.
+
+    A `sparse` page passes over far more runs that do not match. Its position suits only another such page.
+    """
+    return read_page(scan_runs(db, which, after, sparse=sparse), limit, cut, SEARCH_S if which.search else None)
 
 
 def searches_both(which: Filter) -> bool:

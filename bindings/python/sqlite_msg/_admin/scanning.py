@@ -38,33 +38,58 @@ class Page:
     reached: int | None = None  # With a next page, this is the time of the oldest row that was read.
 
 
-def scan_jobs(db: Database, which: Filter, after: str | None, columns: str = JOB_COLUMNS) -> Scan:
+def scan_jobs(
+    db: Database,
+    which: Filter,
+    after: str | None,
+    columns: str = JOB_COLUMNS,
+    *,
+    page_size: int | None = None,
+    sparse: bool = False,
+) -> Scan:
+    """`page_size` says how many rows the reader expects to need. For `sparse`, see _sample()."""
     match = parse_position(after, "([0-9]{1,18})-([0-9a-f]{24})")
-    seq, last_id = (int(match[1]), match[2]) if match else (_END, "")
+    last = (int(match[1]), match[2]) if match else (_END, "")
     stored, scanned = job_terms(db, which)
-    # The plus sign keeps the position from the store, which then sorts what its indexes find.
-    stored["+seq <= ?" if _are_few(db, stored) else "seq <= ?"] = seq
-    stored |= _sample(which, "seq")
-    (condition, parameters), (matches, values) = where(stored), where(scanned)
-    sql = (
-        f"SELECT id, seq, topic, state, reason AS error, timestamp AS sent_at, {TASK} AS task, {columns},"
-        f" {matches} AS matches FROM msg_jobs WHERE {condition} ORDER BY seq DESC"
-    )
-    with closing(db.stream(sql, *values, *parameters)) as rows:
-        for row in rows:
-            # On MongoDB two jobs can have the same seq, and then come in the order of their ids.
-            if (row["seq"], row["id"]) < (seq, last_id):
-                yield row["sent_at"], f"{row['seq']}-{row['id']}", if_matching(row, which)
+    # The plus sign keeps the position from the store, which then sorts what its indexes find. A parameter with <=
+    # would keep the LIMIT from the store.
+    bound = "+seq < ?" if _are_few(db, stored) else "seq < ?"
+    matches, values = where(scanned)
+
+    def read(terms: Terms, limit: str) -> Generator[tuple[int, str, Row | None], None, int]:
+        """Yield the jobs after the last one, and return how many rows the query had."""
+        nonlocal last
+        start, count = last, 0
+        condition, parameters = where({**stored, bound: start[0] + 1, **terms})
+        sql = (
+            f"SELECT id, seq, topic, state, reason AS error, timestamp AS sent_at, {TASK} AS task, {columns},"
+            f" {matches} AS matches FROM msg_jobs WHERE {condition} ORDER BY seq DESC {limit}"
+        )
+        with closing(db.stream(sql, *values, *parameters)) as rows:
+            for row in rows:
+                count += 1
+                # On MongoDB two jobs can have the same seq, and then come in the order of their ids.
+                if (row["seq"], row["id"]) < start:
+                    last = row["seq"], row["id"]
+                    yield row["sent_at"], f"{row['seq']}-{row['id']}", if_matching(row, which)
+        return count
+
+    # Without a LIMIT, MongoDB sends up to 16 MB at a time. The further rows are the one at the position, and the one
+    # that shows whether there is a next page.
+    if page_size and not db.is_local and which.search is None and which.ids is None:
+        if (yield from read({}, f"LIMIT {page_size + 2}")) < page_size + 2:
+            return
+    yield from read(_sample(which, "seq", sparse), "")
 
 
-def scan_runs(db: Database, which: Filter, after: str | None) -> Scan:
+def scan_runs(db: Database, which: Filter, after: str | None, *, sparse: bool = False) -> Scan:
     # Runs of the same millisecond have a stable order only within one outcome. A position is therefore
     # a time, and for each outcome the number of that time's runs that were read.
     match = parse_position(after, "([0-9]{1,18})" + "-([0-9]{1,9})" * len(OUTCOMES))
     at, *counts = map(int, match.groups()) if match else (_END,)
     stored, scanned = run_terms(db, which)
     stored["finished_at <= ?"] = at if which.until is None else min(at, which.until - 1)
-    stored |= _sample(which, "finished_at")
+    stored |= _sample(which, "finished_at", sparse)
     (condition, parameters), (matches, values) = where(stored), where(scanned)
     sql = f"SELECT id, {RUN_COLUMNS}, {matches} AS matches FROM msg_runs WHERE {condition} ORDER BY finished_at DESC"
     to_skip = list(counts)
@@ -114,9 +139,12 @@ def parse_position(after: str | None, form: str) -> re.Match[str] | None:
     return match
 
 
-def _sample(which: Filter, order: str) -> Terms:
-    """SQLite passes over rows much faster than Python, so a search gets only a fixed sample of the other rows."""
-    return {} if which.search is None else {f"(matches OR id GLOB '*00' OR {order} % 61 = 0)": ()}
+def _sample(which: Filter, order: str, sparse: bool) -> Terms:
+    """SQLite passes over rows much faster than Python, so a search gets only a fixed sample of the other rows.
+
+    So does a `sparse` scan. Its pages can take fifty times as long, which suits a reader that goes on to the next one.
+    """
+    return {f"(matches OR id GLOB '*00' OR {order} % 61 = 0)": ()} if sparse or which.search is not None else {}
 
 
 def if_matching(row: Row, which: Filter) -> Row | None:

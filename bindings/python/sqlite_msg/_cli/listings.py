@@ -3,6 +3,7 @@
 import argparse
 import textwrap
 from collections.abc import Callable, Iterator
+from functools import partial
 
 from .. import _admin as admin
 from . import add_filter_arguments, filter_of, open_queue, output, whole_number
@@ -29,7 +30,7 @@ def _add_list_arguments(parser: argparse.ArgumentParser) -> None:
 
 def jobs(arguments: argparse.Namespace) -> int:
     with open_queue(arguments) as db:
-        _print_list(db, admin.jobs, arguments, _job_cells, "No job matches.")
+        _print_list(db, partial(admin.jobs, sparse=True), arguments, _job_cells, "No job matches.")
     return 0
 
 
@@ -54,7 +55,7 @@ def runs(arguments: argparse.Namespace) -> int:
 
     with open_queue(arguments) as db:
         empty = "No run matches." if admin.history_is_on(db) else f"History is off. {admin.HISTORY_HINT}"
-        _print_list(db, admin.runs, arguments, cells, empty)
+        _print_list(db, partial(admin.runs, sparse=True), arguments, cells, empty)
     return 0
 
 
