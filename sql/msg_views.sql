@@ -65,7 +65,7 @@ CREATE TEMP VIEW IF NOT EXISTS msg_check_deaf AS
   SELECT m.topic, count(*) AS messages, max(now - max(m.timestamp, m.deliver_at)) AS oldest_age_ms
   FROM msg_now CROSS JOIN msg_messages AS m
   WHERE m.state = 'ready' AND m.exclusive = 0 AND m.recipients IS NULL AND m.processed_by = '[]'
-    AND m.topic NOT IN (SELECT topic FROM msg_topics WHERE listeners > 0)
+    AND m.topic IN (SELECT topic FROM msg_topics WHERE broadcasts > 0 AND listeners = 0)
   GROUP BY m.topic
   ORDER BY messages DESC;
 
@@ -131,11 +131,12 @@ CREATE TEMP VIEW IF NOT EXISTS msg_dashboard AS
   FROM msg_topics AS t
   ORDER BY t.depth DESC, t.topic;
 
+-- With an OR in place of iif(), SQLite would read the messages once for each of its sides.
 CREATE TEMP VIEW IF NOT EXISTS msg_dashboard_ages AS
   SELECT topic, count(*) AS waiting,
          sum(age < 1000) AS "under 1 s", sum(age >= 1000 AND age < 60000) AS "under 1 min",
          sum(age >= 60000 AND age < 3600000) AS "under 1 h", sum(age >= 3600000) AS "older"
   FROM (SELECT topic, now - max(timestamp, deliver_at) AS age FROM msg_now CROSS JOIN msg_messages
-        WHERE state IN ('ready', 'claimed', 'blocked') AND (state <> 'blocked' OR deliver_at <= now))
+        WHERE state IN ('ready', 'claimed', 'blocked') AND iif(state = 'blocked', deliver_at <= now, 1))
   GROUP BY topic
   ORDER BY waiting DESC;

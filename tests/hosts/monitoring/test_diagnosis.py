@@ -263,6 +263,19 @@ class Views(Queue):
         return len(ticks)
 
     @support.local_only("Only the local store's work shows in SQLite's instructions.")
+    def test_the_check_for_listeners_reads_no_topic_without_broadcasts(self) -> None:
+        support.read_views(self.n)
+        self.n.send("news", ttl_ms="9h")
+        self.add("mail", 2000)
+        self.assertEqual(self.n.rows("SELECT topic, messages FROM msg_check_deaf"), [("news", 1)])
+        self.assertLess(self.steps("msg_check_deaf"), self.steps("msg_topics") + 2000)
+
+    def test_the_ages_take_one_scan(self) -> None:
+        support.read_views(self.n)
+        plan = [row[3] for row in self.n.rows("EXPLAIN QUERY PLAN SELECT * FROM msg_dashboard_ages")]
+        self.assertEqual(sum("msg_messages" in step for step in plan), 1, plan)
+
+    @support.local_only("Only the local store's work shows in SQLite's instructions.")
     def test_every_view_is_at_most_linear(self) -> None:
         support.read_views(self.n)
         views = self.n.column("SELECT name FROM temp.sqlite_schema WHERE type = 'view'")
