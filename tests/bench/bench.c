@@ -242,6 +242,7 @@ static const struct {
                {"local", "local_claim", bench_local_claim},
                {"local", "local_work", bench_local_work},
                {"local", "local_depth", bench_local_depth},
+               {"local", "local_queries", bench_local_queries},
                {"local", "local_history", bench_local_history},
                {"local", "local_flow", bench_local_flow},
                {"local", "local_tenants", bench_local_tenants},
@@ -268,6 +269,7 @@ static const struct {
                {"mongo", "mongo_bus", MONGO(bench_mongo_bus)},
                {"mongo", "mongo_scale", MONGO(bench_mongo_scale)},
                {"mongo", "mongo_scale_kinds", MONGO(bench_mongo_scale_kinds)},
+               {"mongo", "mongo_queries", MONGO(bench_mongo_queries)},
                {"mongo", "mongo_serve", MONGO(bench_mongo_serve)},
                {"mongo", "mongo_calls", MONGO(bench_mongo_calls)},
                {"mongo", "mongo_flow", MONGO(bench_mongo_flow)},
@@ -312,9 +314,9 @@ static int play(int argc, char **argv) {
 /* A run without arguments measures what docs/operations/speed.md shows. */
 static bool is_default(const char *name) {
   static const char *const NAMES[] = {
-      "python_tasks", "python_waiting", "python_bus",    "local_send",   "local_plain",
-      "local_claim",  "local_work",     "local_history", "mongo_agenda", "mongo_send",
-      "mongo_claim",  "mongo_bus",      "mongo_scale"};
+      "python_tasks", "python_waiting", "python_bus",    "local_send",    "local_plain",
+      "local_claim",  "local_work",     "local_history", "mongo_agenda",  "mongo_send",
+      "mongo_claim",  "mongo_bus",      "mongo_scale",   "local_queries", "mongo_queries"};
   for (size_t i = 0; i < sizeof NAMES / sizeof *NAMES; i++)
     if (!strcmp(name, NAMES[i]))
       return true;

@@ -81,6 +81,8 @@ void bench_mongo_scale(void);
 void bench_mongo_scale_kinds(void);
 void bench_sharded_scale(void);
 void bench_mongo_serve(void);
+void bench_local_queries(void);
+void bench_mongo_queries(void);
 void bench_node_waiting(void);
 void bench_mongo_node_waiting(void);
 void bench_mongo_agenda(void);

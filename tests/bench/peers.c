@@ -104,6 +104,14 @@ void bench_mongo_serve(void) {
   run("mongo_serve");
 }
 
+void bench_local_queries(void) {
+  run("local_queries");
+}
+
+void bench_mongo_queries(void) {
+  run("mongo_queries");
+}
+
 void bench_node_waiting(void) {
   run_role("node", "waiting");
 }

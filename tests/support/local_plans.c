@@ -147,6 +147,9 @@ static const struct allowed {
     /* The runs of one job are sorted. The oldest run is the first row. */
     {"INDEXED BY sqlite_autoindex_msg_store_run_1 WHERE queue", "USE TEMP B-TREE FOR ORDER BY"},
     {"min(seq)", "SEARCH main.msg_store_run"},
+    /* The question whether many jobs are ready stops at an eighth of the messages. */
+    {"msg_store_ready LIMIT 1 OFFSET", "SCAN main.msg_store_ready"},
+    {"msg_store_ready LIMIT 1 OFFSET", "SEARCH main.msg_store_message"},
     /* The last claim is the last row. */
     {"m.seq <= (SELECT max(seq) FROM ", "SEARCH main.msg_store_claim"},
     /* The steps of one job are sorted, and a SELECT without an id scans all steps. */

@@ -50,13 +50,13 @@ class ChangingScans(support.Case):
         self.keys = itertools.count()
 
     def refill(self) -> None:
-        """Replaces the jobs. The larger number exceeds MongoDB's first batch."""
+        """Replaces the jobs. The larger number exceeds what either store reads first."""
         pick = self.random.choice
         choices = {"group": ["g", "g", "h"], "priority": [1, 2000], "delay_ms": [HOUR_MS], "ttl_ms": [99 * HOUR_MS]}
         jobs = [
             {name: pick(values) for name, values in choices.items() if self.random.random() < 0.3}
             | pick([{}, {"key": f"k{next(self.keys)}"}])
-            for _ in range(pick([30, 30, 30, 150]))
+            for _ in range(pick([30, 30, 30, 150 if support.MONGODB else 800]))
         ]
         self.node.rows("DELETE FROM msg_jobs")
         self.node.rows(
@@ -99,6 +99,31 @@ class ChangingScans(support.Case):
             self.assertCountEqual(rows, [(id, 1) for id in ids])
             self.assertEqual(self.matches("1"), set())
 
+    @support.local_only("The file chooses among its indexes and one pass by the number of matches.")
+    def test_long_scans_return_each_job_once_on_every_path(self) -> None:
+        self.node.rows(
+            """INSERT INTO msg_jobs(topic, key, "group") SELECT iif(key % 10, 'dense', 'sparse'), key,"""
+            " iif(key % 7, NULL, key % 3) FROM json_each(?)",
+            json.dumps([0] * 6000),
+        )
+        keys = ", ".join(f"'{n}'" for n in range(1, 700))
+        unfinished = "state IN ('ready', 'claimed', 'blocked')"
+        for terms in "topic = 'dense'", "topic = 'sparse'", unfinished, f"topic = 'dense' AND key IN ({keys})":
+            with self.subTest(terms[:30]):
+                steady = self.matches(f"({terms}) IS TRUE")
+                self.assertGreater(len(steady), 500)
+                self.assertEqual(self.node.one("SELECT count(*) FROM msg_jobs"), 6000)
+                self.node.rows("BEGIN")
+                returned = []
+                for (id,) in self.node.con.execute(f"SELECT id FROM msg_jobs WHERE {terms}"):
+                    returned.append(id)
+                    self.node.rows("SELECT msg_cancel(?)", id)
+                    if len(returned) % 50 == 0:
+                        self.node.rows("SELECT id FROM msg_claim('*', 20, '9h')")
+                        self.node.enqueue("dense")
+                self.node.rows("ROLLBACK")
+                self.assertCountEqual(returned, steady)
+
     def test_a_statement_that_changes_jobs_for_each_row(self) -> None:
         calls = ["msg_cancel(id)", "msg_redrive(topic)", "msg_claim(topic, 1, '9h')", "msg_release(id)"]
         calls += ["msg_reject(id, 'bad')", """msg_enqueue('c', 1, '{"priority": 1}')"""]
@@ -109,7 +134,7 @@ class ChangingScans(support.Case):
             sql = f"SELECT id, {call} FROM msg_jobs WHERE {terms} {self.random.choice(ORDERS)}"
             rows = self.node.con.execute(sql)
             # A scan may also return the jobs that its statement adds, and would then never end.
-            returned = [id for id, _ in itertools.islice(rows, 1000)]
+            returned = [id for id, _ in itertools.islice(rows, 2000)]
             rows.close()
             self.assert_once(returned, steady, sql)
 
@@ -122,7 +147,7 @@ class ChangingScans(support.Case):
             share = 8 / (len(steady) + 8)
             sql = f"SELECT id FROM msg_jobs WHERE {terms} {self.random.choice(ORDERS)}"
             returned, changes = [], []
-            for (id,) in itertools.islice(self.node.con.execute(sql), 1000):
+            for (id,) in itertools.islice(self.node.con.execute(sql), 2000):
                 returned.append(id)
                 if self.random.random() < share:
                     changes.append(self.change())

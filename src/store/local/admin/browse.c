@@ -358,15 +358,14 @@ static void put_together(struct text *t, const char *index, unsigned states) {
   msg_str_clear(&any);
 }
 
-static void build(struct text *t, const msg_filter *f, bool by_key) {
+static void build(struct text *t, const msg_filter *f, bool by_key, bool most_are_wanted) {
   const char *id = f->id_count || f->has_id_lo || f->has_id_hi ? "id" : NULL;
   bool led = id || f->part_of || f->wait_for || f->seq.lo != INT64_MIN || f->seq.hi != INT64_MAX;
   unsigned states = f->states & ANY ? f->states & ANY : ANY;
   t->filter = f;
   build_terms(t, f);
-  /* One pass over the table is the cheapest way to nearly all messages, and needs no sort. */
-  if (!led && !f->topic_count && !wants_next(f) && states & BIT(READY) &&
-      __builtin_popcount(states) >= MSG_STATE_COUNT - 2) {
+  /* One pass over the table is the cheapest way to most messages, and needs no sort. */
+  if (!led && most_are_wanted) {
     led = true;
     id = f->order == MSG_ORDER_ID ? "id" : NULL;
   }
@@ -395,29 +394,43 @@ static int bind(msg_local_session *s, const struct text *t, sqlite3_stmt *stmt, 
   return rc == SQLITE_OK ? MSG_OK : msg_local_fail(s, rc, s->what, err);
 }
 
+/* Tells whether the filter admits nearly all states, or the ready jobs while those are many. */
+static int wants_most(msg_local_session *s, const msg_filter *f, bool *out, msg_err *err) {
+  static const char many_are_ready[] =
+      "SELECT 1 FROM @.msg_store_ready LIMIT 1 OFFSET 1000 + coalesce((SELECT max(seq) FROM"
+      " @.msg_store_message NOT INDEXED) - (SELECT min(seq) FROM @.msg_store_message NOT INDEXED), "
+      "0) / 8";
+  if (f->topic_count || f->id_count || wants_next(f) || (msg_local_only_counts(f) && !f->order) ||
+      (f->states && !(f->states & BIT(READY))))
+    return MSG_OK;
+  *out = !f->states || __builtin_popcount(f->states) >= MSG_STATE_COUNT - 2;
+  return *out || (f->limit >= 0 && !f->term_count) ? MSG_OK
+                                                   : msg_local_has_row(s, many_are_ready, out, err);
+}
+
 int msg_local_browse_open(msg_local_session *s, const msg_filter *filter, int first, int64_t now_ms,
                           sqlite3_stmt **out, bool *has_rows, msg_err *err) {
   /* A file of an earlier release may lack this index. */
   static const char has_index[] =
       "SELECT 1 FROM @.sqlite_schema WHERE name = 'msg_store_message_key'";
-  bool by_key = false;
-  const int found = msg_filter_names_keys(filter) && !filter->id_count
-                        ? msg_local_has_row(s, has_index, &by_key, err)
-                        : MSG_OK;
-  if (found != MSG_OK)
-    return found;
+  bool by_key = false, most_are_wanted = false;
+  int rc = msg_filter_names_keys(filter) && !filter->id_count
+               ? msg_local_has_row(s, has_index, &by_key, err)
+               : wants_most(s, filter, &most_are_wanted, err);
+  if (rc != MSG_OK)
+    return rc;
   struct text *t = msg_zalloc(sizeof *t); /* large for a stack that may be a coroutine's */
   sqlite3_stmt *stmt = NULL;
   if (!t)
     return msg_err_nomem(err);
   add_text(t, s->queue);
   add_number(t, now_ms);
-  build(t, filter, by_key);
+  build(t, filter, by_key, most_are_wanted);
   *has_rows = t->has_rows;
   if (first > 0 && !t->has_rows)
     msg_str_appendf(&t->sql, " LIMIT %d", first);
   t->sql.nomem |= t->terms.nomem || t->sets.nomem;
-  int rc = msg_local_prepare(s, &t->sql, &stmt, err);
+  rc = msg_local_prepare(s, &t->sql, &stmt, err);
   if (rc == MSG_OK)
     rc = bind(s, t, stmt, err);
   msg_str_clear(&t->terms);

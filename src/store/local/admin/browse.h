@@ -6,6 +6,10 @@
 
 #define MSG_LOCAL_ANY_STATE ((1u << MSG_STATE_COUNT) - 1)
 
+static inline bool msg_local_only_counts(const msg_filter *f) {
+  return !(~f->unused & (MSG_FIELDS_ALL | MSG_FIELDS_OTHER) & ~MSG_FIELD_BIT(SEQ));
+}
+
 /** Compiles a statement for what the filter means at `now`, in its order and within its limit.
  *  If *has_rows is set, it selects the columns of msg_local_select_row, and no write can move a
  *  job within it. Otherwise it selects only the seq, of at most `first` messages unless that is 0.

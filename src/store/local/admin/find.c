@@ -15,7 +15,7 @@
 #include "store/local/lifecycle/steps.h"
 
 /* The caller may stop early, so the first list has only this many numbers. */
-enum { FIRST_LIST = 64 };
+enum { FIRST_LIST = 500 };
 /* One pass over the table is cheaper than lookups if it wants at least one row of this many. */
 enum { DENSE = 4 };
 
@@ -33,6 +33,7 @@ typedef struct local_find {
   /* This gives the rows, or with `is_listed` reads the one with a number. It is NULL at the end. */
   sqlite3_stmt *rows;
   bool is_listed;
+  bool is_count;  /* The caller reads only the seq, so a listed row need not be read. */
   bool is_on_row; /* `rows` is on a row that was not given yet. */
   bool is_lookup; /* `rows` tests only the id or the seq, so the filter has to be applied. */
   bool is_first;  /* `list` has only the first numbers. */
@@ -94,12 +95,14 @@ static int browse_rest(local_find *f, msg_err *err) {
     f->list.at[n++] = seq;
   }
   f->list.n = n;
-  if (rc == MSG_OK && n > 0 && (all.hi - all.lo) / DENSE < (int64_t)n) {
+  if (rc != MSG_OK || f->is_count)
+    return rc;
+  if (n > 0 && (all.hi - all.lo) / DENSE < (int64_t)n) {
     f->filter.seq = all;
     return browse(f, 0, err);
   }
   msg_local_seqs_sort(&f->list);
-  return rc;
+  return MSG_OK;
 }
 
 /* Look-ups by id come by the thousand from joins, those by seq from a DELETE or UPDATE: their
@@ -124,8 +127,8 @@ static int start(local_find *f, msg_err *err) {
 /* Moves `rows` to its next row. A listed message may have been deleted meanwhile. */
 static int step(local_find *f, msg_err *err) {
   int rc = MSG_NOTFOUND;
-  while (f->is_listed && rc == MSG_NOTFOUND && f->next < f->list.n)
-    rc = msg_local_row_at(f->s, f->rows, f->list.at[f->next++], err);
+  for (; f->is_listed && rc == MSG_NOTFOUND && f->next < f->list.n; f->next++)
+    rc = f->is_count ? MSG_OK : msg_local_row_at(f->s, f->rows, f->list.at[f->next], err);
   if (rc == MSG_NOTFOUND && f->is_first)
     return (rc = browse_rest(f, err)) == MSG_OK ? step(f, err) : rc;
   return f->is_listed ? rc : msg_local_row(f->s, f->rows, err);
@@ -163,6 +166,7 @@ int msg_local_find(msg_session *base, const msg_filter *filter, msg_find **out, 
   f->takers.bare = filter->bare || filter->unused & MSG_FIELD_BIT(PROCESSED_BY);
   int rc = msg_filter_copy(&f->filter, filter) == MSG_OK ? MSG_OK : msg_err_nomem(err);
   f->filter.unused &= filter->order == MSG_ORDER_ID ? ~MSG_FIELD_BIT(ID) : ~0U;
+  f->is_count = msg_local_only_counts(&f->filter);
   if (rc == MSG_OK && !filter->none && filter->limit != 0 && filter->seq.lo <= filter->seq.hi)
     rc = msg_local_read(f->s, "find", find_work, f, err);
   if (rc != MSG_OK)
@@ -200,6 +204,11 @@ int msg_local_find_next(msg_find *base, msg_message *out, msg_err *err) {
   f->s->what = "find";
   while (rc == MSG_OK && (f->is_on_row || (rc = step(f, err)) == MSG_OK)) {
     f->is_on_row = false;
+    if (f->is_listed && f->is_count) {
+      msg_message_init(out);
+      out->seq = f->list.at[f->next - 1];
+      return MSG_OK;
+    }
     rc = read_row(f->s, f->rows, f->filter.unused, f->now_ms, &f->takers, out, err);
     if (rc == MSG_OK && is_wanted(f, out))
       return MSG_OK;

@@ -208,9 +208,10 @@ int msg_local_sweep_due(msg_local_session *s, int64_t now_ms, bool *due, msg_err
 
 /* ---- row.c ---- */
 /* SQL: of the claim of a row of msg_store_message AS m. SQLite finds the last claim only once for
- * each run of a statement, which spares the later jobs their lookups. */
+ * each run of a statement, which spares the later READY jobs their lookups. If one of those is
+ * claimed meanwhile, it still shows as ready. */
 #define MSG_LOCAL_HELD(column)                                                                     \
-  "CASE WHEN (m.state = 1 OR m.state = 6) AND m.seq <= (SELECT max(seq) FROM @.msg_store_claim)"   \
+  "CASE WHEN m.state = 6 OR (m.state = 1 AND m.seq <= (SELECT max(seq) FROM @.msg_store_claim))"   \
   " THEN " MSG_LOCAL_CLAIM(column, "m.seq") " END"
 /* A message's own max_attempts is in the upper half of `redriven`. */
 #define MSG_LOCAL_MAX_ATTEMPTS "redriven >> 32"

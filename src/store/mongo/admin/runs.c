@@ -8,6 +8,8 @@
 #include "store/mongo/format/run_document.h"
 #include "store/mongo/format/search_query.h"
 
+enum { BATCH_GROWTH = 4, BATCH_MAX = 1 << 20 };
+
 typedef struct listing {
   msg_runs base;
   msg_mongo_use u;
@@ -15,6 +17,8 @@ typedef struct listing {
   const bson_t *first;     /* The document that opening has read, until it is handed out. */
   msg_mongo_run current;
   int64_t now_ms;
+  uint32_t
+      batch; /* Unless this is 0, it is the size of the next batch, which grows with each run. */
 } listing;
 
 static void end_cursor(listing *l) {
@@ -38,6 +42,8 @@ static int listing_next(msg_runs *base, msg_run *out, msg_err *err) {
   while (rc == MSG_CORRUPT && l->cursor) {
     const bson_t *doc = l->first;
     l->first = NULL;
+    if (l->batch > 0 && l->batch < BATCH_MAX) /* The reader may stop at any run. */
+      mongoc_cursor_set_batch_size(l->cursor, l->batch += BATCH_GROWTH);
     msg_mongo_run_clear(&l->current);
     rc = doc ? MSG_OK : msg_mongo_next(&l->u, l->cursor, "runs", &doc, err);
     if (rc == MSG_OK)
@@ -119,6 +125,7 @@ int msg_mongo_runs_find(msg_session *base, const msg_run_filter *filter, msg_run
     return rc;
   }
   l->now_ms = msg_mongo_now_ms(s->store);
+  l->batch = !filter->batch && !filter->search.n;
   const bool by_topic = filter->topic_count && !s->store->plain;
   msg_auto_bson *query =
       by_topic ? for_each_topic(s->queue->runs, filter) : filter_of(filter, s->store->plain);

@@ -54,8 +54,8 @@ static void check_rest(const char *text) {
       /* parts of find.c's */
       "m.state ", " FROM @.msg_store_message AS w", " FROM @.msg_store_message AS m",
       " AND m.seq IN (", " AND r.topic IN (", "coalesce(iif($state ", "(SELECT l.",
-      "(((SELECT h.lease ", " FROM @.msg_store_run ", ", CASE WHEN (m.state = 1 ",
-      ", coalesce(CASE WHEN (m.state = 1 ", NULL};
+      "(((SELECT h.lease ", " FROM @.msg_store_run ", ", CASE WHEN m.state = 6 ",
+      ", coalesce(CASE WHEN m.state = 6 ", NULL};
   if (strstr(text, "@.msg_store") && !begins(text, known))
     fail_msg("what is this? %s", text);
 }
