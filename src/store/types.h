@@ -339,8 +339,7 @@ typedef struct msg_listener {
 
 enum msg_event_kind {
   MSG_EVENT_CHANGED, /* something may have changed: look again (a hint) */
-  MSG_EVENT_MESSAGE, /* MSG_CAP_PUSH: `message` arrived */
-  MSG_EVENT_LOST     /* history lost: rescan */
+  MSG_EVENT_MESSAGE  /* MSG_CAP_PUSH: `message` arrived */
 };
 typedef struct msg_event {
   enum msg_event_kind kind;
