@@ -30,13 +30,6 @@ int msg_local_prepare(msg_local_session *s, msg_str *sql, sqlite3_stmt **out, ms
   return rc == SQLITE_OK ? MSG_OK : msg_local_fail(s, rc, s->what, err);
 }
 
-int msg_local_number(msg_local_session *s, sqlite3_stmt *stmt, int64_t *out, msg_err *err) {
-  int rc = msg_local_row(s, stmt, err);
-  *out = rc == MSG_OK ? sqlite3_column_int64(stmt, 0) : 0;
-  msg_local_done(s, stmt);
-  return rc == MSG_NOTFOUND ? MSG_OK : rc;
-}
-
 int msg_local_has_row(msg_local_session *s, const char *sql, bool *out, msg_err *err) {
   sqlite3_stmt *stmt = NULL;
   *out = false;
@@ -109,6 +102,20 @@ int msg_local_exec(msg_local_session *s, const char *sql, int64_t *changed, msg_
   if (rc == MSG_OK && changed)
     *changed = sqlite3_changes(s->db);
   return rc;
+}
+
+int msg_local_number(msg_local_session *s, const char *sql, int64_t *out, msg_err *err,
+                     const char *types, ...) {
+  sqlite3_stmt *stmt = NULL;
+  va_list args;
+  va_start(args, types);
+  int rc = bound(s, sql, &stmt, err, types, args);
+  va_end(args);
+  if (rc == MSG_OK)
+    rc = msg_local_row(s, stmt, err);
+  *out = rc == MSG_OK ? sqlite3_column_int64(stmt, 0) : 0;
+  msg_local_done(s, stmt);
+  return rc == MSG_NOTFOUND ? MSG_OK : rc;
 }
 
 /* ---- one snapshot ---- */

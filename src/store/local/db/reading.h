@@ -21,8 +21,6 @@ int msg_local_row(msg_local_session *s, sqlite3_stmt *stmt, msg_err *err);
 int msg_local_row_at(msg_local_session *s, sqlite3_stmt *stmt, int64_t seq, msg_err *err);
 /** Compiles a text that the session does not keep, and clears it. Use msg_local_done after it. */
 int msg_local_prepare(msg_local_session *s, msg_str *sql, sqlite3_stmt **out, msg_err *err);
-/** Reads the number in the statement's first row, or 0, and gives the statement back. */
-int msg_local_number(msg_local_session *s, sqlite3_stmt *stmt, int64_t *out, msg_err *err);
 /** Tells whether a statement without parameters has a row. */
 int msg_local_has_row(msg_local_session *s, const char *sql, bool *out, msg_err *err);
 
@@ -37,6 +35,9 @@ int msg_local_bind(msg_local_session *s, sqlite3_stmt *stmt, msg_err *err, const
 /** The same for a statement without rows, run. *changed (may be NULL): rows it changed. */
 int msg_local_exec(msg_local_session *s, const char *sql, int64_t *changed, msg_err *err,
                    const char *types, ...);
+/** The same for a query. *out is the number in its first row, or 0. */
+int msg_local_number(msg_local_session *s, const char *sql, int64_t *out, msg_err *err,
+                     const char *types, ...);
 
 /* ---- listeners ---- */
 /** Of one node, or (NULL) of the whole queue. *out: empty before; the caller's, also after a

@@ -10,12 +10,6 @@ int msg_local_restore_version_row(msg_local_session *s, msg_err *err) {
   return msg_local_exec(s, sql, NULL, err, "i", (int64_t)MSG_LOCAL_VERSION);
 }
 
-static int read_number(msg_local_session *s, const char *sql, int64_t *out, msg_err *err) {
-  sqlite3_stmt *stmt;
-  int rc = msg_local_stmt(s, sql, &stmt, err);
-  return rc == MSG_OK ? msg_local_number(s, stmt, out, err) : rc;
-}
-
 static int write_sequence(msg_local_session *s, int64_t seq, msg_err *err) {
   static const char sql_update[] =
       "UPDATE @.sqlite_sequence SET seq = ?1 WHERE name = 'msg_store_message'";
@@ -31,7 +25,7 @@ static int write_sequence(msg_local_session *s, int64_t seq, msg_err *err) {
  * The sequence is written last, so that a failure in between leads to another attempt. */
 int msg_local_restore_sequence(msg_local_session *s, msg_err *err) {
   int64_t seq;
-  int rc = read_number(s, "SELECT " MSG_LOCAL_LAST_SEQ, &seq, err);
+  int rc = msg_local_number(s, "SELECT " MSG_LOCAL_LAST_SEQ, &seq, err, "");
   if (rc == MSG_AUTH) /* An authorizer that allows only our own tables must not stop sends. */
     return MSG_OK;
   if (rc != MSG_OK || seq > 0)
@@ -45,7 +39,7 @@ int msg_local_restore_sequence(msg_local_session *s, msg_err *err) {
   rc = msg_local_exec(s, "UPDATE @.msg_store SET store_id = " NEW_STORE_ID, NULL, err, "");
   if (rc != MSG_OK)
     return rc;
-  rc = read_number(s, "SELECT " MSG_LOCAL_GREATEST_SEQ, &seq, err);
+  rc = msg_local_number(s, "SELECT " MSG_LOCAL_GREATEST_SEQ, &seq, err, "");
   if (rc != MSG_OK || seq == 0)
     return rc;
   return write_sequence(s, seq, err);

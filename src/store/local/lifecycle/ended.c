@@ -41,11 +41,8 @@ static int add_unless_claiming(msg_local_session *s, const char *node, msg_texts
                                msg_err *err) {
   static const char sql[] =
       "SELECT 1 FROM @.msg_store_claim WHERE seq >= ?2 AND seq < 0 AND owner = ?1";
-  sqlite3_stmt *stmt = NULL;
   int64_t claims = 0;
-  int rc = msg_local_bound(s, sql, &stmt, err, "ti", node, INT64_MIN);
-  if (rc == MSG_OK)
-    rc = msg_local_number(s, stmt, &claims, err);
+  int rc = msg_local_number(s, sql, &claims, err, "ti", node, INT64_MIN);
   if (rc == MSG_OK && !claims && msg_texts_add(nodes, node) != MSG_OK)
     rc = msg_err_nomem(err);
   return rc;

@@ -96,10 +96,8 @@ static int by_topic(const void *a, const void *b) {
 
 int msg_local_stored_floor(msg_local_session *s, const msg_local_listener *l, const char *topic,
                            int64_t priority, int64_t *out, msg_err *err) {
-  sqlite3_stmt *stmt = NULL;
-  int rc = msg_local_bound(s, sql_floor, &stmt, err, "tttit", s->queue, l->node, topic, priority,
-                           l->pattern);
-  return rc == MSG_OK ? msg_local_number(s, stmt, out, err) : rc;
+  return msg_local_number(s, sql_floor, out, err, "tttit", s->queue, l->node, topic, priority,
+                          l->pattern);
 }
 
 /* The number up to which a pattern has nothing left to receive in a topic and priority. */
@@ -114,15 +112,12 @@ static int read_floor(msg_local_session *s, const msg_local_listener *l, const c
 /* Move the floor of one pattern; *passed: everything up to there is done with for it. */
 static int raise_floor(msg_local_session *s, const msg_local_listener *l, const struct mark *m,
                        int64_t now_ms, int64_t *passed, msg_err *err) {
-  sqlite3_stmt *stmt = NULL;
   int64_t from = 0, next = 0;
   int rc = read_floor(s, l, m->topic, m->priority, &from, err);
   if (rc != MSG_OK)
     return rc;
-  rc = msg_local_bound(s, sql_first, &stmt, err, "tttiii", s->queue, l->node, m->topic,
-                       (int64_t)m->priority, from, now_ms);
-  if (rc == MSG_OK)
-    rc = msg_local_number(s, stmt, &next, err);
+  rc = msg_local_number(s, sql_first, &next, err, "tttiii", s->queue, l->node, m->topic,
+                        (int64_t)m->priority, from, now_ms);
   if (rc == MSG_OK && next > from)
     rc = msg_local_exec(s, sql_set_floor, NULL, err, "tttiti", s->queue, l->node, m->topic,
                         (int64_t)m->priority, l->pattern, next);

@@ -32,9 +32,7 @@ int msg_local_holder_add(msg_local_session *s, const char *process, msg_err *err
 
 static int count_leases(msg_local_session *s, void *count, msg_err *err) {
   static const char sql[] = "SELECT count(*) FROM @.msg_store_claim WHERE holder = ?1";
-  sqlite3_stmt *stmt = NULL;
-  int rc = msg_local_bound(s, sql, &stmt, err, "t", msg_process_self());
-  return rc == MSG_OK ? msg_local_number(s, stmt, count, err) : rc;
+  return msg_local_number(s, sql, count, err, "t", msg_process_self());
 }
 
 /* Another thread may have opened the file and claimed while this one waited for the write lock. */

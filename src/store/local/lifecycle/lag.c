@@ -106,9 +106,7 @@ static int load_batch(msg_local_session *s, int64_t delete_at_ms, int64_t seq, b
 static int was_taken(msg_local_session *s, const char *node, int64_t seq, int64_t *taken,
                      msg_err *err) {
   static const char sql[] = "SELECT " TAKEN " FROM @.msg_store_message AS m WHERE m.seq = ?3";
-  sqlite3_stmt *stmt = NULL;
-  int rc = msg_local_bound(s, sql, &stmt, err, "tti", s->queue, node, seq);
-  return rc == MSG_OK ? msg_local_number(s, stmt, taken, err) : rc;
+  return msg_local_number(s, sql, taken, err, "tti", s->queue, node, seq);
 }
 
 /* A listener that keeps up costs one lookup per run of a topic, because its floor covers it. */

@@ -191,12 +191,10 @@ int msg_local_lanes_drop(msg_local_session *s, int64_t seq, msg_err *err) {
 int msg_local_next_seq(msg_local_session *s, int64_t *out, msg_err *err) {
   static const char sql[] = "UPDATE @.sqlite_sequence SET seq = seq + 1"
                             " WHERE name = 'msg_store_message' RETURNING seq";
-  sqlite3_stmt *stmt = NULL;
   int rc = msg_local_restore_sequence(s, err);
   if (rc != MSG_OK)
     return rc;
-  rc = msg_local_stmt(s, sql, &stmt, err);
-  return rc == MSG_OK ? msg_local_number(s, stmt, out, err) : rc;
+  return msg_local_number(s, sql, out, err, "");
 }
 
 /* ---- states ---- */

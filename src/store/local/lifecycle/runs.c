@@ -48,15 +48,12 @@ int msg_local_runs_sweep(msg_local_session *s, int64_t now_ms, msg_err *err) {
   if (now_ms >= s->history.swept_at_ms && now_ms < s->history.swept_at_ms + SWEEP_PAUSE_MS)
     return MSG_OK;
   s->history.swept_at_ms = now_ms;
-  sqlite3_stmt *stmt = NULL;
   bool exists = false;
   int64_t first = 0;
   int rc = msg_local_has_table(s, "msg_store_run", &exists, err);
   if (rc != MSG_OK || !exists)
     return rc;
-  rc = msg_local_stmt(s, SQL_FIRST, &stmt, err);
-  if (rc == MSG_OK)
-    rc = msg_local_number(s, stmt, &first, err);
+  rc = msg_local_number(s, SQL_FIRST, &first, err, "");
   if (rc == MSG_OK && first > 0 && first >> MSG_LOCAL_RUN_BITS <= now_ms)
     rc = msg_local_try_write(s, "sweep", true, prune, &now_ms, err);
   return rc == MSG_BUSY || rc == MSG_AUTH ? MSG_OK : rc;

@@ -105,11 +105,9 @@ static int read_job(msg_local_session *s, sqlite3_stmt **stmt, msg_message *clai
   c->attempts = sqlite3_column_int(*stmt, 3);
   if (!lease)
     return MSG_OK;
-  sqlite3_stmt *count;
   int64_t attempts;
   if ((rc = msg_local_lease_show(s, lease, claim, err)) != MSG_OK ||
-      (rc = msg_local_bound(s, sql_attempts, &count, err, "i", c->place)) != MSG_OK ||
-      (rc = msg_local_number(s, count, &attempts, err)) != MSG_OK)
+      (rc = msg_local_number(s, sql_attempts, &attempts, err, "i", c->place)) != MSG_OK)
     return rc;
   c->kind = MSG_FEED_CLAIMED;
   c->attempts = (int32_t)attempts;
@@ -246,9 +244,7 @@ static int report_gap(msg_local_session *s, local_feed *f, msg_err *err) {
 /* --- looking ------------------------------------------------------------------------------- */
 
 static int read_last_seq(msg_local_session *s, void *seq, msg_err *err) {
-  sqlite3_stmt *stmt;
-  const int rc = msg_local_stmt(s, "SELECT " MSG_LOCAL_LAST_SEQ, &stmt, err);
-  return rc == MSG_OK ? msg_local_number(s, stmt, seq, err) : rc;
+  return msg_local_number(s, "SELECT " MSG_LOCAL_LAST_SEQ, seq, err, "");
 }
 
 static int look(msg_local_session *s, void *arg, msg_err *err) {
