@@ -15,12 +15,8 @@ static int sweep_expired(msg_local_session *s, msg_err *err) {
                             " WHERE delete_at IS NOT NULL AND state <> 6 AND delete_at <= ?1";
   int64_t now_ms = msg_clock_now_ms();
   for (;;) {
-    sqlite3_stmt *stmt = NULL;
     bool expired = false, backlog = false;
-    int rc = msg_local_bound(s, sql, &stmt, err, "i", now_ms);
-    if (rc == MSG_OK)
-      rc = msg_local_step(s, stmt, &expired, err);
-    msg_local_done(s, stmt);
+    int rc = msg_local_any(s, sql, &expired, err, "i", now_ms);
     if (rc == MSG_OK && expired)
       rc = msg_local_sweep(s, now_ms, true, &backlog, err);
     if (rc != MSG_OK || !expired || s->swept == 0)

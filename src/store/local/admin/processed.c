@@ -96,15 +96,6 @@ static int floors_of(msg_local_session *s, msg_local_takers *t, const msg_messag
   return MSG_OK;
 }
 
-static int is_marked(msg_local_session *s, const char *node, int64_t seq, bool *out, msg_err *err) {
-  sqlite3_stmt *stmt = NULL;
-  int rc = msg_local_bound(s, sql_marked, &stmt, err, "tti", s->queue, node, seq);
-  if (rc == MSG_OK)
-    rc = msg_local_step(s, stmt, out, err);
-  msg_local_done(s, stmt);
-  return rc;
-}
-
 static int fill_broadcast(msg_local_session *s, msg_local_takers *t, msg_message *m, msg_err *err) {
   msg_str json = MSG_STR_INIT;
   const struct msg_local_floors *floors = NULL;
@@ -118,7 +109,7 @@ static int fill_broadcast(msg_local_session *s, msg_local_takers *t, msg_message
     if (strcmp(l->node, m->sender) == 0)
       continue;
     if (!took)
-      rc = is_marked(s, l->node, m->seq, &took, err);
+      rc = msg_local_any(s, sql_marked, &took, err, "tti", s->queue, l->node, m->seq);
     if (took && rc == MSG_OK)
       msg_str_appendf(&json, "%s%s", json.n > 1 ? "," : "", l->quoted);
   }

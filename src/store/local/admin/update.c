@@ -78,12 +78,9 @@ static int set_priority(msg_local_session *s, msg_local_item *item, int32_t prio
                         msg_err *err) {
   static const char sql_same[] =
       "SELECT 1 FROM @.msg_store_message WHERE seq = ?1 AND priority = ?2";
-  sqlite3_stmt *stmt = NULL;
-  int rc = msg_local_bound(s, sql_same, &stmt, err, "ii", item->seq, (int64_t)priority);
-  if (rc == MSG_OK)
-    rc = msg_local_row(s, stmt, err);
-  msg_local_done(s, stmt);
-  if (rc != MSG_NOTFOUND)
+  bool same;
+  int rc = msg_local_any(s, sql_same, &same, err, "ii", item->seq, (int64_t)priority);
+  if (rc != MSG_OK || same)
     return rc;
   rc = item->state == MSG_LOCAL_LIVE ? renumber(s, item, err) : MSG_OK;
   if (rc == MSG_OK)

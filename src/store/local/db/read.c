@@ -31,13 +31,7 @@ int msg_local_prepare(msg_local_session *s, msg_str *sql, sqlite3_stmt **out, ms
 }
 
 int msg_local_has_row(msg_local_session *s, const char *sql, bool *out, msg_err *err) {
-  sqlite3_stmt *stmt = NULL;
-  *out = false;
-  int rc = msg_local_stmt(s, sql, &stmt, err);
-  if (rc == MSG_OK)
-    rc = msg_local_step(s, stmt, out, err);
-  msg_local_done(s, stmt);
-  return rc;
+  return msg_local_any(s, sql, out, err, "");
 }
 
 /* ---- parameters ---- */
@@ -116,6 +110,20 @@ int msg_local_number(msg_local_session *s, const char *sql, int64_t *out, msg_er
   *out = rc == MSG_OK ? sqlite3_column_int64(stmt, 0) : 0;
   msg_local_done(s, stmt);
   return rc == MSG_NOTFOUND ? MSG_OK : rc;
+}
+
+int msg_local_any(msg_local_session *s, const char *sql, bool *out, msg_err *err, const char *types,
+                  ...) {
+  sqlite3_stmt *stmt = NULL;
+  va_list args;
+  *out = false;
+  va_start(args, types);
+  int rc = bound(s, sql, &stmt, err, types, args);
+  va_end(args);
+  if (rc == MSG_OK)
+    rc = msg_local_step(s, stmt, out, err);
+  msg_local_done(s, stmt);
+  return rc;
 }
 
 /* ---- one snapshot ---- */

@@ -38,6 +38,9 @@ int msg_local_exec(msg_local_session *s, const char *sql, int64_t *changed, msg_
 /** The same for a query. *out is the number in its first row, or 0. */
 int msg_local_number(msg_local_session *s, const char *sql, int64_t *out, msg_err *err,
                      const char *types, ...);
+/** The same for a query. *out tells whether it has a row, and is false after an error. */
+int msg_local_any(msg_local_session *s, const char *sql, bool *out, msg_err *err, const char *types,
+                  ...);
 
 /* ---- listeners ---- */
 /** Of one node, or (NULL) of the whole queue. *out: empty before; the caller's, also after a

@@ -46,16 +46,12 @@ int msg_local_item_lapse(msg_local_session *s, msg_local_item *item, int64_t now
 
 int msg_local_lapsed_last(msg_local_session *s, const msg_message *job, bool *out, msg_err *err) {
   static const char sql[] = "SELECT 1 FROM @.msg_store_lapsed WHERE seq = ?1 AND attempts = ?2";
-  sqlite3_stmt *stmt = NULL;
-  int rc = job->attempts > 0 ? msg_local_has_table(s, "msg_store_lapsed", out, err) : MSG_NOTFOUND;
-  if (rc == MSG_OK)
-    rc = *out ? msg_local_bound(s, sql, &stmt, err, "ii", job->seq, (int64_t)job->attempts)
-              : MSG_NOTFOUND;
-  if (rc == MSG_OK)
-    rc = msg_local_row(s, stmt, err);
-  msg_local_done(s, stmt);
-  *out = rc == MSG_OK;
-  return rc == MSG_NOTFOUND || rc == MSG_AUTH ? MSG_OK : rc;
+  bool exists = false;
+  *out = false;
+  int rc = job->attempts > 0 ? msg_local_has_table(s, "msg_store_lapsed", &exists, err) : MSG_OK;
+  if (rc == MSG_OK && exists)
+    rc = msg_local_any(s, sql, out, err, "ii", job->seq, (int64_t)job->attempts);
+  return rc == MSG_AUTH ? MSG_OK : rc;
 }
 
 int msg_local_lapsed_forget(msg_local_session *s, int64_t seq, msg_err *err) {

@@ -272,14 +272,11 @@ static int set_state(msg_local_session *s, msg_local_item *item, enum msg_local_
 /* Has the group no older follower? */
 static int is_first(msg_local_session *s, const msg_local_item *item, bool *out, msg_err *err) {
   static const char sql[] = "SELECT 1" OF_GROUP " AND state = 5 AND seq < ?4 LIMIT 1";
-  sqlite3_stmt *stmt = NULL;
-  int rc =
-      msg_local_bound(s, sql, &stmt, err, "ttti", item->queue, item->topic, item->group, item->seq);
-  if (rc == MSG_OK)
-    rc = msg_local_row(s, stmt, err);
-  msg_local_done(s, stmt);
-  *out = rc == MSG_NOTFOUND;
-  return rc == MSG_NOTFOUND ? MSG_OK : rc;
+  bool has_older;
+  int rc = msg_local_any(s, sql, &has_older, err, "ttti", item->queue, item->topic, item->group,
+                         item->seq);
+  *out = rc == MSG_OK && !has_older;
+  return rc;
 }
 
 /* The head of item's group, if it is another message: MSG_NOTFOUND. */

@@ -126,12 +126,7 @@ static int was_taken(msg_local_session *s, int64_t seq, bool *taken, msg_err *er
   *taken = false;
   if (sqlite3_changes(s->db) > 0)
     return MSG_OK;
-  sqlite3_stmt *stmt = NULL;
-  int rc = msg_local_bound(s, sql, &stmt, err, "i", seq);
-  if (rc == MSG_OK)
-    rc = msg_local_step(s, stmt, taken, err);
-  msg_local_done(s, stmt);
-  return rc;
+  return msg_local_any(s, sql, taken, err, "i", seq);
 }
 
 /* A row must stay within the host's SQLITE_LIMIT_LENGTH, even if the file stores UTF-16. */

@@ -21,12 +21,7 @@ struct listen {
 
 static int known_work(msg_local_session *s, void *arg, msg_err *err) {
   struct listen *l = arg;
-  sqlite3_stmt *stmt = NULL;
-  int rc = msg_local_bound(s, sql_known, &stmt, err, "ttt", s->queue, l->node, l->pattern);
-  if (rc == MSG_OK)
-    rc = msg_local_step(s, stmt, &l->known, err);
-  msg_local_done(s, stmt);
-  return rc;
+  return msg_local_any(s, sql_known, &l->known, err, "ttt", s->queue, l->node, l->pattern);
 }
 
 /* A topic that a pattern of the node covers already has been listened to since then.
