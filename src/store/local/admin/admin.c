@@ -90,6 +90,14 @@ static int each_topic(msg_local_session *s, struct pass *p, const char *sql_topi
   return rc;
 }
 
+/* Appends the numbers that `sql` gives for a topic of the queue. */
+static int topic_seqs(msg_local_session *s, const char *sql, const char *topic, msg_local_seqs *out,
+                      msg_err *err) {
+  sqlite3_stmt *stmt = NULL;
+  int rc = msg_local_bound(s, sql, &stmt, err, "tt", s->queue, topic);
+  return rc == MSG_OK ? msg_local_seqs_read(s, stmt, out, err) : rc;
+}
+
 /* ---- purge ---- */
 
 #define IN_TOPIC(index, where)                                                                     \
@@ -112,11 +120,8 @@ static const struct {
 static int cancel_topic(msg_local_session *s, struct pass *p, const char *sql, const char *topic,
                         msg_err *err) {
   const int64_t keep_ms = msg_policies_keep_ms(p->policies, topic);
-  sqlite3_stmt *stmt = NULL;
   msg_local_seqs seqs = {0};
-  int rc = msg_local_bound(s, sql, &stmt, err, "tt", s->queue, topic);
-  if (rc == MSG_OK)
-    rc = msg_local_seqs_read(s, stmt, &seqs, err);
+  int rc = topic_seqs(s, sql, topic, &seqs, err);
   for (size_t i = 0, n; rc == MSG_OK && i < seqs.n; i += n) {
     n = msg_local_seqs_run(&seqs.at[i], seqs.n - i);
     rc = msg_local_seqs_cancel(s, seqs.at[i], seqs.at[i + n - 1], p->has_sets, MSG_RUN_PURGED,
@@ -135,12 +140,9 @@ static int cancel_purged(msg_local_session *s, struct pass *p, msg_err *err) {
 
 static int purge_lanes(msg_local_session *s, struct pass *p, const char *sql, const char *topic,
                        msg_err *err) {
-  sqlite3_stmt *stmt = NULL;
   msg_local_seqs seqs = {0};
   (void)p;
-  int rc = msg_local_bound(s, sql, &stmt, err, "tt", s->queue, topic);
-  if (rc == MSG_OK)
-    rc = msg_local_seqs_read(s, stmt, &seqs, err);
+  int rc = topic_seqs(s, sql, topic, &seqs, err);
   for (size_t i = 0; rc == MSG_OK && i < seqs.n; i++)
     rc = msg_local_lanes_drop(s, seqs.at[i], err);
   msg_free(seqs.at);
@@ -157,11 +159,8 @@ static int purge_topic(msg_local_session *s, struct pass *p, const char *sql, co
 
 static int purge_ready(msg_local_session *s, struct pass *p, const char *sql, const char *topic,
                        msg_err *err) {
-  sqlite3_stmt *stmt = NULL;
   msg_local_seqs seqs = {0};
-  int rc = msg_local_bound(s, READY_SEQS, &stmt, err, "tt", s->queue, topic);
-  if (rc == MSG_OK)
-    rc = msg_local_seqs_read(s, stmt, &seqs, err);
+  int rc = topic_seqs(s, READY_SEQS, topic, &seqs, err);
   if (rc == MSG_OK)
     rc = msg_local_seqs_delete(s, &seqs, err);
   msg_free(seqs.at);
@@ -251,11 +250,8 @@ static int redrive_topic(msg_local_session *s, struct pass *p, const char *sql, 
   msg_local_seqs seqs = {0};
   int rc;
   do {
-    sqlite3_stmt *stmt = NULL;
     seqs.n = 0;
-    rc = msg_local_bound(s, sql, &stmt, err, "tt", s->queue, topic);
-    if (rc == MSG_OK)
-      rc = msg_local_seqs_read(s, stmt, &seqs, err);
+    rc = topic_seqs(s, sql, topic, &seqs, err);
     for (size_t i = 0; rc == MSG_OK && i < seqs.n; i++)
       rc = msg_local_redrive_one(s, seqs.at[i], p->now_ms, err);
     p->count += (int64_t)seqs.n;
