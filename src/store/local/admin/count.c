@@ -104,7 +104,7 @@ struct counts {
   msg_count *at;
   size_t n, cap;
   msg_local_audience audience;
-  msg_local_names alive;
+  msg_texts alive;
 };
 
 static void counts_clear(struct counts *c) {
@@ -112,7 +112,7 @@ static void counts_clear(struct counts *c) {
     msg_free(c->at[i].name);
   msg_free(c->at);
   msg_local_audience_clear(&c->audience);
-  msg_local_names_clear(&c->alive);
+  msg_texts_clear(&c->alive);
   *c = (struct counts){.topic = c->topic};
 }
 
@@ -157,7 +157,7 @@ static int64_t listening(const struct counts *c, const char *topic) {
 
 static int people_load(msg_local_session *s, struct counts *c, msg_err *err) {
   msg_local_audience_clear(&c->audience);
-  msg_local_names_clear(&c->alive);
+  msg_texts_clear(&c->alive);
   int rc = msg_local_audience_load(s, NULL, &c->audience, err);
   return rc == MSG_OK ? msg_local_alive_nodes(s, &c->alive, err) : rc;
 }

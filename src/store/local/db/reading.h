@@ -3,6 +3,7 @@
 #ifndef MSG_LOCAL_READING_H
 #define MSG_LOCAL_READING_H
 
+#include "base/texts.h"
 #include "store/local/db/local.h"
 
 /** Run `work` on one snapshot of the store. A schema without a store: MSG_OK and `work` is not run.
@@ -107,15 +108,9 @@ int msg_local_takers_fill(msg_local_session *s, msg_local_takers *t, int stored,
                           msg_err *err);
 
 /* ---- presence.c ---- */
-/* Sorted. */
-typedef struct msg_local_names {
-  char **at;
-  size_t n;
-} msg_local_names;
-/** Participants of the queue that are alive now. *out: empty before; the caller's, also after a
- *  failure. */
-int msg_local_alive_nodes(msg_local_session *s, msg_local_names *out, msg_err *err);
-void msg_local_names_clear(msg_local_names *l);
-bool msg_local_names_have(const msg_local_names *l, const char *name);
+/** Participants of the queue that are alive now, sorted. *out: empty before; the caller's, also
+ *  after a failure. */
+int msg_local_alive_nodes(msg_local_session *s, msg_texts *out, msg_err *err);
+bool msg_local_names_have(const msg_texts *l, const char *name);
 
 #endif

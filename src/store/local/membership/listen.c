@@ -112,13 +112,13 @@ int msg_local_unlisten(msg_session *base, const msg_actor *actor, const char *pa
 
 struct listing {
   msg_local_audience all;
-  msg_local_names alive;
+  msg_texts alive;
 };
 
 static int listing_work(msg_local_session *s, void *arg, msg_err *err) {
   struct listing *l = arg;
   msg_local_audience_clear(&l->all);
-  msg_local_names_clear(&l->alive);
+  msg_texts_clear(&l->alive);
   int rc = msg_local_audience_load(s, NULL, &l->all, err);
   return rc == MSG_OK ? msg_local_alive_nodes(s, &l->alive, err) : rc;
 }
@@ -132,7 +132,7 @@ int msg_local_listeners(msg_session *base, msg_listener_fn fn, void *arg, msg_er
                         .alive = msg_local_names_have(&l.alive, l.all.at[i].node)};
     rc = fn(arg, &row);
   }
-  msg_local_names_clear(&l.alive);
+  msg_texts_clear(&l.alive);
   msg_local_audience_clear(&l.all);
   return rc;
 }

@@ -1,5 +1,4 @@
 /* presence.c - participants, and the lanes that hold what is addressed to them. */
-#include <stdlib.h>
 #include <string.h>
 
 #include "base/clock.h"
@@ -128,34 +127,18 @@ int msg_local_presence_list(msg_session *base, msg_participant_fn fn, void *arg,
   return rc;
 }
 
-int msg_local_alive_nodes(msg_local_session *s, msg_local_names *out, msg_err *err) {
+int msg_local_alive_nodes(msg_local_session *s, msg_texts *out, msg_err *err) {
   struct people all = {0};
   int rc = people_load(s, &all, err);
-  if (rc == MSG_OK && all.n && !(out->at = msg_alloc(all.n * sizeof *out->at)))
-    rc = msg_err_nomem(err);
-  for (size_t i = 0; rc == MSG_OK && i < all.n; i++) {
-    if (!all.at[i].alive)
-      continue;
-    out->at[out->n++] = all.at[i].node;
-    all.at[i].node = NULL;
-  }
+  for (size_t i = 0; rc == MSG_OK && i < all.n; i++)
+    if (all.at[i].alive && msg_texts_add(out, all.at[i].node) != MSG_OK)
+      rc = msg_err_nomem(err);
   people_clear(&all);
   return rc;
 }
 
-void msg_local_names_clear(msg_local_names *l) {
-  for (size_t i = 0; i < l->n; i++)
-    msg_free(l->at[i]);
-  msg_free(l->at);
-  memset(l, 0, sizeof *l);
-}
-
-static int by_name(const void *key, const void *element) {
-  return strcmp(key, *(char *const *)element);
-}
-
-bool msg_local_names_have(const msg_local_names *l, const char *name) {
-  return l->n && bsearch(name, l->at, l->n, sizeof *l->at, by_name) != NULL;
+bool msg_local_names_have(const msg_texts *l, const char *name) {
+  return msg_texts_search((const char *const *)l->at, l->n, name) < l->n;
 }
 
 /* ---- leaving ---- */
@@ -256,7 +239,7 @@ static void lanes_clear(struct lanes *l) {
 static int lanes_load(msg_local_session *s, void *arg, msg_err *err) {
   struct lanes *l = arg;
   sqlite3_stmt *stmt = NULL;
-  msg_local_names alive = {0};
+  msg_texts alive = {0};
   lanes_clear(l);
   int rc = msg_local_alive_nodes(s, &alive, err);
   if (rc == MSG_OK)
@@ -276,7 +259,7 @@ static int lanes_load(msg_local_session *s, void *arg, msg_err *err) {
       rc = msg_err_nomem(err);
   }
   msg_local_done(s, stmt);
-  msg_local_names_clear(&alive);
+  msg_texts_clear(&alive);
   return rc == MSG_NOTFOUND ? MSG_OK : rc;
 }
 
