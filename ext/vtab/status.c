@@ -260,40 +260,21 @@ static int drop_lane(msg_table *t, const msg_value *row, msg_err *err) {
 
 /* --- msg_listeners ------------------------------------------------------------------------- */
 
-/* Nodes of this process: one column, the name. */
-struct locals {
-  msg_rows names;
-};
-
-static void add_local(struct locals *l, const char *node) {
-  msg_value *row = msg_rows_add(&l->names);
-  if (row)
-    msg_rows_text(&l->names, row, node);
-}
-
-static int add_if_local(void *arg, const msg_participant *p) {
-  struct locals *l = arg;
+static int add_if_local(void *locals, const msg_participant *p) {
   if (p->process && strcmp(p->process, msg_process_self()) == 0)
-    add_local(l, p->node);
-  return msg_rows_status(&l->names);
-}
-
-static bool is_local(const struct locals *l, const char *node) {
-  for (size_t i = 0; i < l->names.n; i++)
-    if (l->names.cells[i].p && strcmp(l->names.cells[i].p, node) == 0)
-      return true;
-  return false;
+    return msg_texts_add(locals, p->node);
+  return MSG_OK;
 }
 
 struct listening {
   msg_rows *rows;
-  const struct locals *locals;
-  bool here; /* this pass takes this process' own, or the others */
+  const msg_texts *locals; /* the nodes of this process */
+  bool here;               /* this pass takes this process' own, or the others */
 };
 
 static int add_listener(void *arg, const msg_listener *listener) {
   struct listening *l = arg;
-  if (is_local(l->locals, listener->node) != l->here)
+  if (msg_texts_have(l->locals, listener->node) != l->here)
     return MSG_OK;
   msg_value *row = msg_rows_add(l->rows);
   if (!row)
@@ -304,11 +285,12 @@ static int add_listener(void *arg, const msg_listener *listener) {
   return msg_rows_status(l->rows);
 }
 
-static int find_locals(msg_table *t, msg_session *session, struct locals *l, msg_err *err) {
+static int find_locals(msg_table *t, msg_session *session, msg_texts *locals, msg_err *err) {
   for (msg_opened *o = msg_connection_next(t->c, NULL); o; o = msg_connection_next(t->c, o))
-    add_local(l, msg_node_id(o->node));
-  int rc = session->ops->membership.presence_list(session, add_if_local, l, err);
-  return l->names.nomem ? msg_err_nomem(err) : rc;
+    if (msg_texts_add(locals, msg_node_id(o->node)) != MSG_OK)
+      return msg_err_nomem(err);
+  int rc = session->ops->membership.presence_list(session, add_if_local, locals, err);
+  return rc == MSG_NOMEM ? msg_err_nomem(err) : rc;
 }
 
 enum { BACKLOG_COLUMN = 3, MISSED_COLUMN = 4, MATCH_COLUMN = 5 };
@@ -340,7 +322,7 @@ static int add_matches(msg_session *session, msg_rows *rows, msg_err *err) {
 
 static int load_listeners(msg_table *t, msg_rows *rows, msg_err *err) {
   struct reading r;
-  struct locals locals = {{.columns = 1}};
+  msg_texts locals = {0};
   struct listening l = {rows, &locals, true};
   int rc = begin(t, rows, &r, err);
   if (rc == MSG_OK)
@@ -355,7 +337,7 @@ static int load_listeners(msg_table *t, msg_rows *rows, msg_err *err) {
     rc = r.call.session->ops->counters.lag(r.call.session, backlog, add_lag, rows, err);
   if (rc == MSG_OK && !(rows->unused & 1U << MATCH_COLUMN))
     rc = add_matches(r.call.session, rows, err);
-  msg_rows_clear(&locals.names);
+  msg_texts_clear(&locals);
   return rc;
 }
 
