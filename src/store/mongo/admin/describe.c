@@ -54,14 +54,6 @@ static bool command(const struct telling *t, const char *name, bson_t *reply, bs
   return mongoc_client_command_simple(t->u->client, "admin", cmd, NULL, reply, e);
 }
 
-static const char *text_of(const bson_t *doc, const char *path) {
-  bson_iter_t it, at;
-  return bson_iter_init(&it, doc) && bson_iter_find_descendant(&it, path, &at) &&
-                 BSON_ITER_HOLDS_UTF8(&at)
-             ? bson_iter_utf8(&at, NULL)
-             : NULL;
-}
-
 /* --- the driver ---------------------------------------------------------------------------- */
 
 static int tell_driver(const struct telling *t) {
@@ -85,7 +77,8 @@ static int tell_server(const struct telling *t) {
   const msg_mongo_store *s = t->s->store;
   char text[40];
   bson_t reply;
-  const char *version = command(t, "buildInfo", &reply, NULL) ? text_of(&reply, "version") : NULL;
+  const char *version =
+      command(t, "buildInfo", &reply, NULL) ? msg_mongo_get_text(&reply, "version") : NULL;
   snprintf(text, sizeof text, "%s%s", s->plain ? "PoppyDB " : "", version ? version : "unknown");
   bson_destroy(&reply);
   return report(
@@ -95,7 +88,7 @@ static int tell_server(const struct telling *t) {
 
 static void append_hosts(msg_str *s, const bson_t *hello) {
   bson_iter_t it, host;
-  const char *primary = text_of(hello, "primary");
+  const char *primary = msg_mongo_get_text(hello, "primary");
   if (!bson_iter_init_find(&it, hello, "hosts") || !BSON_ITER_HOLDS_ARRAY(&it) ||
       !bson_iter_recurse(&it, &host))
     return;
@@ -136,7 +129,7 @@ static int tell_topology(const struct telling *t) {
   msg_str s = MSG_STR_INIT;
   const char *advice = NULL;
   bool ok = command(t, "hello", &reply, &error);
-  const char *set = ok ? text_of(&reply, "setName") : NULL;
+  const char *set = ok ? msg_mongo_get_text(&reply, "setName") : NULL;
   if (set) {
     append_hosts(&s, &reply);
     char *hosts = msg_str_take(&s);
@@ -214,7 +207,7 @@ static int tell_concern(const struct telling *t) {
 
 static bool merges_topics(const bson_t *collection) {
   const int64_t strength = msg_mongo_get_int(collection, "options.collation.strength", 3);
-  const char *alternate = text_of(collection, "options.collation.alternate");
+  const char *alternate = msg_mongo_get_text(collection, "options.collation.alternate");
   return strength < 3 || msg_mongo_get_int(collection, "options.collation.numericOrdering", 0) ||
          (strength == 3 && alternate && strcmp(alternate, "shifted") == 0);
 }
@@ -234,7 +227,7 @@ static int tell_collations(const struct telling *t) {
   mongoc_cursor_t *cursor = mongoc_database_find_collections_with_opts(database, opts);
   int rc = MSG_OK;
   for (const bson_t *doc; rc == MSG_OK && mongoc_cursor_next(cursor, &doc);) {
-    const char *name = text_of(doc, "name");
+    const char *name = msg_mongo_get_text(doc, "name");
     if (merges_topics(doc) &&
         (places.n > 0 || msg_mongo_places_all(t->s, t->u, &places, NULL) == MSG_OK) &&
         holds_messages(&places, name))

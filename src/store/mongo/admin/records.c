@@ -21,13 +21,6 @@ static bson_t *record_filter(const char *kind, const char *name, int64_t version
   return filter;
 }
 
-static const char *text_field(const bson_t *doc, const char *name) {
-  bson_iter_t it;
-  return bson_iter_init_find(&it, doc, name) && BSON_ITER_HOLDS_UTF8(&it)
-             ? bson_iter_utf8(&it, NULL)
-             : NULL;
-}
-
 static int64_t integer_field(const bson_t *doc, const char *name) {
   bson_iter_t it;
   return bson_iter_init_find(&it, doc, name) ? bson_iter_as_int64(&it) : 0;
@@ -46,8 +39,8 @@ static int read_document(void *arg, const bson_t *doc, msg_err *err) {
   l->digest += (uint64_t)integer_field(doc, "hash");
   if (!l->fn)
     return MSG_OK;
-  const char *id = text_field(doc, "_id"), *slash = id ? strchr(id, '/') : NULL;
-  msg_named_record record = {l->kind, slash ? slash + 1 : NULL, text_field(doc, "body"),
+  const char *id = msg_mongo_get_text(doc, "_id"), *slash = id ? strchr(id, '/') : NULL;
+  msg_named_record record = {l->kind, slash ? slash + 1 : NULL, msg_mongo_get_text(doc, "body"),
                              integer_field(doc, "version")};
   if (!record.name || !record.body || record.version <= 0)
     return msg_err_set(

@@ -9,6 +9,7 @@
 #include "store/mongo/client/statement.h"
 #include "store/mongo/eval/plain_match.h"
 #include "store/mongo/eval/plain_order.h"
+#include "store/mongo/format/document.h"
 
 #define PAUSE_MS 1
 
@@ -166,11 +167,6 @@ static void count_one(struct swapping *w, const bson_t *doc) {
     bson_append_iter(&w->done, "", 0, &id);
 }
 
-static int64_t count(const bson_t *reply, const char *name) {
-  bson_iter_t it;
-  return bson_iter_init_find(&it, reply, name) ? bson_iter_as_int64(&it) : 0;
-}
-
 /* NULL: the change is no pipeline. */
 static bson_t *change_of(const struct swapping *w, const msg_mongo_scope *s, const bson_t *doc) {
   if (!w->change || !is_pipeline(w->change))
@@ -192,7 +188,7 @@ static bool write_one(struct swapping *w, const msg_mongo_scope *s, const bson_t
     msg_mongo_statement one = {&guard, change ? change : w->change, MSG_MONGO_WRITE_ONE, NULL};
     bson_destroy(reply);
     ok = msg_mongo_statement_run(w->u, w->collection, one, NULL, reply, error);
-    hit = count(reply, "n") > 0;
+    hit = msg_mongo_get_int(reply, "n", 0) > 0;
   }
   if (hit)
     count_one(w, doc);

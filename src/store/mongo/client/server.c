@@ -8,6 +8,7 @@
 #include "store/mongo/client/cluster.h"
 #include "store/mongo/client/fail.h"
 #include "store/mongo/client/pool.h"
+#include "store/mongo/format/document.h"
 
 #define OLDEST      "5.0" /* Morphium's oldest, too */
 #define OLDEST_WIRE 13
@@ -16,17 +17,6 @@
 #define DIAGNOSE_MS 1000
 
 /* --- replies ------------------------------------------------------------------------------- */
-
-static const char *text_of(const bson_t *doc, const char *key) {
-  bson_iter_t it;
-  return bson_iter_init_find(&it, doc, key) && BSON_ITER_HOLDS_UTF8(&it) ? bson_iter_utf8(&it, NULL)
-                                                                         : NULL;
-}
-
-static int64_t number_of(const bson_t *doc, const char *key) {
-  bson_iter_t it;
-  return bson_iter_init_find(&it, doc, key) ? bson_iter_as_int64(&it) : 0;
-}
 
 /* --- why none fits ------------------------------------------------------------------------- */
 
@@ -51,7 +41,8 @@ static bool ask_set(const mongoc_uri_t *like, const mongoc_host_list_t *host, ch
     return false;
   bool ok = msg_mongo_hello(client, &reply, &error);
   if (ok)
-    snprintf(out, size, "%s", text_of(&reply, "setName") ? text_of(&reply, "setName") : "");
+    snprintf(out, size, "%s",
+             msg_mongo_get_text(&reply, "setName") ? msg_mongo_get_text(&reply, "setName") : "");
   bson_destroy(&reply);
   mongoc_client_destroy(client);
   return ok;
@@ -96,13 +87,14 @@ static int too_old(const msg_mongo_store *s, msg_err *err) {
 }
 
 static enum msg_mongo_server_kind kind_of(const bson_t *hello) {
-  const char *role = text_of(hello, "msg");
+  const char *role = msg_mongo_get_text(hello, "msg");
   if (is_poppydb(hello))
     return MSG_MONGO_POPPYDB;
   if (role && strcmp(role, "isdbgrid") == 0)
     return MSG_MONGO_SHARDED;
   /* A member that is starting, or is not initiated yet, does not know the name of its set. */
-  const bool is_member = text_of(hello, "setName") || number_of(hello, "isreplicaset");
+  const bool is_member =
+      msg_mongo_get_text(hello, "setName") || msg_mongo_get_int(hello, "isreplicaset", 0);
   return is_member ? MSG_MONGO_REPLICA_SET : MSG_MONGO_STANDALONE;
 }
 
@@ -121,7 +113,7 @@ static int ask_kind(msg_mongo_store *s, bool is_optional, enum msg_mongo_server_
     bson_destroy(&reply);
     ok = msg_mongo_hello(u.client, &reply, &error);
   }
-  if (ok && number_of(&reply, "maxWireVersion") >= OLDEST_WIRE) {
+  if (ok && msg_mongo_get_int(&reply, "maxWireVersion", 0) >= OLDEST_WIRE) {
     msg_mongo_clock_update(s, u.client, &reply);
     s->cluster->kind = *kind = kind_of(&reply);
   } else if (ok || error.code == NO_COMMAND) {
