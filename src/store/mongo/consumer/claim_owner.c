@@ -29,13 +29,6 @@ static bool is_alone(const msg_mongo_claiming *c, const bson_t *doc) {
          strcmp(bson_iter_utf8(&it, NULL), c->actor->node) == 0 && !bson_iter_next(&it);
 }
 
-static int note_shared(msg_mongo_claiming *c, const bson_t *doc, msg_err *err) {
-  msg_oid id;
-  if (msg_mongo_get_oid(doc, "_id", &id) && msg_mongo_ids_add(&c->shared, &id) != MSG_OK)
-    return msg_err_nomem(err);
-  return MSG_OK;
-}
-
 /* An UPDATE may have changed the job between its test and its mark. The test expects the attempts
  * from before the mark. If it fails with an error, the next round reports that. */
 static bool still_passes(const msg_selector *selector, const msg_message *marked) {
@@ -52,13 +45,13 @@ static int note_mine(void *arg, const bson_t *doc, msg_err *err) {
   msg_mongo_claiming *c = arg;
   msg_message m, *to;
   if (!is_alone(c, doc) || (c->trusts_prediction && !msg_mongo_prediction_confirm(c, doc)))
-    return note_shared(c, doc, err);
+    return msg_mongo_note_id(&c->shared, doc, err);
   int rc = msg_mongo_message(doc, AS_MARKED, true, &m, err);
   if (rc != MSG_OK)
     return rc;
   if (!still_passes(&c->claim->selector, &m)) {
     msg_message_clear(&m);
-    return note_shared(c, doc, err);
+    return msg_mongo_note_id(&c->shared, doc, err);
   }
   if (!(to = msg_list_add(&c->got))) {
     msg_message_clear(&m);
