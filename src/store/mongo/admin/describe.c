@@ -87,10 +87,9 @@ static int tell_server(const struct telling *t) {
 }
 
 static void append_hosts(msg_str *s, const bson_t *hello) {
-  bson_iter_t it, host;
+  bson_iter_t host;
   const char *primary = msg_mongo_get_text(hello, "primary");
-  if (!bson_iter_init_find(&it, hello, "hosts") || !BSON_ITER_HOLDS_ARRAY(&it) ||
-      !bson_iter_recurse(&it, &host))
+  if (!msg_mongo_get_array(hello, "hosts", &host))
     return;
   while (bson_iter_next(&host)) {
     const char *name = BSON_ITER_HOLDS_UTF8(&host) ? bson_iter_utf8(&host, NULL) : "";

@@ -40,12 +40,6 @@ static void subscriptions_clear(subscriptions *all) {
   msg_texts_clear(&all->nodes);
 }
 
-static bool open_array(const bson_t *doc, const char *path, bson_iter_t *items) {
-  bson_iter_t it, array;
-  return bson_iter_init(&it, doc) && bson_iter_find_descendant(&it, path, &array) &&
-         BSON_ITER_HOLDS_ARRAY(&array) && bson_iter_recurse(&array, items);
-}
-
 static const char *next_text(bson_iter_t *items) {
   while (bson_iter_next(items))
     if (BSON_ITER_HOLDS_UTF8(items))
@@ -57,7 +51,8 @@ static int add_participant(void *arg, const bson_t *doc, msg_err *err) {
   subscriptions *all = arg;
   const char *node = msg_mongo_get_text(doc, "_id"), *pattern;
   bson_iter_t patterns;
-  if (!node || !msg_mongo_is_alive(all->s, doc) || !open_array(doc, "sq.listens", &patterns))
+  if (!node || !msg_mongo_is_alive(all->s, doc) ||
+      !msg_mongo_get_array(doc, "sq.listens", &patterns))
     return MSG_OK;
   while ((pattern = next_text(&patterns))) {
     subscription one = {
@@ -94,7 +89,7 @@ static const char *topic_of(const bson_t *doc) {
 static bool was_taken(const bson_t *doc, const char *node) {
   const char *state = msg_mongo_get_text(doc, "sq.state"), *taker;
   bson_iter_t takers;
-  if ((state && strcmp(state, "done") != 0) || !open_array(doc, "processed_by", &takers))
+  if ((state && strcmp(state, "done") != 0) || !msg_mongo_get_array(doc, "processed_by", &takers))
     return false;
   while ((taker = next_text(&takers)))
     if (!node || strcmp(taker, node) == 0)
@@ -105,7 +100,7 @@ static bool was_taken(const bson_t *doc, const char *node) {
 static bool has_missed(const msg_mongo_session *s, const subscription *one, const bson_t *doc) {
   const char *topic = topic_of(doc), *sender = msg_mongo_get_text(doc, "sender");
   bson_iter_t recipients;
-  const bool is_addressed = open_array(doc, "recipients", &recipients) &&
+  const bool is_addressed = msg_mongo_get_array(doc, "recipients", &recipients) &&
                             (!s->queue->layout->topics || bson_iter_next(&recipients));
   return topic && msg_pattern_match(one->pattern, topic) && !was_taken(doc, one->lag.node) &&
          !msg_mongo_get_int(doc, "exclusive", 0) && !is_addressed &&

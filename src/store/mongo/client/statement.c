@@ -27,9 +27,7 @@ void msg_mongo_statement_append(bson_t *array, uint32_t index, msg_mongo_stateme
 }
 
 bool msg_mongo_write_errors(const bson_t *reply, bson_iter_t *errors) {
-  bson_iter_t it;
-  return bson_iter_init_find(&it, reply, "writeErrors") && BSON_ITER_HOLDS_ARRAY(&it) &&
-         bson_iter_recurse(&it, errors);
+  return msg_mongo_get_array(reply, "writeErrors", errors);
 }
 
 bool msg_mongo_next_write_error(bson_iter_t *errors, int64_t *index, bson_error_t *error) {

@@ -23,10 +23,10 @@ static bson_t *mine(const msg_mongo_claiming *c, const msg_mongo_ids *ids) {
 
 /* Is my mark its only one? Another's tells of a Java node that had the lock before my mark. */
 static bool is_alone(const msg_mongo_claiming *c, const bson_t *doc) {
-  bson_iter_t field, it;
-  return bson_iter_init_find(&field, doc, "processed_by") && BSON_ITER_HOLDS_ARRAY(&field) &&
-         bson_iter_recurse(&field, &it) && bson_iter_next(&it) && BSON_ITER_HOLDS_UTF8(&it) &&
-         strcmp(bson_iter_utf8(&it, NULL), c->actor->node) == 0 && !bson_iter_next(&it);
+  bson_iter_t it;
+  return msg_mongo_get_array(doc, "processed_by", &it) && bson_iter_next(&it) &&
+         BSON_ITER_HOLDS_UTF8(&it) && strcmp(bson_iter_utf8(&it, NULL), c->actor->node) == 0 &&
+         !bson_iter_next(&it);
 }
 
 /* An UPDATE may have changed the job between its test and its mark. The test expects the attempts

@@ -101,5 +101,7 @@ static inline size_t msg_mongo_document_bytes(const bson_t *doc) {
 }
 /** Text at a dotted path, borrowed; NULL where there is none. */
 const char *msg_mongo_get_text(const bson_t *doc, const char *path);
+/** Puts *items before the first item of the array at a dotted path; false where there is none. */
+bool msg_mongo_get_array(const bson_t *doc, const char *path, bson_iter_t *items);
 
 #endif

@@ -59,6 +59,11 @@ const char *msg_mongo_get_text(const bson_t *doc, const char *path) {
   return find(doc, path, &it) && BSON_ITER_HOLDS_UTF8(&it) ? bson_iter_utf8(&it, NULL) : NULL;
 }
 
+bool msg_mongo_get_array(const bson_t *doc, const char *path, bson_iter_t *items) {
+  bson_iter_t it;
+  return find(doc, path, &it) && BSON_ITER_HOLDS_ARRAY(&it) && bson_iter_recurse(&it, items);
+}
+
 static int32_t clamp32(int64_t v) {
   return v < INT32_MIN ? INT32_MIN : v > INT32_MAX ? INT32_MAX : (int32_t)v;
 }

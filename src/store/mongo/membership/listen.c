@@ -346,12 +346,11 @@ static bool is_own(const struct telling *t, const char *node) {
 static int tell_participant(void *arg, const bson_t *doc, msg_err *err) {
   struct telling *t = arg;
   const char *node = msg_mongo_get_text(doc, "_id");
-  bson_iter_t it, list, pattern;
+  bson_iter_t pattern;
   int rc = MSG_OK;
   (void)err;
-  if (!node || is_own(t, node) || !msg_mongo_is_alive(t->s, doc) || !bson_iter_init(&it, doc) ||
-      !bson_iter_find_descendant(&it, "sq.listens", &list) || !BSON_ITER_HOLDS_ARRAY(&list) ||
-      !bson_iter_recurse(&list, &pattern))
+  if (!node || is_own(t, node) || !msg_mongo_is_alive(t->s, doc) ||
+      !msg_mongo_get_array(doc, "sq.listens", &pattern))
     return MSG_OK;
   while (rc == MSG_OK && bson_iter_next(&pattern)) {
     if (!BSON_ITER_HOLDS_UTF8(&pattern))

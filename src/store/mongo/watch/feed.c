@@ -107,9 +107,8 @@ static void report_state(event *e, const bson_t *fields, bool drops_state, const
 }
 
 static bool removes_state(const bson_t *raw) {
-  bson_iter_t it, names;
-  if (!find(raw, "updateDescription.removedFields", &it) || !BSON_ITER_HOLDS_ARRAY(&it) ||
-      !bson_iter_recurse(&it, &names))
+  bson_iter_t names;
+  if (!msg_mongo_get_array(raw, "updateDescription.removedFields", &names))
     return false;
   while (bson_iter_next(&names))
     if (is(text_at(&names), "sq") || is(text_at(&names), "sq.state"))
