@@ -1,5 +1,4 @@
 /* count.c - how much there is: topics, queues. */
-#include <stdlib.h>
 #include <string.h>
 
 #include "base/mem.h"
@@ -253,20 +252,14 @@ int msg_mongo_topics(msg_session *base, const char *topic, msg_count_fn fn, void
 
 /* ---- queues ---- */
 
-static int by_text(const void *a, const void *b) {
-  return strcmp(*(char *const *)a, *(char *const *)b);
-}
-
 static int queue_names(msg_mongo_use *u, msg_texts *out, msg_err *err) {
   char queue[MSG_MONGO_NAME_MAX];
   msg_texts names = {0};
   int rc = msg_mongo_collection_names(u, "count", &names, err);
   for (size_t i = 0; rc == MSG_OK && i < names.n; i++)
-    if (msg_mongo_queue_of_collection(names.at[i], queue) && !msg_texts_have(out, queue) &&
-        msg_texts_add(out, queue) != MSG_OK)
+    if (msg_mongo_queue_of_collection(names.at[i], queue) && msg_texts_note(out, queue) != MSG_OK)
       rc = msg_err_nomem(err);
-  if (out->n > 1)
-    qsort(out->at, out->n, sizeof *out->at, by_text);
+  msg_texts_sort_unique(out);
   msg_texts_clear(&names);
   return rc;
 }
