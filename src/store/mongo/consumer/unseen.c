@@ -1,5 +1,4 @@
 /* unseen.c - broadcasts, directs and answers that a node has not been handed yet. */
-#include <stdlib.h>
 #include <string.h>
 
 #include "base/clock.h"
@@ -203,10 +202,6 @@ static int build_filter(struct looking *l, bson_t **out, msg_err *err) {
 
 /* ---- rows ---- */
 
-static int by_id(const void *a, const void *b) {
-  return msg_oid_cmp(a, b);
-}
-
 static int note(void *arg, const bson_t *doc, msg_err *err) {
   struct looking *l = arg;
   msg_message m, *to;
@@ -215,8 +210,7 @@ static int note(void *arg, const bson_t *doc, msg_err *err) {
     return MSG_OK;
   if (rc != MSG_OK)
     return rc;
-  bool handed =
-      l->marks.n > 0 && bsearch(&m.id, l->marks.at, l->marks.n, sizeof m.id, by_id) != NULL;
+  bool handed = msg_mongo_ids_hold(&l->marks, &m.id);
   if (handed || !(to = msg_list_add(&l->got))) {
     msg_message_clear(&m);
     return handed ? MSG_OK : msg_err_nomem(err);
