@@ -23,7 +23,7 @@ static int look_for(msg_mongo_session *s, msg_mongo_use *u, bson_t *filter, cons
   bool any = false;
   int rc = MSG_OK;
   if (!msg_mongo_is_grouped(s))
-    rc = msg_mongo_any(u, s->names.messages, "look at groups", filter, index, 0, &any, err);
+    rc = msg_mongo_any(u, s->names.messages, "look at groups", filter, index, &any, err);
   bson_destroy(filter);
   if (any)
     msg_mongo_note_grouped(s);

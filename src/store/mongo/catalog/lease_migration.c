@@ -40,7 +40,7 @@ static int migrate_lease(void *arg, const bson_t *lease, msg_err *err) {
 
 static int refuse_if_any(msg_mongo_session *at, msg_mongo_use *u, void *filter, msg_err *err) {
   bool any;
-  const int rc = msg_mongo_any(u, at->names.messages, WHAT, filter, NULL, 0, &any, err);
+  const int rc = msg_mongo_any(u, at->names.messages, WHAT, filter, NULL, &any, err);
   return any ? MSG_AUTH : rc;
 }
 

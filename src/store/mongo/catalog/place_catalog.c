@@ -157,7 +157,7 @@ static int match_one_by_one(msg_mongo_use *u, const char *what, const msg_mongo_
   int rc = MSG_OK;
   for (size_t i = 0; rc == MSG_OK && i < l->n * n; i++) {
     bool any = false;
-    rc = msg_mongo_any(u, l->at[i / n]->at.messages, what, matches[i % n], NULL, 0, &any, err);
+    rc = msg_mongo_any(u, l->at[i / n]->at.messages, what, matches[i % n], NULL, &any, err);
     if (any)
       rc = msg_mongo_places_add(out, l->at[i / n], err);
   }

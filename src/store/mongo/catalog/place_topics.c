@@ -24,7 +24,7 @@ bool msg_mongo_is_unnamed(msg_mongo_session *s) {
 int msg_mongo_look_unnamed(msg_mongo_session *s, msg_mongo_use *u, msg_err *err) {
   bool any = false;
   msg_auto_bson *filter = msg_mongo_unnamed_filter();
-  int rc = msg_mongo_any(u, s->names.messages, "look for topics", filter, NULL, 0, &any, err);
+  int rc = msg_mongo_any(u, s->names.messages, "look for topics", filter, NULL, &any, err);
   if (any)
     note_unnamed(s);
   return rc;

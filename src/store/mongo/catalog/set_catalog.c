@@ -68,7 +68,7 @@ int msg_mongo_sets_detect(msg_mongo_session *s, msg_mongo_use *u, msg_err *err) 
   const unsigned announcements = s->queue->announcements;
   bool found = false;
   msg_auto_bson *filter = MSG_BSON({"_id": Name(CATALOG_ID)});
-  int rc = msg_mongo_any(u, s->names.keys, "look at sets", filter, NULL, 0, &found, err);
+  int rc = msg_mongo_any(u, s->names.keys, "look at sets", filter, NULL, &found, err);
   if (found)
     s->queue->uses_sets = true;
   s->queue->sets_checked_at = announcements;

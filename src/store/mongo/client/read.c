@@ -98,10 +98,9 @@ static int note_one(void *arg, const bson_t *doc, msg_err *err) {
 }
 
 int msg_mongo_any(msg_mongo_use *u, const char *collection, const char *what, const bson_t *filter,
-                  const char *hint, int64_t max_ms, bool *out, msg_err *err) {
-  msg_auto_bson *opts = MSG_BSON({"limit": Long(1), "projection": {"_id": 1},
-                                  If(hint) "hint": Name(hint),
-                                  If(max_ms > 0) "maxTimeMS": Long(max_ms)});
+                  const char *hint, bool *out, msg_err *err) {
+  msg_auto_bson *opts =
+      MSG_BSON({"limit": Long(1), "projection": {"_id": 1}, If(hint) "hint": Name(hint)});
   *out = false;
   return msg_mongo_each(u, collection, what, filter, opts, note_one, out, err);
 }

@@ -19,10 +19,10 @@ int msg_mongo_each(msg_mongo_use *u, const char *collection, const char *what, c
 /** Adds the ids of the matching documents to *out, apart from those that are no ObjectIds. */
 int msg_mongo_find_ids(msg_mongo_use *u, const char *collection, const char *what,
                        const bson_t *filter, msg_mongo_ids *out, msg_err *err);
-/** Tells whether a document matches. `hint` names an index or is NULL, and `max_ms` limits the
- *  server's time unless it is 0. *out is false after an error. */
+/** Tells whether a document matches. `hint` names an index or is NULL. *out is false after an
+ *  error. */
 int msg_mongo_any(msg_mongo_use *u, const char *collection, const char *what, const bson_t *filter,
-                  const char *hint, int64_t max_ms, bool *out, msg_err *err);
+                  const char *hint, bool *out, msg_err *err);
 
 /* --- for a caller that keeps the cursor, which it destroys also after an error --------------- */
 

@@ -115,7 +115,7 @@ static int require_copy(msg_mongo_use *u, const move *m, msg_err *err) {
     "_id": ObjectId(&m->moved), "sq.origin": ObjectId(&m->first),
     "$or": [{"sq.sent": Long(sent_ms)}, {"sq.sent": null, "timestamp": Long(sent_ms)}]});
   bool exists = false;
-  const int rc = msg_mongo_any(u, m->to->at.messages, WHAT, filter, NULL, 0, &exists, err);
+  const int rc = msg_mongo_any(u, m->to->at.messages, WHAT, filter, NULL, &exists, err);
   return rc != MSG_OK || exists
              ? rc
              : msg_err_set(err, MSG_INVALID, "another message has the id of the dead letter");

@@ -229,7 +229,7 @@ int msg_mongo_groups_find_ends(msg_mongo_session *s, msg_mongo_use *u, msg_mongo
     g->at[i].not_before_ms = from_ms;
   const msg_mongo_attempt work = msg_mongo_suspend(u);
   /* While the clocks agree there is seldom a later message, and one query settles all groups. */
-  int rc = msg_mongo_any(u, s->names.messages, WHAT, filter, NULL, 0, &any, err);
+  int rc = msg_mongo_any(u, s->names.messages, WHAT, filter, NULL, &any, err);
   if (any)
     rc = query_ends(u, &newest, note_newest, g, err);
   u->attempt = work;

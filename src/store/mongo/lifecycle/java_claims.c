@@ -195,10 +195,10 @@ static int restore(msg_mongo_session *s, msg_mongo_use *u, void *arg, msg_err *e
   msg_auto_bson *job = MSG_BSON({"_id": Take(msg_mongo_ids_or_moved(&r->item->id, 1))});
   msg_auto_bson *tombstone = tombstone_of(&r->item->id), *doc = NULL;
   bool is_revoked = false;
-  int rc = msg_mongo_any(u, s->names.messages, WHAT, job, NULL, 0, &r->is_stored, err);
+  int rc = msg_mongo_any(u, s->names.messages, WHAT, job, NULL, &r->is_stored, err);
   if (rc != MSG_OK || r->is_stored)
     return rc;
-  rc = msg_mongo_any(u, s->names.keys, WHAT, tombstone, NULL, 0, &is_revoked, err);
+  rc = msg_mongo_any(u, s->names.keys, WHAT, tombstone, NULL, &is_revoked, err);
   if (rc != MSG_OK || is_revoked || !find_restorable(s, r, &doc))
     return rc;
   r->is_stored = true;

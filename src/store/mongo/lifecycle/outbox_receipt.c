@@ -96,7 +96,7 @@ int msg_mongo_outbox_receipt_check(const msg_mongo_session *s, msg_mongo_use *u,
   const receipt_id id = id_of(&receipt->writer, receipt->retry ? receipt->first : 0);
   msg_auto_bson *filter = MSG_BSON({"_id": Text(id.s), "batch": {"$gte": Long(receipt->first)}});
   bool found;
-  const int rc = msg_mongo_any(u, s->names.keys, "relay", filter, NULL, 0, &found, err);
+  const int rc = msg_mongo_any(u, s->names.keys, "relay", filter, NULL, &found, err);
   return rc == MSG_OK && found != receipt->retry ? replayed(err) : rc;
 }
 

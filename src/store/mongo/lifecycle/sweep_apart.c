@@ -93,7 +93,7 @@ static int accept_earlier_copy(msg_mongo_use *u, const msg_mongo_place *p, const
     "$or": [{"sender": {"$ne": Text(l->m.sender)}},
             {"timestamp": {"$ne": Long(msg_mongo_get_int(l->doc, "timestamp", 0))}}],
     "_id": ObjectId(&l->id)});
-  int rc = msg_mongo_any(u, p->at.messages, "sweep", filter, NULL, 0, &differs, err);
+  int rc = msg_mongo_any(u, p->at.messages, "sweep", filter, NULL, &differs, err);
   return rc == MSG_OK && differs ? MSG_EXISTS : rc;
 }
 

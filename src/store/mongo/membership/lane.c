@@ -158,7 +158,7 @@ static int restore_all(msg_mongo_session *s, msg_mongo_use *u, const char *aside
 static int is_wanted(msg_mongo_session *s, msg_mongo_use *u, const char *lane, bool *out,
                      msg_err *err) {
   msg_auto_bson *filter = still_wanted(s);
-  return msg_mongo_any(u, lane, "drop lane", filter, NULL, 0, out, err);
+  return msg_mongo_any(u, lane, "drop lane", filter, NULL, out, err);
 }
 
 static int owner_lives(msg_mongo_session *s, msg_mongo_use *u, const char *lane, bool *out,

@@ -273,7 +273,7 @@ static int sweep_one(msg_mongo_session *s, msg_mongo_use *u, const char *lane, m
   msg_mongo_append_no_keeper(all);
   int rc = msg_mongo_lane_is_aside(lane)
                ? MSG_OK
-               : msg_mongo_any(u, lane, "drop lane", all, NULL, 0, &any, err);
+               : msg_mongo_any(u, lane, "drop lane", all, NULL, &any, err);
   return rc == MSG_OK && !any ? msg_mongo_lane_drop_empty(s, u, lane, &dropped, err) : rc;
 }
 

@@ -55,7 +55,7 @@ static int probe(msg_mongo_session *s, msg_mongo_use *u, const msg_unit *unit, m
     return MSG_OK;
   bson_t *filter = BCON_NEW("_id", "outbox");
   int rc = msg_mongo_any(u, s->names.keys, unit->put_count || checks_claim ? "commit" : "probe",
-                         filter, NULL, 0, &found, err);
+                         filter, NULL, &found, err);
   s->queue->reads_receipts = rc == MSG_OK;
   bson_destroy(filter);
   return rc;
