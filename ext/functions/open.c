@@ -22,7 +22,7 @@ static int take_over(msg_opened *o, const msg_settings *before, const msg_settin
       continue;
     if (was.type == is.type && was.i == is.i && (is.type != MSG_TEXT || strcmp(was.p, is.p) == 0))
       continue;
-    int rc = msg_node_configure(o->node, name, &is, false, err);
+    int rc = msg_node_configure(o->node, name, &is, err);
     if (rc != MSG_OK)
       return rc;
   }
@@ -130,7 +130,7 @@ int msg_run_node_serial(msg_invocation *in, msg_err *err) {
 static int configure(msg_invocation *in, msg_opened *o, const char *key, msg_err *err) {
   msg_value v;
   int rc = msg_in_value(in, 1, &v, err);
-  return rc == MSG_OK ? msg_node_configure(o->node, key, &v, false, err) : rc;
+  return rc == MSG_OK ? msg_node_configure(o->node, key, &v, err) : rc;
 }
 
 static int show_setting(msg_invocation *in, msg_opened *o, const char *key, msg_err *err) {

@@ -104,7 +104,7 @@ static int change_setting(msg_table *t, const char *key, sqlite3_value *value, m
   int rc = msg_value_read(value, &v, err);
   if (rc == MSG_OK)
     rc = msg_connection_node(t->c, NULL, &o, err);
-  return rc == MSG_OK ? msg_node_configure(o->node, key, &v, false, err) : rc;
+  return rc == MSG_OK ? msg_node_configure(o->node, key, &v, err) : rc;
 }
 
 /* --- msg_doctor ---------------------------------------------------------------------------- */

@@ -113,13 +113,13 @@ static void settings_change_at_run_time(void **state) {
   msg_value v = msg_value_int(1234), text = msg_value_text("q");
   rig_open(&r, RIG_KIND(state));
   peer_open(&r, &a, NULL);
-  assert_int_equal(msg_node_configure(a.node, "lease_ms", &v, false, &err), MSG_OK);
+  assert_int_equal(msg_node_configure(a.node, "lease_ms", &v, &err), MSG_OK);
   assert_int_equal(msg_node_settings(a.node, &s, &err), MSG_OK);
   assert_int_equal(s.lease_ms, 1234);
   msg_settings_clear(&s);
-  assert_int_equal(msg_node_configure(a.node, "lease_m", &v, false, &err), MSG_INVALID);
+  assert_int_equal(msg_node_configure(a.node, "lease_m", &v, &err), MSG_INVALID);
   assert_non_null(strstr(err.text, "lease_ms"));
-  assert_int_equal(msg_node_configure(a.node, "queue", &text, false, &err), MSG_MISUSE);
+  assert_int_equal(msg_node_configure(a.node, "queue", &text, &err), MSG_MISUSE);
   assert_int_equal(msg_node_settings(a.node, &s, &err), MSG_OK);
   assert_int_equal(s.lease_ms, 1234);
   msg_settings_clear(&s);
@@ -136,7 +136,7 @@ static void configure_often(void *arg) {
   configurer *c = arg;
   for (int i = 0; i < 200; i++) {
     msg_value v = msg_value_int(1000 + i);
-    c->failures += msg_node_configure(c->node, "lease_ms", &v, false, NULL) != MSG_OK;
+    c->failures += msg_node_configure(c->node, "lease_ms", &v, NULL) != MSG_OK;
   }
 }
 
@@ -199,7 +199,7 @@ static int use_parents_node(void *arg) {
   bad += msg_node_announce(p->node, &p->call, &err) != MSG_FORKED;
   bad += msg_node_withdraw(p->node, &p->call, &err) != MSG_FORKED;
   bad += msg_node_settings(p->node, &s, &err) != MSG_FORKED;
-  bad += msg_node_configure(p->node, "lease_ms", &(msg_value){0}, false, &err) != MSG_FORKED;
+  bad += msg_node_configure(p->node, "lease_ms", &(msg_value){0}, &err) != MSG_FORKED;
   bad += msg_node_listen(p->node, &p->call, "t", NULL, NULL, &err) != MSG_FORKED;
   bad += msg_node_unlisten(p->node, &p->call, "t", &err) != MSG_FORKED;
   bad += msg_node_send(p->node, &p->call, NULL, NULL, &err) != MSG_FORKED;

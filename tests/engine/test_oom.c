@@ -77,7 +77,7 @@ static int settings(scene *s, msg_err *err) {
 
 static int configure(scene *s, msg_err *err) {
   msg_value v = msg_value_int(4321);
-  return msg_node_configure(s->b.node, "lease_ms", &v, false, err);
+  return msg_node_configure(s->b.node, "lease_ms", &v, err);
 }
 
 static int announce(scene *s, msg_err *err) {

@@ -149,7 +149,7 @@ static void more_than_a_window_is_taken_in_parts(void **state) {
   msg_value window = msg_value_int(3);
   msg_list list = MSG_LIST_INIT;
   rig_open_pair(&r, RIG_KIND(state), &a, "a", &b, "b");
-  assert_int_equal(msg_node_configure(b.node, "window_size", &window, false, NULL), MSG_OK);
+  assert_int_equal(msg_node_configure(b.node, "window_size", &window, NULL), MSG_OK);
   take(&b, "t", NULL);
   for (int i = 0; i < 8; i++)
     peer_send(&a, "t", "x");
@@ -205,7 +205,7 @@ static void a_later_failure_keeps_what_was_marked(void **state) {
   msg_value window = msg_value_int(2);
   msg_list list = MSG_LIST_INIT;
   rig_open_pair(&r, RIG_KIND(state), &a, "a", &b, "b");
-  assert_int_equal(msg_node_configure(b.node, "window_size", &window, false, NULL), MSG_OK);
+  assert_int_equal(msg_node_configure(b.node, "window_size", &window, NULL), MSG_OK);
   for (int i = 0; i < 5; i++)
     peer_send(&a, "t", "x");
   fault_store_fail(r.store, seen_by(state), MSG_IO, 1, 1);

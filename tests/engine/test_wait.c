@@ -240,7 +240,7 @@ static void polling_knows_the_deadline(void **state) {
   msg_value pause = msg_value_int(60000);
   rig_open(&r, RIG_KIND(state));
   peer_open(&r, &a, "a");
-  assert_int_equal(msg_node_configure(a.node, "poll_pause_ms", &pause, false, NULL), MSG_OK);
+  assert_int_equal(msg_node_configure(a.node, "poll_pause_ms", &pause, NULL), MSG_OK);
   int64_t sent = msg_clock_mono_ms();
   send_delayed(&a, "t", true, 200);
   assert_int_equal(peer_claim(&a, "t", 60000, 1, &list), MSG_OK);
@@ -255,7 +255,7 @@ static void polling_pauses_as_set(void **state) {
   msg_value pause = msg_value_int(100);
   rig_open(&r, RIG_KIND(state));
   peer_open(&r, &a, "a");
-  assert_int_equal(msg_node_configure(a.node, "poll_pause_ms", &pause, false, NULL), MSG_OK);
+  assert_int_equal(msg_node_configure(a.node, "poll_pause_ms", &pause, NULL), MSG_OK);
   time_out(&a, false, 1000);
   assert_int_equal(fault_store_calls(r.store, FAULT_UNSEEN), 1 + 1000 / 100);
   assert_int_equal(fault_store_calls(r.store, FAULT_WATCH_OPEN), 0);

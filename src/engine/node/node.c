@@ -359,12 +359,11 @@ int msg_node_open_session(msg_node *node, int64_t busy_timeout_ms, msg_session *
   return rc;
 }
 
-static int configure_locked(msg_node *node, const char *name, const msg_value *v, bool is_bool,
-                            msg_err *err) {
+static int configure_locked(msg_node *node, const char *name, const msg_value *v, msg_err *err) {
   msg_policy *changed = new_policy(&node->policy->settings);
   if (!changed)
     return msg_err_nomem(err);
-  int rc = msg_settings_set(&changed->settings, name, v, is_bool, true, err);
+  int rc = msg_settings_set(&changed->settings, name, v, false, true, err);
   if (rc != MSG_OK || (rc = msg_settings_check(&changed->settings, err)) != MSG_OK) {
     free_policy(changed);
     return rc;
@@ -374,14 +373,13 @@ static int configure_locked(msg_node *node, const char *name, const msg_value *v
   return MSG_OK;
 }
 
-int msg_node_configure(msg_node *node, const char *name, const msg_value *v, bool is_bool,
-                       msg_err *err) {
+int msg_node_configure(msg_node *node, const char *name, const msg_value *v, msg_err *err) {
   msg_use u;
   int rc = msg_use_begin(&u, node, err);
   if (rc != MSG_OK)
     return rc;
   msg_mutex_lock(node->mtx);
-  rc = configure_locked(node, name, v, is_bool, err);
+  rc = configure_locked(node, name, v, err);
   msg_mutex_unlock(node->mtx);
   msg_use_end(&u);
   if (rc == MSG_OK)

@@ -170,8 +170,7 @@ int msg_node_settings(msg_node *node, msg_settings *out, msg_err *err);
 /** Open a session without a host on the node's queue, with the node's settings. Unless it is
  *  negative, busy_timeout_ms replaces that setting. */
 int msg_node_open_session(msg_node *node, int64_t busy_timeout_ms, msg_session **out, msg_err *err);
-int msg_node_configure(msg_node *node, const char *name, const msg_value *v, bool is_bool,
-                       msg_err *err);
+int msg_node_configure(msg_node *node, const char *name, const msg_value *v, msg_err *err);
 
 /** A connection that may wait is there / is gone. While none is, waiters look every poll_pause_ms.
  *  The cursor thread of the store starts at the first wait and is stopped and joined when the last
