@@ -5,6 +5,7 @@
 #include "base/mem.h"
 #include "base/process.h"
 #include "base/str.h"
+#include "engine/monitor/subjects.h"
 #include "engine/node/serving.h"
 #include "ext/vtab/snapshot.h"
 #include "store/matches.h"
@@ -103,11 +104,11 @@ static int load_topics(msg_table *t, msg_rows *rows, msg_err *err) {
 
 enum { TOKEN_COLUMN = 3 };
 
-static void add_lock(msg_rows *rows, const msg_message *m) {
+static int add_lock(void *rows, const msg_message *m) {
   char hex[MSG_OID_HEX + 1];
   msg_value *row = msg_rows_add(rows);
   if (!row)
-    return;
+    return MSG_NOMEM;
   msg_oid_hex(&m->id, hex);
   msg_rows_text(rows, &row[0], hex);
   msg_rows_text(rows, &row[1], m->topic);
@@ -115,13 +116,12 @@ static void add_lock(msg_rows *rows, const msg_message *m) {
   msg_rows_text(rows, &row[TOKEN_COLUMN], m->token[0] ? m->token : NULL);
   row[4] = time_of(m->since_ms);
   row[5] = time_of(m->until_ms);
+  return msg_rows_status(rows);
 }
 
 static int load_locks(msg_table *t, msg_rows *rows, msg_err *err) {
   struct reading r;
   msg_filter f;
-  msg_find *find;
-  msg_message m;
   int rc = begin(t, rows, &r, err);
   if (rc != MSG_OK)
     return rc;
@@ -129,16 +129,9 @@ static int load_locks(msg_table *t, msg_rows *rows, msg_err *err) {
   f.states = 1u << MSG_STATE_CLAIMED;
   f.bare = true;
   f.unused = ~(MSG_FIELD_BIT(ID) | MSG_FIELD_BIT(TOPIC) | MSG_FIELD_BIT(TOKEN) | MSG_TERM_OF_CLAIM);
-  rc = r.call.session->ops->admin.find(r.call.session, &f, &find, err);
+  rc = msg_each_job(r.call.session, &f, add_lock, rows, err);
   msg_filter_clear(&f);
-  if (rc != MSG_OK)
-    return rc;
-  while (!rows->nomem && (rc = find->ops->find_next(find, &m, err)) == MSG_OK) {
-    add_lock(rows, &m);
-    msg_message_clear(&m);
-  }
-  find->ops->find_close(find);
-  return rc == MSG_NOTFOUND ? MSG_OK : rc;
+  return rc;
 }
 
 /* The lock of a Java node has no token. The empty one then matches none of our claims. */
