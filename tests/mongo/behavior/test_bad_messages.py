@@ -2,10 +2,12 @@
 delivered is set aside. Neither affects another message."""
 
 import json
+import os
 import sqlite3
+import subprocess
 from concurrent.futures import ThreadPoolExecutor
 
-from harness import Case, date, java_message, main, now_ms, oid, until
+from harness import Case, date, java_message, main, now_ms, oid, support, until
 
 MIB = 1024 * 1024
 SEND = "SELECT msg_send(?, ?, ?)"
@@ -131,6 +133,16 @@ class Documents(Case):
         db.one("SELECT msg_reject(?, 'no')", json.dumps([row["id"] for row in db.claims("t")]))
         self.assertEqual(db.one("SELECT msg_redrive('t')"), 4)
         self.assertEqual(len(db.claims("t")), 4)
+
+    def test_the_next_node_of_the_process_logs_an_undeliverable_document(self):
+        bad = job(delete_at="x")
+        self.insert(bad)
+        script = f".log stderr\n.load '{os.environ['MSG_SO']}'\n"
+        for node in "ab":
+            script += f"""SELECT msg_open('{support.target_of(self.path)}', '{{"sender_id": "{node}"}}');"""
+            script += "SELECT msg_claim('t');\n"
+        shell = subprocess.run([support.SQLITE3], input=script, capture_output=True, text=True, check=True)
+        self.assertEqual(shell.stderr.count(bad["_id"]["$oid"]), 1, shell.stderr)
 
     def test_a_document_too_large_to_update_is_skipped(self):
         db = self.db("a")

@@ -19,7 +19,6 @@
 #include "store/mongo/format/document.h"
 #include "store/mongo/format/template.h"
 #include "store/mongo/lifecycle/done_twice.h"
-#include "store/mongo/lifecycle/quarantine.h"
 #include "store/mongo/membership/lane.h"
 #include "store/mongo/membership/layout_detect.h"
 #include "store/mongo/membership/layout_foreign.h"
@@ -241,32 +240,29 @@ static int tell_collations(const struct telling *t) {
   return rc;
 }
 
+static int tell_warning(const struct telling *t, enum msg_mongo_warning_kind kind, const char *item,
+                        const char *advice) {
+  char text[MSG_MONGO_WARNING_MAX];
+  msg_mongo_warning_text(t->s->store, kind, text, sizeof text);
+  return text[0] ? report(t, item, text, advice) : MSG_OK;
+}
+
 static int tell_quarantine(const struct telling *t) {
-  char text[sizeof t->s->store->quarantine_report];
-  if (!msg_mongo_quarantine_report(t->s->store, false, text, sizeof text))
-    return MSG_OK;
-  return report(t, "last undeliverable document", text,
-                "repair or delete the document, and correct the program that wrote it");
+  return tell_warning(t, MSG_MONGO_WARN_DOCUMENT, "last undeliverable document",
+                      "repair or delete the document, and correct the program that wrote it");
 }
 
 static int tell_history(const struct telling *t) {
-  char text[MSG_MONGO_WARNING_MAX];
-  msg_mongo_warning_text(t->s->store, MSG_MONGO_WARN_HISTORY, text, sizeof text);
-  if (!text[0])
-    return MSG_OK;
-  return report(t, "history", text,
-                "let the user find, insert, update, remove, listIndexes and createIndex in the "
-                "queue's collection sq.runs, and remove any validator from it");
+  return tell_warning(
+      t, MSG_MONGO_WARN_HISTORY, "history",
+      "let the user find, insert, update, remove, listIndexes and createIndex in the "
+      "queue's collection sq.runs, and remove any validator from it");
 }
 
 static int tell_refusal(const struct telling *t, enum msg_mongo_warning_kind kind,
                         const char *item) {
-  char text[MSG_MONGO_WARNING_MAX];
-  msg_mongo_warning_text(t->s->store, kind, text, sizeof text);
-  if (!text[0])
-    return MSG_OK;
-  return report(
-      t, item, text,
+  return tell_warning(
+      t, kind, item,
       "give the user the role readWrite, and remove any validator that refuses the change");
 }
 

@@ -131,9 +131,7 @@ typedef struct msg_mongo_store {
   /* shared: guarded by mtx */
   msg_mutex *mtx;
   msg_mongo_queue *queues;
-  struct msg_mongo_place *places; /* place.h */
-  char quarantine_report[256];    /* The latest document that was set aside, or "". */
-  bool quarantine_logged;
+  struct msg_mongo_place *places;     /* place.h */
   struct msg_mongo_met *met;          /* place_where.h; NULL none yet */
   struct msg_mongo_warning *warnings; /* warnings.c; NULL until the first */
   msg_mongo_worker worker;

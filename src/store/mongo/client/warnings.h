@@ -8,13 +8,14 @@
 #define MSG_MONGO_WARNING_MAX 256 /* bytes, with the terminator */
 
 enum msg_mongo_warning_kind {
-  MSG_MONGO_WARN_LAYOUT,  /* Another node uses a different layout. */
-  MSG_MONGO_WARN_POLLING, /* There is no change stream. */
-  MSG_MONGO_WARN_ADVICE,  /* The chosen layout needs care. */
-  MSG_MONGO_WARN_HISTORY, /* The server has refused a run or its indexes. */
-  MSG_MONGO_WARN_SETS,    /* The server has refused a decision about a set. */
-  MSG_MONGO_WARN_EVENTS,  /* The server has refused the job of a subscription. */
-  MSG_MONGO_WARN_GROUPS,  /* The server has refused to give a group its next head. */
+  MSG_MONGO_WARN_LAYOUT,   /* Another node uses a different layout. */
+  MSG_MONGO_WARN_POLLING,  /* There is no change stream. */
+  MSG_MONGO_WARN_ADVICE,   /* The chosen layout needs care. */
+  MSG_MONGO_WARN_HISTORY,  /* The server has refused a run or its indexes. */
+  MSG_MONGO_WARN_SETS,     /* The server has refused a decision about a set. */
+  MSG_MONGO_WARN_EVENTS,   /* The server has refused the job of a subscription. */
+  MSG_MONGO_WARN_GROUPS,   /* The server has refused to give a group its next head. */
+  MSG_MONGO_WARN_DOCUMENT, /* A document cannot be delivered. */
   MSG_MONGO_WARN_KINDS
 };
 

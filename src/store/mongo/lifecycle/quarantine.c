@@ -5,6 +5,7 @@
 
 #include "model/topic.h"
 #include "store/mongo/client/read.h"
+#include "store/mongo/client/warnings.h"
 #include "store/mongo/format/change.h"
 #include "store/mongo/format/document.h"
 #include "store/mongo/format/query.h"
@@ -18,23 +19,14 @@ static void trim_to_utf8(char *text) {
     text[--n] = '\0';
 }
 
-static void report(msg_mongo_store *store, const char *text) {
-  msg_mutex_lock(store->mtx);
-  if (strcmp(store->quarantine_report, text) != 0) {
-    bson_strncpy(store->quarantine_report, text, sizeof store->quarantine_report);
-    store->quarantine_logged = false;
-  }
-  msg_mutex_unlock(store->mtx);
-}
-
 static void report_document(msg_mongo_store *store, const msg_mongo_place *place, const msg_oid *id,
                             const char *outcome, const char *cause) {
-  char hex[MSG_OID_HEX + 1], text[sizeof store->quarantine_report];
+  char hex[MSG_OID_HEX + 1], text[MSG_MONGO_WARNING_MAX];
   msg_oid_hex(id, hex);
   bson_snprintf(text, sizeof text, "document %s in collection '%s' %s: %s", hex,
                 msg_show(place->at.messages).s, outcome, cause);
   trim_to_utf8(text);
-  report(store, text);
+  msg_mongo_warn(store, MSG_MONGO_WARN_DOCUMENT, text);
 }
 
 int msg_mongo_quarantine(msg_mongo_session *s, msg_mongo_use *u, const msg_oid *id,
@@ -85,16 +77,6 @@ void msg_mongo_append_not_skipped(bson_t *filter, const msg_mongo_session *s) {
 }
 
 void msg_mongo_quarantine_foreign_id(msg_mongo_store *store) {
-  report(store, "a document is skipped because its _id is not an ObjectId");
-}
-
-bool msg_mongo_quarantine_report(msg_mongo_store *store, bool once, char *out, size_t size) {
-  msg_mutex_lock(store->mtx);
-  bool found = store->quarantine_report[0] && !(once && store->quarantine_logged);
-  if (found)
-    snprintf(out, size, "%s", store->quarantine_report);
-  if (once)
-    store->quarantine_logged = true;
-  msg_mutex_unlock(store->mtx);
-  return found;
+  msg_mongo_warn(store, MSG_MONGO_WARN_DOCUMENT,
+                 "a document is skipped because its _id is not an ObjectId");
 }

@@ -21,8 +21,5 @@ void msg_mongo_append_not_skipped(bson_t *filter, const msg_mongo_session *s);
 
 /** Report that a document was ignored because its _id is not an ObjectId. */
 void msg_mongo_quarantine_foreign_id(msg_mongo_store *store);
-/** Copy the latest report, or return false if there is none. With `once`, a report is returned only
- *  to the first such call. */
-bool msg_mongo_quarantine_report(msg_mongo_store *store, bool once, char *out, size_t size);
 
 #endif
