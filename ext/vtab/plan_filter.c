@@ -246,7 +246,7 @@ static int term(struct scan *s, const char *word, size_t n, sqlite3_value *v, ms
 }
 
 /* If the value may be any, the term still excludes the many messages without a key or a group. */
-static int open_term(struct scan *s, const char *word, msg_err *err) {
+static int any_value_term(struct scan *s, const char *word, msg_err *err) {
   const unsigned optional =
       MSG_FIELD_BIT(KEY) | MSG_FIELD_BIT(GROUP) | MSG_FIELD_BIT(REASON) | MSG_TERM_OF_CLAIM;
   const int column = column_named(word, strcspn(word, "=[<> "));
@@ -280,6 +280,25 @@ static void add_offset(struct scan *s, int64_t offset) {
     s->limit = offset < INT64_MAX - s->limit ? s->limit + offset : -1;
 }
 
+static int read_argument(struct scan *s, const char *word, size_t n, sqlite3_value *v,
+                         msg_err *err) {
+  if (!v || word[n - 1] == *MSG_SCAN_KEY)
+    return any_value_term(s, word, err);
+  if (is_word(word, n, "limit"))
+    s->limit = sqlite3_value_int64(v);
+  else if (is_word(word, n, "offset"))
+    add_offset(s, sqlite3_value_int64(v));
+  else if (is_word(word, n, "node="))
+    return node_term(s, v, err);
+  else if (is_word(word, n, "rowid=") || is_word(word, n, "rowid[]"))
+    return rowid_term(s, word[n - 1] == ']', v, err);
+  else if (strncmp(word, MSG_SEARCH_WORD, strlen(MSG_SEARCH_WORD)) == 0)
+    return search_term(s, word, v, err);
+  else
+    return term(s, word, n, v, err);
+  return MSG_OK;
+}
+
 int msg_plan_filter(msg_connection *c, int number, const char *plan, sqlite3_value **argv,
                     msg_filter *f, msg_plan_facts *facts, msg_err *err) {
   struct scan s = {.c = c,
@@ -294,25 +313,10 @@ int msg_plan_filter(msg_connection *c, int number, const char *plan, sqlite3_val
     /* These words come last, and a plan that has them has no limit. */
     if (strncmp(word, MSG_WORDS_CHECK, strlen(MSG_WORDS_CHECK)) == 0)
       return msg_words_check_plan(&msg_state_words, word, &argv, err);
-    sqlite3_value *v = NULL;
     if (word[n - 1] == ')')
       read_fields(f, word + strlen("fields("));
-    else if (read_order(f, word, n))
-      ;
-    else if (!(v = *argv++) || word[n - 1] == *MSG_SCAN_KEY)
-      rc = open_term(&s, word, err);
-    else if (is_word(word, n, "limit"))
-      s.limit = sqlite3_value_int64(v);
-    else if (is_word(word, n, "offset"))
-      add_offset(&s, sqlite3_value_int64(v));
-    else if (is_word(word, n, "node="))
-      rc = node_term(&s, v, err);
-    else if (is_word(word, n, "rowid=") || is_word(word, n, "rowid[]"))
-      rc = rowid_term(&s, word[n - 1] == ']', v, err);
-    else if (strncmp(word, MSG_SEARCH_WORD, strlen(MSG_SEARCH_WORD)) == 0)
-      rc = search_term(&s, word, v, err);
-    else
-      rc = term(&s, word, n, v, err);
+    else if (!read_order(f, word, n))
+      rc = read_argument(&s, word, n, *argv++, err);
     word += n + (word[n] == ' ');
   }
   if (rc == MSG_OK && s.exact && s.limit >= 0)

@@ -86,12 +86,12 @@ class RepeatedScans(support.Case):
     def test_a_join_by_id_takes_one_command_for_each_row_until_one_scan_is_cheaper(self) -> None:
         ids = self.node.column("SELECT id FROM msg_jobs")
         sql = "SELECT count(j.state) FROM json_each(?) o LEFT JOIN msg_jobs j ON j.id = o.value"
-        reads = {"ns": {"$in": [f"{self.database}.msg", f"{self.database}.msg_lck"]}}
         for wanted, most in (ids[:20], 20), (ids * 5, 20 + 260):
             self.admin.run(self.database, {"profile": 2})
             self.assertEqual(self.node.one(sql, json.dumps(wanted)), len(wanted))
             self.admin.run(self.database, {"profile": 0})
-            self.assertIn(len(self.admin.find(self.database, "system.profile", reads)), range(20, most + 1))
+            commands = [json.dumps(read["command"]) for read in self.admin.find(self.database, "system.profile", {})]
+            self.assertIn(sum(any(id in command for id in ids) for command in commands), range(20, most + 1))
 
     @support.fresh_database
     @support.stores_differ

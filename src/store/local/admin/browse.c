@@ -358,14 +358,20 @@ static void put_together(struct text *t, const char *index, unsigned states) {
   msg_str_clear(&any);
 }
 
+/* Tells whether the ids, a set or a range of seq select the messages. */
+static bool is_led(const msg_filter *f) {
+  return f->id_count || f->has_id_lo || f->has_id_hi || f->part_of || f->wait_for ||
+         f->seq.lo != INT64_MIN || f->seq.hi != INT64_MAX;
+}
+
 static void build(struct text *t, const msg_filter *f, bool by_key, bool most_are_wanted) {
   const char *id = f->id_count || f->has_id_lo || f->has_id_hi ? "id" : NULL;
-  bool led = id || f->part_of || f->wait_for || f->seq.lo != INT64_MIN || f->seq.hi != INT64_MAX;
+  bool led = is_led(f);
   unsigned states = f->states & ANY ? f->states & ANY : ANY;
   t->filter = f;
   build_terms(t, f);
   /* One pass over the table is the cheapest way to most messages, and needs no sort. */
-  if (!led && most_are_wanted) {
+  if (most_are_wanted) {
     led = true;
     id = f->order == MSG_ORDER_ID ? "id" : NULL;
   }
@@ -400,7 +406,7 @@ static int wants_most(msg_local_session *s, const msg_filter *f, bool *out, msg_
       "SELECT 1 FROM @.msg_store_ready LIMIT 1 OFFSET 1000 + coalesce((SELECT max(seq) FROM"
       " @.msg_store_message NOT INDEXED) - (SELECT min(seq) FROM @.msg_store_message NOT INDEXED), "
       "0) / 8";
-  if (f->topic_count || f->id_count || wants_next(f) || (msg_local_only_counts(f) && !f->order) ||
+  if (f->topic_count || is_led(f) || wants_next(f) || (msg_local_only_counts(f) && !f->order) ||
       (f->states && !(f->states & BIT(READY))))
     return MSG_OK;
   *out = !f->states || __builtin_popcount(f->states) >= MSG_STATE_COUNT - 2;
