@@ -159,18 +159,15 @@ static msg_value key_of(const void *row, int column, char hex[MSG_OID_HEX + 1]) 
   return msg_value_text(msg_oid_is_zero(id) ? NULL : hex);
 }
 
-/* In a file, a lookup by id or seq is as cheap as one in memory. A server finds a key with two
- * round trips, and few jobs have one. */
+/* A lookup by id or seq in a file costs less than other scans. The first rows of an order must stay
+ * with the store, because reading all would need a sort. */
 static size_t cost_of_scan(const msg_scan_request *base, uint64_t keys) {
   const msg_filter *f = &((const request *)base)->filter;
-  const bool is_local = msg_session_is_local(base->opened->session);
   if (f->id_count > 0 || f->seq.lo == f->seq.hi)
-    return is_local ? 0 : MSG_SCAN_INDEXED;
-  if (msg_filter_names_keys(f))
-    return is_local ? MSG_SCAN_INDEXED : 16 * MSG_SCAN_INDEXED;
-  return f->part_of || f->wait_for || !(keys & ~(MSG_FIELD_BIT(TOPIC) | MSG_FIELD_BIT(STATE)))
-             ? MSG_SCAN_INDEXED
-             : MSG_SCAN_UNINDEXED;
+    return MSG_SCAN_INDEXED / (msg_session_is_local(base->opened->session) ? 4U : 1U);
+  const bool is_indexed = msg_filter_names_keys(f) || f->part_of || f->wait_for ||
+                          !(keys & ~(MSG_FIELD_BIT(TOPIC) | MSG_FIELD_BIT(STATE)));
+  return !is_indexed ? MSG_SCAN_UNINDEXED : f->order && f->limit >= 0 ? 0 : MSG_SCAN_INDEXED;
 }
 
 int msg_browse_open(sqlite3_vtab *table, sqlite3_vtab_cursor **out) {

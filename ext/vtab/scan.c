@@ -13,6 +13,7 @@ enum {
   BYTES_MAX = 64 << 20, /* Of more rows, the cache keeps only the hashes and the ids. */
   IDS_MAX = 1000,       /* It asks the store for at most this many of those at once. */
   CREDIT_MIN = 16384,   /* Indexed scans go to the store until they have cost this many rows. */
+  NEARBY_MS = 4,        /* The cost of a scan is that of a store which answers within this time. */
   RECENT_KEYS = 64,
   /* MongoDB closes a cursor that is idle for ten minutes, so an old source is not continued. */
   CONTINUE_MAX_MS = 60000
@@ -42,6 +43,7 @@ typedef struct msg_scan_cache {
   msg_opened *opened;   /* Its `readers` count the cache. */
   int64_t changes;      /* This was the connection's counter of that name at the last scan. */
   size_t scans, credit; /* The store has answered these scans since, at this cost in rows. */
+  int64_t fastest_ms;   /* The store has needed at least so long for the first row of a scan. */
   int sources;          /* The cache has opened this many. */
   uint64_t keys, hash;  /* This is the set of their columns, and their hash in the last scan. */
   uint64_t recent[RECENT_KEYS];
@@ -326,7 +328,7 @@ static int look_up(msg_scan_request *r, msg_err *err) {
   }
   c->repeats = cost > 0 && c->recent[c->hash % RECENT_KEYS] == c->hash;
   c->recent[c->hash % RECENT_KEYS] = c->hash;
-  c->credit += is_indexed ? cost : 0;
+  c->credit += is_indexed ? cost * (size_t)(1 + c->fastest_ms / NEARBY_MS) : 0;
   const bool waits = c->scans < 1U << c->sources || (is_indexed && c->credit < CREDIT_MIN);
   if (c->kept.is_open ? is_exact && c->kept.bytes > BYTES_MAX : waits)
     return MSG_OK;
@@ -341,27 +343,31 @@ static int look_up(msg_scan_request *r, msg_err *err) {
 /* If the cache has dropped its rows, the store finds them by their ids. */
 static int ask_store(msg_scan_request *r, msg_err *err) {
   msg_scan *s = r->scan;
+  cache *c = s->cache;
   msg_oid *ids = s->is_cached ? msg_alloc(IDS_MAX * sizeof *ids) : NULL;
   size_t n = 0;
   for (size_t i; ids && n < IDS_MAX && (i = next_entry(s)) != NO_ENTRY;)
-    ids[n++] = s->cache->kept.entries[i].id;
+    ids[n++] = c->kept.entries[i].id;
   r->ids = ids;
   r->id_count = n < IDS_MAX ? n : 0;
   s->is_cached = false;
-  s->cache->scans++;
-  const int rc = ids && n == 0 ? MSG_OK : s->ops->open(r, r->argv, &s->source, err);
+  const int64_t began_ms = msg_clock_mono_ms();
+  int rc = ids && n == 0 ? MSG_OK : s->ops->open(r, r->argv, &s->source, err);
   msg_free(ids);
+  if (rc == MSG_OK && s->source) {
+    rc = advance(s, err);
+    const int64_t ms = msg_clock_mono_ms() - began_ms;
+    c->fastest_ms = c->scans++ == 0 || ms < c->fastest_ms ? ms : c->fastest_ms;
+  }
   return rc;
 }
 
 int msg_scan_begin(msg_scan_request *r, msg_err *err) {
   msg_scan *s = r->scan;
   int rc = note_scan(r, err);
-  if (rc == MSG_OK)
-    rc = look_up(r, err);
-  if (rc == MSG_OK && (!s->is_cached || s->cache->kept.bytes > BYTES_MAX))
-    rc = ask_store(r, err);
-  return rc == MSG_OK ? advance(s, err) : rc;
+  if (rc != MSG_OK || (rc = look_up(r, err)) != MSG_OK)
+    return rc;
+  return s->is_cached && s->cache->kept.bytes <= BYTES_MAX ? advance(s, err) : ask_store(r, err);
 }
 
 static void end(msg_scan *s) {

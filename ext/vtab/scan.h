@@ -14,7 +14,7 @@
 
 #define MSG_SCAN_KEY "#"
 /* These are the usual costs of a scan that an index serves, and of one that none does. */
-#define MSG_SCAN_INDEXED   64
+#define MSG_SCAN_INDEXED   64U
 #define MSG_SCAN_UNINDEXED SIZE_MAX
 
 /* This is a call of xFilter. A table may make it the first member of a larger struct. */

@@ -203,6 +203,16 @@ class Multi(Dual):
     layout = "multi"
 
 
+class Joins(Counting):
+    def test_a_join_by_id_reads_the_queue_sooner_if_the_server_is_far_away(self):
+        me = self.node(use_change_stream=False)
+        self.enqueue(range(500))
+        me.rows("INSERT INTO done SELECT id FROM msg_jobs WHERE topic = 't'")
+        self.proxy.delay_s = 0.04
+        with self.counted(30, None):
+            self.assertEqual(me.one("SELECT count(state) FROM done LEFT JOIN msg_jobs ON id = done.value"), 500)
+
+
 class LostClaims(Counting):
     """COMMIT alone checks the claims of msg_work."""
 

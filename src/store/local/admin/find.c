@@ -95,7 +95,7 @@ static int browse_rest(local_find *f, msg_err *err) {
     f->list.at[n++] = seq;
   }
   f->list.n = n;
-  if (rc != MSG_OK || f->is_count)
+  if (rc != MSG_OK || f->is_count || f->filter.order != MSG_ORDER_ANY)
     return rc;
   if (n > 0 && (all.hi - all.lo) / DENSE < (int64_t)n) {
     f->filter.seq = all;
@@ -121,7 +121,7 @@ static int start(local_find *f, msg_err *err) {
   if (rc != MSG_OK || (rc = msg_local_row(s, f->pin, err)) != MSG_OK)
     return rc;
   f->top = sqlite3_column_int64(f->pin, 0);
-  return browse(f, filter.order == MSG_ORDER_ANY && filter.limit < 0 ? FIRST_LIST : 0, err);
+  return browse(f, filter.limit < 0 ? FIRST_LIST : 0, err);
 }
 
 /* Moves `rows` to its next row. A listed message may have been deleted meanwhile. */
