@@ -54,7 +54,6 @@ struct msg_connection {
   char *closed[MSG_CLOSED_NAMES];
   unsigned closed_next;
   bool has_safe_updates;
-  bool is_intake;  /* The extension has opened this connection to move intake rows. */
   int64_t changes; /* This counts the calls that may have changed a message. */
   struct {         /* These belong to vtab/receive.c. */
     unsigned cursors;

@@ -343,7 +343,6 @@ static int prepare_to_move(mover *m, msg_err *err) {
   msg_opened *o;
   int rc;
   m->c = msg_connection_find(intake->db);
-  m->c->is_intake = true;
   if (!intake->sender) {
     settings.sender_id = (char *)(uintptr_t)msg_node_id(intake->node->node);
     settings.journal_mode = NULL;
