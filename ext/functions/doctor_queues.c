@@ -77,9 +77,7 @@ int msg_doctor_unfinished_move(msg_session *session, msg_doctor_fn fn, void *arg
   int rc = session->ops->admin.find(session, &filter, &find, err);
   if (rc != MSG_OK)
     return rc;
-  rc = find->ops->find_next(find, &job, err);
-  find->ops->find_close(find);
-  if (rc != MSG_OK)
+  if ((rc = msg_find_take_first(find, &job, err)) != MSG_OK)
     return rc == MSG_NOTFOUND ? MSG_OK : rc;
   rc = fn(arg, "unfinished move", msg_show(job.topic).s,
           "jobs have arrived here but cannot run yet: read the script that moves them again");

@@ -10,7 +10,6 @@
 
 #include "base/mem.h"
 #include "base/str.h"
-#include "engine/monitor/subjects.h"
 
 enum { CYCLES_MAX = 10, NAMES_MAX = 20 };
 enum edge { TO_SET, TO_GROUP, TO_JOB = TO_SET, TO_NEXT_MEMBER = TO_GROUP, EDGES };

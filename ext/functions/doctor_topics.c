@@ -139,7 +139,12 @@ static int64_t long_claim_minutes(const examination *x, int64_t since_ms) {
   return since_ms > 0 && held_ms > LONG_CLAIM_MS ? held_ms / MINUTE_MS : 0;
 }
 
-static int report_claim(const examination *x, const msg_message *job, int64_t minutes) {
+/* The first long claim ends the listing. */
+static int report_claim(void *arg, const msg_message *job) {
+  const examination *x = arg;
+  const int64_t minutes = long_claim_minutes(x, job->since_ms);
+  if (minutes == 0)
+    return MSG_OK;
   char text[TEXT_MAX], advice[TEXT_MAX], id[MSG_OID_HEX + 1];
   msg_oid_hex(&job->id, id);
   snprintf(text, sizeof text, "%s: job %s, claimed by %s for %lld minutes", msg_show(job->topic).s,
@@ -148,32 +153,21 @@ static int report_claim(const examination *x, const msg_message *job, int64_t mi
            "if its worker hangs or is gone, stop that worker and free the job with "
            "DELETE FROM msg_locks WHERE id = '%s';",
            id);
-  return x->fn(x->arg, KINDS[LONG_CLAIM].item, text, advice);
+  const int rc = x->fn(x->arg, KINDS[LONG_CLAIM].item, text, advice);
+  return rc == MSG_OK ? MSG_NOTFOUND : rc;
 }
 
 /* Names one job of the topic, unless its long claims have ended since they were counted. */
-static int check_claims(const examination *x, const char *topic, msg_err *err) {
+static int check_claims(examination *x, const char *topic, msg_err *err) {
   msg_filter filter;
-  msg_find *find = NULL;
   msg_filter_init(&filter);
   filter.states = 1u << MSG_STATE_CLAIMED;
   filter.bare = true;
   int rc = msg_filter_add_topic(&filter, topic);
   if (rc == MSG_OK)
-    rc = x->session->ops->admin.find(x->session, &filter, &find, err);
+    rc = msg_each_job(x->session, &filter, report_claim, x, err);
   msg_filter_clear(&filter);
-  if (rc != MSG_OK)
-    return rc;
-  msg_message job;
-  int64_t minutes = 0;
-  while (minutes == 0 && (rc = find->ops->find_next(find, &job, err)) == MSG_OK) {
-    minutes = long_claim_minutes(x, job.since_ms);
-    if (minutes > 0)
-      rc = report_claim(x, &job, minutes);
-    msg_message_clear(&job);
-  }
-  find->ops->find_close(find);
-  return rc == MSG_NOTFOUND ? MSG_OK : rc;
+  return rc;
 }
 
 /* ---- backlogs ---- */

@@ -46,40 +46,34 @@ static const char HEAD[] =
     ".number { text-align: right; white-space: nowrap; font-variant-numeric: tabular-nums }\n"
     "</style>\n";
 
+static int add_dead_letter(void *arg, const msg_message *m) {
+  msg_rows *rows = arg;
+  msg_value *row = m->state == MSG_STATE_DEAD ? msg_rows_add(rows) : NULL;
+  if (row) {
+    char id[MSG_OID_HEX + 1];
+    msg_value start = m->value; /* Only the start of a payload is shown. */
+    start.n = start.n < 2 * MSG_HTML_TEXT_MAX ? start.n : 2 * MSG_HTML_TEXT_MAX;
+    msg_oid_hex(&m->id, id);
+    msg_rows_text(rows, &row[0], id);
+    msg_rows_text(rows, &row[1], m->topic);
+    row[2] = msg_value_int(m->timestamp_ms);
+    row[3] = msg_value_int(m->attempts);
+    msg_rows_text(rows, &row[4], m->reason);
+    if (msg_value_copy(&row[5], &start) != MSG_OK)
+      rows->nomem = true;
+  }
+  return rows->n > ROWS_MAX || rows->nomem ? MSG_NOTFOUND : MSG_OK;
+}
+
 static int load_dead_letters(msg_table *t, msg_rows *rows, msg_err *err) {
   msg_opened *o;
   msg_call call;
   msg_filter filter;
-  msg_find *find;
-  msg_message m;
   msg_filter_init(&filter);
   filter.states = 1U << (unsigned)MSG_STATE_DEAD;
   filter.bare = true;
   int rc = msg_table_call(t, NULL, MSG_CALL_READ, &o, &call, err);
-  if (rc == MSG_OK)
-    rc = call.session->ops->admin.find(call.session, &filter, &find, err);
-  if (rc != MSG_OK)
-    return rc;
-  while (rows->n <= ROWS_MAX && !rows->nomem &&
-         (rc = find->ops->find_next(find, &m, err)) == MSG_OK) {
-    msg_value *row = m.state == MSG_STATE_DEAD ? msg_rows_add(rows) : NULL;
-    if (row) {
-      char id[MSG_OID_HEX + 1];
-      msg_value start = m.value; /* Only the start of a payload is shown. */
-      start.n = start.n < 2 * MSG_HTML_TEXT_MAX ? start.n : 2 * MSG_HTML_TEXT_MAX;
-      msg_oid_hex(&m.id, id);
-      msg_rows_text(rows, &row[0], id);
-      msg_rows_text(rows, &row[1], m.topic);
-      row[2] = msg_value_int(m.timestamp_ms);
-      row[3] = msg_value_int(m.attempts);
-      msg_rows_text(rows, &row[4], m.reason);
-      if (msg_value_copy(&row[5], &start) != MSG_OK)
-        rows->nomem = true;
-    }
-    msg_message_clear(&m);
-  }
-  find->ops->find_close(find);
-  return rc == MSG_NOTFOUND ? MSG_OK : rc;
+  return rc == MSG_OK ? msg_each_job(call.session, &filter, add_dead_letter, rows, err) : rc;
 }
 
 static const msg_snapshot_def DEAD_LETTERS = {

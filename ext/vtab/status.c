@@ -5,7 +5,6 @@
 #include "base/mem.h"
 #include "base/process.h"
 #include "base/str.h"
-#include "engine/monitor/subjects.h"
 #include "engine/node/serving.h"
 #include "ext/vtab/snapshot.h"
 #include "store/matches.h"

@@ -18,6 +18,21 @@ int msg_find_by_id(msg_session *s, msg_filter filter, const msg_oid *id, msg_mes
   return rc == MSG_OK ? msg_find_take_first(find, out, err) : rc;
 }
 
+int msg_each_job(msg_session *session, const msg_filter *filter,
+                 int (*fn)(void *arg, const msg_message *job), void *arg, msg_err *err) {
+  msg_find *find;
+  msg_message job;
+  int rc = session->ops->admin.find(session, filter, &find, err);
+  if (rc != MSG_OK)
+    return rc;
+  while (rc == MSG_OK && (rc = find->ops->find_next(find, &job, err)) == MSG_OK) {
+    rc = fn(arg, &job);
+    msg_message_clear(&job);
+  }
+  find->ops->find_close(find);
+  return rc == MSG_NOTFOUND ? MSG_OK : rc;
+}
+
 int64_t msg_update_min_delete_at(const msg_update *u, const msg_message *m, int64_t now_ms) {
   const int64_t ttl_ms = u->has_ttl ? u->ttl_ms : m->ttl_ms;
   const int64_t due_ms = u->has_deliver_at ? u->deliver_at_ms

@@ -66,6 +66,9 @@ int msg_find_take_first(msg_find *find, msg_message *out, msg_err *err);
 /** Browse for one id, with the flags of `filter`, which must have no ids. Errors: MSG_NOTFOUND. */
 int msg_find_by_id(msg_session *s, msg_filter filter, const msg_oid *id, msg_message *out,
                    msg_err *err);
+/** Pass the jobs that match to `fn`, which can return MSG_NOTFOUND to end the listing. */
+int msg_each_job(msg_session *session, const msg_filter *filter,
+                 int (*fn)(void *arg, const msg_message *job), void *arg, msg_err *err);
 
 /** A new ttl counts from the time when `m` is due. So does its old one, if a later time would let
  *  it expire first. This returns the time before which it must not expire, or 0. It reads the

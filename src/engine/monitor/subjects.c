@@ -26,21 +26,6 @@ msg_subject *msg_subjects_find(const msg_subjects *all, const char *name) {
   return name && all->n > 0 ? bsearch(name, all->at, all->n, sizeof *all->at, compare_name) : NULL;
 }
 
-int msg_each_job(msg_session *session, const msg_filter *filter,
-                 int (*fn)(void *arg, const msg_message *job), void *arg, msg_err *err) {
-  msg_find *find;
-  msg_message job;
-  int rc = session->ops->admin.find(session, filter, &find, err);
-  if (rc != MSG_OK)
-    return rc;
-  while (rc == MSG_OK && (rc = find->ops->find_next(find, &job, err)) == MSG_OK) {
-    rc = fn(arg, &job);
-    msg_message_clear(&job);
-  }
-  find->ops->find_close(find);
-  return rc == MSG_NOTFOUND ? MSG_OK : rc;
-}
-
 /* A batch holds the topics that share one query. */
 typedef struct batch {
   const msg_subjects *all;

@@ -46,8 +46,4 @@ msg_subject *msg_subjects_find(const msg_subjects *all, const char *name);
 int msg_subjects_ask(const msg_subjects *all, msg_session *session, const msg_question *q,
                      msg_err *err);
 
-/** Pass the jobs that match to `fn`, which can return MSG_NOTFOUND to end the listing. */
-int msg_each_job(msg_session *session, const msg_filter *filter,
-                 int (*fn)(void *arg, const msg_message *job), void *arg, msg_err *err);
-
 #endif
