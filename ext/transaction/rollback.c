@@ -90,27 +90,22 @@ int msg_connection_claimed(msg_connection *c, msg_opened *o, const msg_list *lis
   return rc;
 }
 
-static int compare_ids(const void *a, const void *b) {
-  return msg_oid_cmp(&((const msg_settle_item *)a)->id, &((const msg_settle_item *)b)->id);
-}
-
 /* An older entry can have the same job, from an attempt that still counts. `done` marks the items
  * that have been found. */
 void msg_connection_unclaimed(msg_connection *c, const msg_opened *o, msg_settle_item *items,
                               size_t n) {
-  msg_sort(items, n, sizeof *items, compare_ids);
+  msg_sort(items, n, sizeof *items, msg_oid_order);
   for (size_t e = c->undo.n, missing = n; missing > 0 && e-- > 0;) {
     msg_undo_entry *entry = &c->undo.at[e];
     if (entry->undone != claims_undone || entry->opened != o)
       continue;
     size_t kept = 0;
     for (size_t i = 0; i < entry->n; i++) {
-      const msg_settle_item key = {.id = entry->ids[i]};
-      msg_settle_item *item = bsearch(&key, items, n, sizeof *items, compare_ids);
+      msg_settle_item *item = bsearch(&entry->ids[i], items, n, sizeof *items, msg_oid_order);
       if (item && !item->done)
         item->done = true;
       else
-        entry->ids[kept++] = key.id;
+        entry->ids[kept++] = entry->ids[i];
     }
     missing -= entry->n - kept;
     entry->n = kept;

@@ -77,6 +77,10 @@ int msg_oid_cmp(const msg_oid *a, const msg_oid *b) {
   return memcmp(a->b, b->b, sizeof a->b);
 }
 
+int msg_oid_order(const void *a, const void *b) {
+  return msg_oid_cmp(a, b);
+}
+
 bool msg_oid_is_zero(const msg_oid *id) {
   static const msg_oid ZERO;
   return msg_oid_cmp(id, &ZERO) == 0;

@@ -24,6 +24,8 @@ void msg_oid_hex(const msg_oid *id, char out[MSG_OID_HEX + 1]);
 /** False unless s is exactly 24 hex digits (either case). */
 bool msg_oid_parse(const char *s, msg_oid *out);
 int msg_oid_cmp(const msg_oid *a, const msg_oid *b);
+/** The same for qsort and bsearch, of ids or of rows that begin with their ids. */
+int msg_oid_order(const void *a, const void *b);
 bool msg_oid_is_zero(const msg_oid *id);
 /** A hash in which every bit depends on all 12 bytes. It is the same in every process. */
 uint64_t msg_oid_hash(const msg_oid *id);

@@ -149,10 +149,6 @@ bool msg_filter_match(const msg_filter *f, const msg_message *m) {
 
 /* --- order --------------------------------------------------------------------------------- */
 
-static int by_id(const void *left, const void *right) {
-  return msg_oid_cmp(&((const msg_message *)left)->id, &((const msg_message *)right)->id);
-}
-
 static int by_seq(const void *left, const void *right) {
   const msg_message *a = left, *b = right;
   return a->seq == b->seq ? msg_oid_cmp(&a->id, &b->id) : a->seq < b->seq ? -1 : 1;
@@ -182,12 +178,9 @@ static int by_delivery(const void *left, const void *right) {
 }
 
 static int (*const ORDERS[])(const void *, const void *) = {
-    [MSG_ORDER_ANY] = by_id,
-    [MSG_ORDER_ID] = by_id,
-    [MSG_ORDER_SEQ] = by_seq,
-    [MSG_ORDER_TIMESTAMP] = by_timestamp,
-    [MSG_ORDER_ATTEMPTS] = by_attempts,
-    [MSG_ORDER_DELIVER_AT] = by_deliver_at,
+    [MSG_ORDER_ANY] = msg_oid_order,    [MSG_ORDER_ID] = msg_oid_order,
+    [MSG_ORDER_SEQ] = by_seq,           [MSG_ORDER_TIMESTAMP] = by_timestamp,
+    [MSG_ORDER_ATTEMPTS] = by_attempts, [MSG_ORDER_DELIVER_AT] = by_deliver_at,
     [MSG_ORDER_DELIVERY] = by_delivery,
 };
 

@@ -29,7 +29,7 @@ enum msg_state {
 /* A new member that a sender can set also needs a tag in engine/outbox/record.c. */
 typedef struct msg_message {
   /* Morphium's */
-  msg_oid id; /* zero until put gives one */
+  msg_oid id; /* It is zero until put gives one, and comes first, for msg_oid_order. */
   char *topic;
   char *msg; /* free text or NULL */
   msg_value value;

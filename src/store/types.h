@@ -106,7 +106,7 @@ enum msg_settle_verb {
 };
 
 typedef struct msg_settle_item {
-  msg_oid id;
+  msg_oid id;              /* This comes first, for msg_oid_order. */
   const char *token;       /* NULL: this node's own claim, or with FREE any claim */
   bool done;               /* out: false when the lease is no longer theirs */
   const msg_value *result; /* ACK: the result for the job's run, or NULL. */

@@ -4,10 +4,6 @@
 
 #include "base/sort.h"
 
-static int compare_ids(const void *a, const void *b) {
-  return msg_oid_cmp(&((const msg_message *)a)->id, &((const msg_message *)b)->id);
-}
-
 int msg_lookup_messages(msg_session *session, const msg_settle_item *items, size_t n,
                         unsigned states, bool locks, msg_list *out, msg_err *err) {
   msg_filter filter;
@@ -36,11 +32,10 @@ int msg_lookup_messages(msg_session *session, const msg_settle_item *items, size
     msg_message_clear(&m);
   }
   find->ops->find_close(find);
-  msg_sort(out->at, out->n, sizeof *out->at, compare_ids);
+  msg_sort(out->at, out->n, sizeof *out->at, msg_oid_order);
   return rc == MSG_NOTFOUND ? MSG_OK : rc;
 }
 
 const msg_message *msg_lookup_find(const msg_list *sorted, const msg_oid *id) {
-  msg_message key = {.id = *id};
-  return sorted->n ? bsearch(&key, sorted->at, sorted->n, sizeof key, compare_ids) : NULL;
+  return sorted->n ? bsearch(id, sorted->at, sorted->n, sizeof *sorted->at, msg_oid_order) : NULL;
 }

@@ -84,10 +84,6 @@ static int add_write(overlay *o, const msg_filter *filter, const msg_write *w, i
   return row ? msg_message_copy(row, &view) : MSG_NOMEM;
 }
 
-static int compare_ids(const void *a, const void *b) {
-  return msg_oid_cmp(a, b);
-}
-
 /* A lookup by one id uses the buffer's index, because programs make one for each of many jobs. */
 static int collect(overlay *o, const msg_filter *filter) {
   const msg_buffer *buffer = &o->channel->txn->buffer;
@@ -103,7 +99,7 @@ static int collect(overlay *o, const msg_filter *filter) {
   }
   for (size_t i = 0; rc == MSG_OK && filter->id_count != 1 && i < buffer->n; i++)
     rc = add_write(o, filter, buffer->at[i], now_ms);
-  msg_sort(o->hidden, o->hidden_count, sizeof *o->hidden, compare_ids);
+  msg_sort(o->hidden, o->hidden_count, sizeof *o->hidden, msg_oid_order);
   msg_filter_sort(filter, &o->own);
   if (filter->limit >= 0)
     msg_list_truncate(&o->own, (size_t)filter->limit);
@@ -168,7 +164,7 @@ static int read_values(overlay *o, msg_err *err) {
 
 static bool is_hidden(const overlay *o, const msg_message *m) {
   return (o->hidden_count > 0 &&
-          bsearch(&m->id, o->hidden, o->hidden_count, sizeof *o->hidden, compare_ids)) ||
+          bsearch(&m->id, o->hidden, o->hidden_count, sizeof *o->hidden, msg_oid_order)) ||
          msg_overlay_is_replaced(o->channel, m, NULL);
 }
 

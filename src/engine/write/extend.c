@@ -19,10 +19,6 @@ struct msg_leases {
   struct lease at[]; /* They are sorted by id. */
 };
 
-static int compare_ids(const void *a, const void *b) {
-  return msg_oid_cmp(a, b);
-}
-
 static int read_leases(msg_channel *channel, const msg_settle_item *items, size_t n,
                        msg_leases **out, msg_err *err) {
   msg_list claims = MSG_LIST_INIT;
@@ -49,7 +45,8 @@ int msg_extend_undoably(msg_node *node, msg_call *call, const msg_settle *how,
     return rc;
   msg_leases *leases = *before;
   for (size_t i = 0; i < n; i++) {
-    struct lease *lease = bsearch(&items[i].id, leases->at, leases->n, sizeof *lease, compare_ids);
+    struct lease *lease =
+        bsearch(&items[i].id, leases->at, leases->n, sizeof *lease, msg_oid_order);
     if (lease && items[i].done)
       lease->extended = true;
   }

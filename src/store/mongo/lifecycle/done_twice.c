@@ -24,7 +24,7 @@ enum {
 };
 
 typedef struct ack {
-  msg_oid id;
+  msg_oid id; /* This comes first, for msg_oid_order. */
   const struct msg_unit_settle *settle;
   const msg_settle_item *item;
   bool is_recorded; /* This or an earlier delivery has finished the job under the item's token. */
@@ -40,10 +40,6 @@ typedef struct acks {
   size_t n;
 } acks;
 
-static int by_id(const void *a, const void *b) {
-  return msg_oid_cmp(&((const ack *)a)->id, &((const ack *)b)->id);
-}
-
 static acks acks_of(const msg_unit *unit) {
   size_t most = 0;
   for (size_t i = 0; i < unit->settle_count; i++)
@@ -54,7 +50,7 @@ static acks acks_of(const msg_unit *unit) {
     for (size_t k = 0; settle->how.verb == MSG_SETTLE_ACK && k < settle->n; k++)
       l.at[l.n++] = (ack){.id = settle->items[k].id, .settle = settle, .item = &settle->items[k]};
   }
-  msg_sort(l.at, l.n, sizeof *l.at, by_id);
+  msg_sort(l.at, l.n, sizeof *l.at, msg_oid_order);
   return l;
 }
 

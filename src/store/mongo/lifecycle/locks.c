@@ -67,14 +67,10 @@ void msg_mongo_append_unlocked(bson_t *filter, const msg_mongo_locks *locks) {
     MSG_BSON_APPEND(filter, {"_id": {"$nin": [...Take(msg_mongo_lock_ids(locks))]}});
 }
 
-static int by_id(const void *key, const void *lock) {
-  return msg_oid_cmp(key, &((const struct msg_mongo_lock *)lock)->id);
-}
-
 const struct msg_mongo_lock *msg_mongo_locks_find(const msg_mongo_locks *l, const msg_message *m) {
   if (l->n == 0 || !m->exclusive || m->state == MSG_STATE_CLAIMED || m->state == MSG_STATE_DEAD)
     return NULL;
-  return bsearch(&m->id, l->at, l->n, sizeof *l->at, by_id);
+  return bsearch(&m->id, l->at, l->n, sizeof *l->at, msg_oid_order);
 }
 
 int msg_mongo_locks_apply(const msg_mongo_locks *l, msg_message *m, msg_err *err) {

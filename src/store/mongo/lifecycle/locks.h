@@ -8,7 +8,7 @@
 
 typedef struct msg_mongo_locks {
   struct msg_mongo_lock {
-    msg_oid id;
+    msg_oid id; /* This comes first, for msg_oid_order. */
     char *owner;
     int64_t until_ms;
   } * at; /* by id */
