@@ -39,17 +39,18 @@ int msg_texts_note(msg_texts *l, const char *text) {
   return msg_texts_keep(l, text) ? MSG_OK : MSG_NOMEM;
 }
 
-static int compare(const void *a, const void *b) {
+int msg_texts_order(const void *a, const void *b) {
   return strcmp(*(const char *const *)a, *(const char *const *)b);
 }
 
 size_t msg_texts_search(const char *const *sorted, size_t n, const char *text) {
-  const char *const *found = n > 0 ? bsearch(&text, sorted, n, sizeof *sorted, compare) : NULL;
+  const char *const *found =
+      n > 0 ? bsearch(&text, sorted, n, sizeof *sorted, msg_texts_order) : NULL;
   return found ? (size_t)(found - sorted) : n;
 }
 
 void msg_texts_sort_unique(msg_texts *l) {
-  msg_sort(l->at, l->n, sizeof *l->at, compare);
+  msg_sort(l->at, l->n, sizeof *l->at, msg_texts_order);
   size_t kept = 0;
   for (size_t i = 0; i < l->n; i++) {
     if (kept > 0 && strcmp(l->at[kept - 1], l->at[i]) == 0)

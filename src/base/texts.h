@@ -14,6 +14,8 @@ int msg_texts_note(msg_texts *l, const char *text);
 /** The same; its copy, or NULL when memory is out. */
 char *msg_texts_keep(msg_texts *l, const char *text);
 bool msg_texts_have(const msg_texts *l, const char *text);
+/** Compares two pointers to texts by strcmp, for qsort and bsearch. */
+int msg_texts_order(const void *a, const void *b);
 /** Sort the texts by strcmp, and drop the duplicates. */
 void msg_texts_sort_unique(msg_texts *l);
 /** Return the index of a text among n that are sorted by strcmp, or n if it is missing. */

@@ -5,11 +5,8 @@
 
 #include "base/mem.h"
 #include "base/str.h"
+#include "base/texts.h"
 #include "store/mongo/client/store.h"
-
-static int compare_hosts(const void *a, const void *b) {
-  return strcmp(*(char *const *)a, *(char *const *)b);
-}
 
 char *msg_mongo_destination(const msg_store *base) {
   const msg_mongo_store *store = (const msg_mongo_store *)base;
@@ -20,7 +17,7 @@ char *msg_mongo_destination(const msg_store *base) {
   if (list && hosts) {
     for (char *host = strtok_r(list, ",", &rest); host; host = strtok_r(NULL, ",", &rest))
       hosts[n++] = host;
-    qsort(hosts, n, sizeof *hosts, compare_hosts);
+    qsort(hosts, n, sizeof *hosts, msg_texts_order);
   }
   for (size_t i = 0; i < n; i++)
     msg_str_appendf(&name, "%s%s", i ? "," : "", hosts[i]);

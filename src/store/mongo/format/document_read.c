@@ -7,6 +7,7 @@
 #include "base/mem.h"
 #include "base/real.h"
 #include "base/str.h"
+#include "base/texts.h"
 #include "model/options.h"
 #include "model/run.h"
 #include "store/mongo/format/document.h"
@@ -210,10 +211,6 @@ bool msg_mongo_read_value(const bson_iter_t *it, const char *type, msg_value *v)
 
 /* ---- who took it ---- */
 
-static int by_name(const void *a, const void *b) {
-  return strcmp(*(const char *const *)a, *(const char *const *)b);
-}
-
 static void append_quoted(msg_str *out, const char *s) {
   bson_t doc = BSON_INITIALIZER;
   bson_iter_t it;
@@ -242,7 +239,7 @@ static bool read_marks(const bson_iter_t *field, const char *owner, struct marks
     out->at[out->n++] = name;
   }
   if (out->n > 1)
-    qsort(out->at, out->n, sizeof *out->at, by_name);
+    qsort(out->at, out->n, sizeof *out->at, msg_texts_order);
   return true;
 }
 

@@ -490,10 +490,6 @@ static int note_next(void *arg, const bson_t *doc, msg_err *err) {
   return set && msg_texts_add(&p->next, set) != MSG_OK ? msg_err_nomem(err) : MSG_OK;
 }
 
-static int compare_names(const void *a, const void *b) {
-  return strcmp(*(char *const *)a, *(char *const *)b);
-}
-
 static int find_next(msg_mongo_session *s, msg_mongo_use *u, void *arg, msg_err *err) {
   struct position *p = arg;
   msg_mongo_places places = {0};
@@ -506,7 +502,7 @@ static int find_next(msg_mongo_session *s, msg_mongo_use *u, void *arg, msg_err 
         query(s, u, places.at[i], filter, "sq_waiting", "sq.wait_for", SETS_MAX, note_next, p, err);
   }
   /* Beyond this many jobs, the limit of one collection's query could have left a gap. */
-  msg_sort(p->next.at, p->next.n, sizeof *p->next.at, compare_names);
+  msg_sort(p->next.at, p->next.n, sizeof *p->next.at, msg_texts_order);
   while (p->next.n > SETS_MAX)
     msg_free(p->next.at[--p->next.n]);
   msg_mongo_places_clear(&places);
