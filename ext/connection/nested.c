@@ -130,9 +130,7 @@ int msg_nested_connect_owner(msg_connection *c, msg_err *err) {
   sqlite3_finalize(stmt);
   if (rc != MSG_NOMEM && rc != MSG_INTERRUPTED)
     return MSG_OK;
-  if (err)
-    *err = own;
-  return rc;
+  return msg_err_copy(err, rc, &own);
 }
 
 int msg_nested_take(msg_connection *c, enum msg_nested_sql which, sqlite3_stmt **out,

@@ -70,9 +70,7 @@ static int create_tables(msg_connection *c, msg_err *err) {
 static int allow_refusal(int rc, const msg_err *cause, msg_err *err) {
   if (rc != MSG_NOMEM && rc != MSG_INTERRUPTED)
     return MSG_OK;
-  if (err)
-    *err = *cause;
-  return rc;
+  return msg_err_copy(err, rc, cause);
 }
 
 int msg_temp_tables_make(msg_connection *c, bool *created, msg_err *err) {

@@ -388,11 +388,8 @@ int msg_doctor_rows(msg_connection *c, msg_doctor_fn fn, void *arg, msg_err *err
   struct examination x = {.c = c, .fn = fn, .arg = arg};
   msg_err found = MSG_ERR_INIT;
   int opened = msg_connection_node(c, NULL, &x.o, &found);
-  if (is_fatal(opened)) {
-    if (err)
-      *err = found;
-    return opened;
-  }
+  if (is_fatal(opened))
+    return msg_err_copy(err, opened, &found);
   bool locked = false;
   int rc = tell_process(&x, err);
   if (rc == MSG_OK)

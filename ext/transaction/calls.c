@@ -162,9 +162,7 @@ static int announce(msg_connection *c, msg_opened *o, msg_call call, msg_err *er
   }
   if (rc != MSG_NOMEM && rc != MSG_INTERRUPTED && rc != MSG_BUSY && o->schema)
     return MSG_OK;
-  if (err)
-    *err = own;
-  return rc;
+  return msg_err_copy(err, rc, &own);
 }
 
 static int follow_plan(msg_connection *c, msg_opened *o, msg_call_plan plan, msg_call *call,

@@ -149,9 +149,7 @@ int msg_renewing_catch_up(msg_connection *c, msg_opened *o, msg_err *err) {
   msg_renewal_run(o->node, o->session, &own);
   if (own.rc == MSG_OK || !holds_lock || msg_connection_in_transaction(c, o))
     return MSG_OK;
-  if (err)
-    *err = own;
-  return own.rc;
+  return msg_err_copy(err, own.rc, &own);
 }
 
 /* Returns the connection's local node on the claim's queue, or NULL. */

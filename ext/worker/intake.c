@@ -455,9 +455,7 @@ static int move(msg_intake *intake, bool waits, msg_err *out) {
   rc = run(&(mover){.intake = intake, .lock_timeout_ms = timeout_ms}, &err);
   if (rc == MSG_OK || (waits && (rc == MSG_BUSY || rc == MSG_UNAVAILABLE)))
     return MSG_OK;
-  if (out)
-    *out = err;
-  return rc;
+  return msg_err_copy(out, rc, &err);
 }
 
 int msg_intake_open(msg_connection *c, msg_opened *o, const char *target, msg_reopen_fn reopen,

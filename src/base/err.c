@@ -80,6 +80,12 @@ int msg_err_native(msg_err *err, int rc, enum msg_domain domain, int native, con
   return rc;
 }
 
+int msg_err_copy(msg_err *err, int rc, const msg_err *cause) {
+  if (err)
+    *err = *cause;
+  return rc;
+}
+
 int msg_err_nomem(msg_err *err) {
   return msg_err_set(err, MSG_NOMEM, "out of memory");
 }

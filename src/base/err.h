@@ -70,6 +70,9 @@ int msg_err_set(msg_err *err, int rc, const char *fmt, ...) MSG_PRINTF(3, 4);
 int msg_err_native(msg_err *err, int rc, enum msg_domain domain, int native, const char *fmt, ...)
     MSG_PRINTF(5, 6);
 
+/** Copy *cause to *err (NULL allowed), and return rc. */
+int msg_err_copy(msg_err *err, int rc, const msg_err *cause);
+
 /** Out of memory: text without allocation. Returns MSG_NOMEM. */
 int msg_err_nomem(msg_err *err);
 

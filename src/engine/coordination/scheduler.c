@@ -242,9 +242,7 @@ int msg_scheduler_run(const msg_wait *wait, msg_err *err) {
   if (rc == MSG_OK || concerns_only_the_schedule(rc) ||
       (has_time && (rc == MSG_UNAVAILABLE || rc == MSG_BUSY)))
     return MSG_OK;
-  if (err)
-    *err = own;
-  return rc;
+  return msg_err_copy(err, rc, &own);
 }
 
 void msg_scheduler_note_jobs(const msg_wait *wait, const msg_list *jobs) {

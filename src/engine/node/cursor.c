@@ -254,9 +254,7 @@ int msg_cursor_gone(msg_cursor *c, msg_err *err) {
   msg_mutex_lock(c->mtx);
   msg_err why = c->last_error;
   msg_mutex_unlock(c->mtx);
-  if (err)
-    *err = why;
-  return MSG_UNAVAILABLE;
+  return msg_err_copy(err, MSG_UNAVAILABLE, &why);
 }
 
 int64_t msg_cursor_told(msg_cursor *c) {

@@ -169,9 +169,7 @@ int msg_serving_before_claim(msg_node *node, msg_session *session, const char *p
     ops->try_lock_only(session, false);
   if (rc == MSG_BUSY || !is_transient(rc))
     return MSG_OK;
-  if (err)
-    *err = why;
-  return rc;
+  return msg_err_copy(err, rc, &why);
 }
 
 int msg_serving_after_claim(msg_node *node, msg_session *session, const char *pattern,
@@ -184,7 +182,5 @@ int msg_serving_after_claim(msg_node *node, msg_session *session, const char *pa
   const int rc = check(node, session, pattern, index, &why);
   if (!may_roll_back || rc == MSG_OK || rc == MSG_BUSY || rc == MSG_LOCKED || rc == MSG_AUTH)
     return MSG_OK;
-  if (err)
-    *err = why;
-  return rc;
+  return msg_err_copy(err, rc, &why);
 }

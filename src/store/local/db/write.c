@@ -98,9 +98,7 @@ static int savepoint(msg_local_session *s, bool is_transaction, bool *open, msg_
   *open = rc == MSG_OK;
   if (rc == MSG_OK || rc == MSG_BUSY)
     return MSG_OK;
-  if (err)
-    *err = e;
-  return rc;
+  return msg_err_copy(err, rc, &e);
 }
 
 /* In autocommit RELEASE commits, and may meet readers (rollback journal): the work stays as it is
@@ -114,11 +112,8 @@ static int release(msg_local_session *s, msg_patience *p, msg_err *err) {
     int waited = rc == MSG_BUSY ? wait_slice(s, p, err) : MSG_BUSY;
     if (waited == MSG_INTERRUPTED)
       return waited;
-    if (waited != MSG_OK) {
-      if (err)
-        *err = e;
-      return rc;
-    }
+    if (waited != MSG_OK)
+      return msg_err_copy(err, rc, &e);
   }
 }
 

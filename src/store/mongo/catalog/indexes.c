@@ -330,9 +330,7 @@ static int ensure(msg_mongo_session *s, msg_mongo_use *u, const char *collection
   u->attempt = work;
   if (rc == MSG_OK)
     return rc;
-  if (err)
-    *err = own;
-  return own.rc;
+  return msg_err_copy(err, own.rc, &own);
 }
 
 #define COUNT(a) (sizeof(a) / sizeof(a)[0])

@@ -78,9 +78,7 @@ int msg_mongo_runs_prepare(msg_mongo_session *s, msg_mongo_use *u, msg_err *err)
   int rc = msg_mongo_run_indexes(s, u, &cause);
   if (rc == MSG_UNAVAILABLE) {
     u->attempt.again = true;
-    if (err)
-      *err = cause;
-    return rc;
+    return msg_err_copy(err, rc, &cause);
   }
   if (rc != MSG_OK)
     warn(s, "old runs may never be removed", &cause);

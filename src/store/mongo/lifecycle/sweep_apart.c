@@ -141,9 +141,7 @@ static int move_or_quarantine(msg_mongo_session *at, msg_mongo_use *u, struct le
     return rc;
   if (rc == MSG_INVALID || rc == MSG_EXISTS || msg_mongo_is_document_error(&failure))
     return msg_mongo_quarantine(at, u, &l->id, failure.text, err);
-  if (err)
-    *err = failure;
-  return rc;
+  return msg_err_copy(err, rc, &failure);
 }
 
 int msg_mongo_apart_out(msg_mongo_session *at, msg_mongo_use *u, const msg_mongo_ids *ids,

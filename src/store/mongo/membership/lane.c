@@ -95,9 +95,7 @@ static int drop(msg_mongo_session *s, msg_mongo_use *u, const char *collection, 
   const int rc = msg_mongo_write_command(u, s->store->db, "drop lane", command, NULL, &own);
   if (rc == MSG_OK || own.native == NOT_FOUND)
     return MSG_OK;
-  if (err)
-    *err = own;
-  return rc;
+  return msg_err_copy(err, rc, &own);
 }
 
 /* MSG_NOTFOUND: it was not there. MSG_BUSY: somebody is just making its indexes, to send; or
@@ -247,9 +245,7 @@ static int drop_if_at_rest(msg_mongo_session *s, msg_mongo_use *u, const char *l
   int rc = drop(s, u, lane, &own);
   if (rc == MSG_OK || own.native == INDEX_BUILD)
     return MSG_OK;
-  if (err)
-    *err = own;
-  return rc;
+  return msg_err_copy(err, rc, &own);
 }
 
 int msg_mongo_lane_leave(msg_mongo_session *s, msg_mongo_use *u, const char *node, bool ours_alone,

@@ -329,9 +329,7 @@ static int look_at_count(mongo_watch *w, int64_t wait_ms, msg_err *err) {
     w->commits_until_ms = msg_clock_mono_ms() + COMMIT_WINDOW_MS;
   if (rc == MSG_OK)
     return changed || msg_clock_mono_ms() < w->commits_until_ms ? tell_change(w) : MSG_OK;
-  if (err)
-    *err = own;
-  return rc == MSG_UNAVAILABLE ? MSG_IO : rc;
+  return msg_err_copy(err, rc == MSG_UNAVAILABLE ? MSG_IO : rc, &own);
 }
 
 static int say_polling(mongo_watch *w) {
