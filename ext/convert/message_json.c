@@ -112,22 +112,12 @@ static int prepare(msg_connection *c, const struct object *o, sqlite3_stmt **out
   return rc;
 }
 
-static int bind(sqlite3_stmt *stmt, int i, const msg_value *v) {
-  switch (v->type) {
-  case MSG_INT: return sqlite3_bind_int64(stmt, i, v->i);
-  case MSG_REAL: return sqlite3_bind_double(stmt, i, v->r);
-  case MSG_TEXT:
-    return sqlite3_bind_text64(stmt, i, v->p ? v->p : "", v->n, SQLITE_STATIC, SQLITE_UTF8);
-  default: return SQLITE_OK;
-  }
-}
-
 /* Return SQLite's result code: SQLITE_ROW on success. */
 static int run(sqlite3_stmt *stmt, const struct object *o) {
   int rc = SQLITE_OK;
   for (int i = 0; rc == SQLITE_OK && i < KEY_COUNT; i++)
     if (o->mask & (1u << i))
-      rc = bind(stmt, i + 1, &o->v[i]);
+      rc = msg_bind_value(stmt, i + 1, &o->v[i], SQLITE_STATIC);
   return rc == SQLITE_OK ? sqlite3_step(stmt) : rc;
 }
 
