@@ -3,7 +3,6 @@
 #include <string.h>
 
 #include "base/hash.h"
-#include "base/mem.h"
 #include "base/str.h"
 #include "ext/connection/state.h"
 #include "ext/host/program.h"
@@ -58,11 +57,8 @@ static int create_tables(msg_connection *c, msg_err *err) {
   /* Last: that it is connected tells that all are there. */
   msg_str_append(&sql, "CREATE VIRTUAL TABLE IF NOT EXISTS temp.msg_outbox USING msg_outbox;"
                        "SELECT 1 FROM temp.msg_outbox");
-  char *text = msg_str_take(&sql);
-  if (!text)
-    return msg_err_nomem(err);
-  int rc = msg_nested_exec(c, text, err);
-  msg_free(text);
+  int rc = sql.nomem ? msg_err_nomem(err) : msg_nested_exec(c, sql.s, err);
+  msg_str_clear(&sql);
   return rc;
 }
 

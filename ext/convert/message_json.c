@@ -104,11 +104,8 @@ static int prepare(msg_connection *c, const struct object *o, sqlite3_stmt **out
     comma = ",";
   }
   msg_str_append(&sql, ")");
-  char *text = msg_str_take(&sql);
-  if (!text)
-    return msg_err_nomem(err);
-  int rc = msg_nested_new_shape(c, o->mask, text, out, err);
-  msg_free(text);
+  int rc = sql.nomem ? msg_err_nomem(err) : msg_nested_new_shape(c, o->mask, sql.s, out, err);
+  msg_str_clear(&sql);
   return rc;
 }
 

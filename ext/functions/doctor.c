@@ -3,7 +3,6 @@
 #include <stdio.h>
 #include <string.h>
 
-#include "base/mem.h"
 #include "base/process.h"
 #include "base/str.h"
 #include "engine/monitor/monitor.h"
@@ -51,11 +50,8 @@ static int tell_compile_options(const struct examination *x, msg_err *err) {
       msg_str_appendf(&list, "%s%s", list.n ? ", " : "", option);
   if (list.n == 0)
     msg_str_append(&list, "nothing");
-  char *text = msg_str_take(&list);
-  if (!text)
-    return msg_err_nomem(err);
-  int rc = tell(x, "sqlite leaves out", text, NULL);
-  msg_free(text);
+  int rc = list.nomem ? msg_err_nomem(err) : tell(x, "sqlite leaves out", list.s, NULL);
+  msg_str_clear(&list);
   return rc;
 }
 
