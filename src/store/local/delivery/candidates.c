@@ -109,18 +109,6 @@ static int find_ready(msg_local_session *s, struct search *f, const char *topic,
   return rc == MSG_OK ? read_selected(f, stmt, err) : rc;
 }
 
-static int count_mortal(msg_local_session *s, const char *sql, struct search *f, const char *topic,
-                        int64_t *out, msg_err *err) {
-  sqlite3_stmt *stmt = NULL;
-  int rc = msg_local_bound(s, sql, &stmt, err, "tti", s->queue, topic, f->now_ms);
-  if (rc == MSG_OK)
-    rc = msg_local_row(s, stmt, err);
-  if (rc == MSG_OK)
-    *out = sqlite3_column_int64(stmt, 0);
-  msg_local_done(s, stmt);
-  return rc;
-}
-
 /* Which index costs less: the order with the expired in front, or those that live, sorted? */
 static int choose_mortal(msg_local_session *s, struct search *f, const char *topic,
                          const char **sql, msg_err *err) {
@@ -128,10 +116,10 @@ static int choose_mortal(msg_local_session *s, struct search *f, const char *top
   static const char sql_living[] = COUNT_MORTAL(">", TEXT(SORT_MANY));
   int64_t expired = 0, living = 0;
   *sql = SQL_MORTAL;
-  int rc = count_mortal(s, sql_expired, f, topic, &expired, err);
+  int rc = msg_local_number(s, sql_expired, &expired, err, "tti", s->queue, topic, f->now_ms);
   if (rc != MSG_OK || expired < EXPIRED_MANY)
     return rc;
-  rc = count_mortal(s, sql_living, f, topic, &living, err);
+  rc = msg_local_number(s, sql_living, &living, err, "tti", s->queue, topic, f->now_ms);
   if (rc == MSG_OK && living < SORT_MANY)
     *sql = SQL_MORTAL_END;
   return rc;
@@ -329,12 +317,8 @@ int msg_local_candidates_wide(msg_local_session *s, const char *node, const char
       "SELECT EXISTS(SELECT 1 FROM @.msg_store_message INDEXED BY msg_store_message_mortal_end"
       "  WHERE state = 2 AND queue = ?1 AND topic = ?2 AND delete_at > ?3)"
       " OR EXISTS(SELECT 1 FROM @.msg_store_lane WHERE queue = ?1 AND node = ?4 AND exclusive = 1)";
-  sqlite3_stmt *stmt = NULL;
-  int rc = msg_local_bound(s, sql, &stmt, err, "ttit", s->queue, topic, now_ms, node);
-  if (rc == MSG_OK)
-    rc = msg_local_row(s, stmt, err);
-  if (rc == MSG_OK)
-    *out = sqlite3_column_int(stmt, 0) != 0;
-  msg_local_done(s, stmt);
+  int64_t is_wide;
+  int rc = msg_local_number(s, sql, &is_wide, err, "ttit", s->queue, topic, now_ms, node);
+  *out = is_wide != 0;
   return rc;
 }
