@@ -186,10 +186,7 @@ static int add(msg_mongo_session *s, const char *node, msg_pattern *compiled, st
     msg_mongo_interest_widen(s->store);
   if (rc == MSG_OK)
     return MSG_OK;
-  msg_free(h.node);
-  msg_free(h.pattern);
-  msg_free(h.before);
-  msg_pattern_free(compiled);
+  msg_mongo_heard_clear(&h);
   return rc == MSG_NOMEM ? msg_err_nomem(err) : rc;
 }
 
@@ -245,10 +242,7 @@ int msg_mongo_unlisten(msg_session *base, const msg_actor *actor, const char *pa
   if (!old.node)
     return msg_err_set(err, MSG_NOTFOUND, "node '%s' does not listen to '%s'",
                        msg_show(actor->node).s, msg_show(pattern).s);
-  msg_free(old.node);
-  msg_free(old.pattern);
-  msg_free(old.before);
-  msg_pattern_free(old.compiled);
+  msg_mongo_heard_clear(&old);
   msg_mongo_presence_tell(s, actor->node, pattern, false, 0);
   return MSG_OK;
 }

@@ -9,7 +9,7 @@
 
 /* --- life ---------------------------------------------------------------------------------- */
 
-static void clear_heard(msg_mongo_heard *h) {
+void msg_mongo_heard_clear(msg_mongo_heard *h) {
   msg_free(h->node);
   msg_free(h->pattern);
   msg_free(h->before);
@@ -29,7 +29,7 @@ void msg_mongo_tend_free(msg_mongo_tend *t) {
   if (!t)
     return;
   for (size_t i = 0; i < t->heard_count; i++)
-    clear_heard(&t->heard[i]);
+    msg_mongo_heard_clear(&t->heard[i]);
   for (size_t i = 0; i < t->own_count; i++)
     msg_participant_clear(&t->own[i].row);
   for (size_t i = 0; i < t->claimed_count; i++)
@@ -148,7 +148,7 @@ void msg_mongo_heard_drop(msg_mongo_store *store, msg_mongo_queue *queue, const 
       i++;
       continue;
     }
-    clear_heard(h);
+    msg_mongo_heard_clear(h);
     *h = t->heard[--t->heard_count];
   }
   msg_mutex_unlock(t->mtx);

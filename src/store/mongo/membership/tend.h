@@ -18,6 +18,7 @@ typedef struct msg_mongo_heard { /* one node's listening to one pattern */
   int64_t epoch_ms; /* The server's time minus the monotonic clock when since_ms was set. */
   bool inherited;   /* See msg_mongo_listen. */
 } msg_mongo_heard;
+void msg_mongo_heard_clear(msg_mongo_heard *h);
 
 typedef struct msg_mongo_own { /* a node announced by this process */
   msg_mongo_queue *queue;
