@@ -311,7 +311,7 @@ static int keep_leases_of(void *arg, const msg_cursor_info *row) {
 
 /* Many programs exit without closing their connections. A forked child sees only its own stores. */
 static void keep_leases_at_exit(void) {
-  msg_engine_cursors(keep_leases_of, NULL, NULL);
+  msg_engine_cursors(keep_leases_of, NULL);
 }
 
 static int setup_once;

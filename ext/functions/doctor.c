@@ -400,7 +400,7 @@ int msg_doctor_rows(msg_connection *c, msg_doctor_fn fn, void *arg, msg_err *err
   if (rc == MSG_BUSY && locked)
     rc = tell(&x, "store", "not readable", err ? err->text : NULL);
   if (rc == MSG_OK)
-    rc = msg_engine_cursors(tell_cursor, &x, err);
+    rc = msg_engine_cursors(tell_cursor, &x);
   return rc;
 }
 

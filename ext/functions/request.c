@@ -23,7 +23,7 @@ static int await_call(msg_connection *c, msg_opened *o, msg_options *options, si
       call.session = call.aside;
     call.aside = NULL;
     left_ms = deadline_ms - msg_clock_mono_ms();
-    rc = left_ms > 0 ? msg_node_request(o->node, &call, m, left_ms, wanted, NULL, answers, err)
+    rc = left_ms > 0 ? msg_node_request(o->node, &call, m, left_ms, wanted, answers, err)
                      : MSG_TIMEOUT;
   }
   *stayed_locked = rc == MSG_BUSY && msg_clock_mono_ms() >= deadline_ms;
@@ -53,7 +53,7 @@ int msg_request_ask(msg_connection *c, msg_opened *o, msg_options *options, int6
       rc = await_call(c, o, options, wanted, answers, &stayed_locked, err);
   } else if ((rc = msg_connection_call(c, o, MSG_CALL_REQUEST, &call, err)) == MSG_OK &&
              (rc = msg_node_fill(o->node, m, options, err)) == MSG_OK) {
-    rc = msg_node_request(o->node, &call, m, timeout_ms, wanted, NULL, answers, err);
+    rc = msg_node_request(o->node, &call, m, timeout_ms, wanted, answers, err);
   }
   return rc == MSG_TIMEOUT ? msg_node_why_unanswered(o->node, o->session, m, err) : rc;
 }

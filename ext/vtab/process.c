@@ -44,7 +44,7 @@ static int load_cursors(msg_table *t, msg_rows *rows, msg_err *err) {
   if (rc != MSG_OK)
     return rc;
   struct cursor_listing listing = {rows, msg_node_store(o->node)};
-  return msg_engine_cursors(add_cursor, &listing, err);
+  return msg_engine_cursors(add_cursor, &listing);
 }
 
 /* --- msg_stats ----------------------------------------------------------------------------- */

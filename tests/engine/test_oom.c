@@ -114,12 +114,11 @@ static int send(scene *s, msg_err *err) {
 
 static int request(scene *s, msg_err *err) {
   msg_message m;
-  msg_oid id;
   int rc = build(&m, err);
   if (rc == MSG_OK)
     rc = msg_node_fill(s->a.node, &m, NULL, err);
   if (rc == MSG_OK)
-    rc = msg_node_request(s->a.node, &s->a.call, &m, 0, 2, &id, &s->list, err);
+    rc = msg_node_request(s->a.node, &s->a.call, &m, 0, 2, &s->list, err);
   msg_message_clear(&m);
   return rc == MSG_TIMEOUT ? MSG_OK : rc;
 }
@@ -210,11 +209,11 @@ static int take_row(void *arg, const msg_cursor_info *row) {
   return MSG_OK;
 }
 
-static int inspect(scene *s, msg_err *err) {
+static int inspect(scene *s, msg_err *) {
   int rows = 0;
   msg_node_undone(s->b.node, &s->id, 1);
   msg_node_forget(s->b.node);
-  int rc = msg_engine_cursors(take_row, &rows, err);
+  int rc = msg_engine_cursors(take_row, &rows);
   assert_true(rows >= 1);
   return rc;
 }

@@ -32,8 +32,9 @@ static void ask(void *arg) {
   asking *q = arg;
   msg_message m;
   make_request(q->p, q->topic, &m);
-  q->rc = msg_node_request(q->p->node, &q->p->call, &m, q->timeout_ms, q->answers, &q->id, &q->list,
-                           &q->err);
+  q->id = m.id;
+  q->rc =
+      msg_node_request(q->p->node, &q->p->call, &m, q->timeout_ms, q->answers, &q->list, &q->err);
   msg_message_clear(&m);
 }
 
@@ -218,27 +219,25 @@ static void refused_requests_send_nothing(void **state) {
   rig r;
   peer a;
   msg_message m;
-  msg_oid id;
   msg_err err = MSG_ERR_INIT;
   msg_list list = MSG_LIST_INIT;
   rig_open(&r, RIG_KIND(state));
   peer_open(&r, &a, "asker");
   make_request(&a, "ask", &m);
   a.call.blind = true;
-  assert_int_equal(msg_node_request(a.node, &a.call, &m, 100, 1, &id, &list, &err), MSG_MISUSE);
+  assert_int_equal(msg_node_request(a.node, &a.call, &m, 100, 1, &list, &err), MSG_MISUSE);
   assert_string_equal(err.text, "request on 'ask': nothing new can arrive while this transaction "
                                 "or statement locks the file: COMMIT first, or collect the rows "
                                 "into a TEMP table, then wait");
   a.call.blind = false;
-  assert_int_equal(msg_node_request(a.node, &a.call, &m, 100, 0, &id, &list, &err), MSG_INVALID);
-  assert_int_equal(msg_node_request(a.node, &a.call, &m, -1, 1, &id, &list, &err), MSG_INVALID);
+  assert_int_equal(msg_node_request(a.node, &a.call, &m, 100, 0, &list, &err), MSG_INVALID);
+  assert_int_equal(msg_node_request(a.node, &a.call, &m, -1, 1, &list, &err), MSG_INVALID);
   atomic_store(&a.interrupt, true);
-  assert_int_equal(msg_node_request(a.node, &a.call, &m, 100, 1, &id, &list, &err),
-                   MSG_INTERRUPTED);
+  assert_int_equal(msg_node_request(a.node, &a.call, &m, 100, 1, &list, &err), MSG_INTERRUPTED);
   atomic_store(&a.interrupt, false);
   assert_int_equal(fault_store_calls(r.store, FAULT_PUT), 0);
   fault_store_fail(r.store, FAULT_PUT, MSG_IO, 0, 1);
-  assert_int_equal(msg_node_request(a.node, &a.call, &m, 100, 1, &id, &list, &err), MSG_IO);
+  assert_int_equal(msg_node_request(a.node, &a.call, &m, 100, 1, &list, &err), MSG_IO);
   assert_int_equal(msg_node_stat(a.node, MSG_STAT_REQUESTS), 0);
   msg_message_clear(&m);
   rig_close(&r);

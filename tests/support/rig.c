@@ -248,7 +248,7 @@ static int take_row(void *arg, const msg_cursor_info *row) {
 msg_cursor_info rig_cursor(rig *r, char error[512]) {
   (void)r; /* a test has one store at a time */
   lookup l = {.error = error};
-  assert_int_equal(msg_engine_cursors(take_row, &l, NULL), MSG_OK);
+  assert_int_equal(msg_engine_cursors(take_row, &l), MSG_OK);
   return l.row;
 }
 

@@ -23,6 +23,6 @@ typedef struct msg_cursor_info {
 typedef int (*msg_cursor_fn)(void *arg, const msg_cursor_info *row);
 /** One row a store of this process. The row is borrowed; a non-zero return ends the walk with that
  *  code. */
-int msg_engine_cursors(msg_cursor_fn fn, void *arg, msg_err *err);
+int msg_engine_cursors(msg_cursor_fn fn, void *arg);
 
 #endif

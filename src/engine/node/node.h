@@ -211,11 +211,10 @@ int msg_node_find_duplicate(msg_node *node, msg_call *call, const msg_message *m
 /** Put a filled message. `id` is as for msg_node_send_one. */
 int msg_node_send(msg_node *node, msg_call *call, const msg_message *m, msg_oid *id, msg_err *err);
 /** Send a request (filled) and wait for up to `answers` answers. Appends what came. None:
- *  MSG_TIMEOUT. The request's id in *id (NULL allowed) even then. Inside a transaction of the
- *  host it leaves at once, through `aside`.
+ *  MSG_TIMEOUT. Inside a transaction of the host it leaves at once, through `aside`.
  *  Errors: MSG_MISUSE the host's transaction is on the messages already (text says the cure). */
 int msg_node_request(msg_node *node, msg_call *call, msg_message *request, int64_t timeout_ms,
-                     size_t answers, msg_oid *id, msg_list *out, msg_err *err);
+                     size_t answers, msg_list *out, msg_err *err);
 /** After a request's timeout, return MSG_MISUSE with the reason if no answer could have come, and
  *  otherwise MSG_TIMEOUT. */
 int msg_node_why_unanswered(msg_node *node, msg_session *session, const msg_message *request,

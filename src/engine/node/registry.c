@@ -342,8 +342,7 @@ static entry *next_entry(uint64_t serial) {
   return found;
 }
 
-int msg_engine_cursors(msg_cursor_fn fn, void *arg, msg_err *err) {
-  (void)err;
+int msg_engine_cursors(msg_cursor_fn fn, void *arg) {
   int rc = MSG_OK;
   uint64_t serial = 0;
   entry *e;

@@ -100,14 +100,12 @@ static void give_up(quest *q) {
 }
 
 static int request_and_collect(msg_use *u, const msg_message *request, msg_wait *w, quest *q,
-                               msg_oid *id, msg_err *err) {
+                               msg_err *err) {
   msg_node *node = u->node;
   int rc = ask(w, request, q, err);
   if (rc != MSG_OK)
     return rc;
   msg_node_count(node, MSG_STAT_REQUESTS, 1);
-  if (id)
-    *id = q->id;
   rc = collect(w, q, err);
   msg_reserve_drop(node, &q->id);
   if (rc == MSG_OK)
@@ -120,7 +118,7 @@ static int request_and_collect(msg_use *u, const msg_message *request, msg_wait 
 }
 
 int msg_node_request(msg_node *node, msg_call *call, msg_message *request, int64_t timeout_ms,
-                     size_t answers, msg_oid *id, msg_list *out, msg_err *err) {
+                     size_t answers, msg_list *out, msg_err *err) {
   msg_use u;
   msg_wait w;
   quest q = {.wanted = answers, .enough = answers, .before = out->n, .out = out};
@@ -144,7 +142,7 @@ int msg_node_request(msg_node *node, msg_call *call, msg_message *request, int64
     /* An answer that was read without a receipt would be read again as the next one. */
     q.skips_busy_timeout = q.is_call && answers == 1 && msg_wait_may_outlast_lock(&w);
     msg_look_news(&q.look);
-    rc = request_and_collect(&u, request, &w, &q, id, err);
+    rc = request_and_collect(&u, request, &w, &q, err);
     msg_look_end(&q.look);
     msg_wait_end(&w);
   }
