@@ -80,6 +80,13 @@ static inline int msg_record_report_existence(void *arg, const msg_named_record 
   return MSG_EXISTS;
 }
 
+typedef struct msg_record_body {
+  char *body;
+  int64_t version;
+} msg_record_body;
+/** For adapters: a msg_record_fn that fills a msg_record_body, whose text the caller frees. */
+int msg_record_copy_body(void *arg, const msg_named_record *record, msg_err *err);
+
 /** For adapters: return the version for a write. */
 static inline int64_t msg_record_new_version(void) {
   msg_oid id = msg_oid_new();

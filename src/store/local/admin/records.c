@@ -115,23 +115,12 @@ static int write_one(msg_session *base, request *r, msg_err *err) {
   return rc == MSG_OK && !r->changed ? msg_record_conflict(r->range.kind, r->range.from, err) : rc;
 }
 
-typedef struct found {
-  char *body;
-  int64_t version;
-} found;
-
-static int copy_record(void *arg, const msg_named_record *record, msg_err *err) {
-  found *f = arg;
-  *f = (found){msg_strdup(record->body), record->version};
-  return f->body ? MSG_OK : msg_err_nomem(err);
-}
-
 int msg_local_record_get(msg_session *base, const char *kind, const char *name, char **body,
                          int64_t *version, msg_err *err) {
-  found f = {NULL, MSG_RECORD_ABSENT};
+  msg_record_body f = {NULL, MSG_RECORD_ABSENT};
   request r = {.sql = SQL_GET,
                .range = {.kind = kind, .from = name, .limit = 1},
-               .fn = copy_record,
+               .fn = msg_record_copy_body,
                .arg = &f};
   int rc = msg_local_read((msg_local_session *)base, kind, read_records, &r, err);
   if (rc == MSG_OK) {

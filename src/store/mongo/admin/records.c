@@ -61,21 +61,10 @@ static int read_records(msg_mongo_session *s, const bson_t *filter, const bson_t
   return rc == MSG_OK ? l->stopped : rc;
 }
 
-typedef struct found {
-  char *body;
-  int64_t version;
-} found;
-
-static int copy_record(void *arg, const msg_named_record *record, msg_err *err) {
-  found *f = arg;
-  *f = (found){msg_strdup(record->body), record->version};
-  return f->body ? MSG_OK : msg_err_nomem(err);
-}
-
 int msg_mongo_record_get(msg_session *base, const char *kind, const char *name, char **body,
                          int64_t *version, msg_err *err) {
-  found f = {NULL, MSG_RECORD_ABSENT};
-  listing l = {.kind = kind, .fn = copy_record, .arg = &f};
+  msg_record_body f = {NULL, MSG_RECORD_ABSENT};
+  listing l = {.kind = kind, .fn = msg_record_copy_body, .arg = &f};
   msg_auto_bson *filter = record_filter(kind, name, MSG_RECORD_ANY);
   int rc = read_records((msg_mongo_session *)base, filter, NULL, &l, err);
   if (rc != MSG_OK) {
