@@ -2,9 +2,10 @@
  *
  * xBestIndex writes the plan as words, one for each value that xFilter gets, in order, then words
  * without a value: "topic=", "state[]" (a whole IN list), "timestamp>=", "limit", "order",
- * "newest", "fields(id,topic)". A word like "value#" is only for a join (scan.h). EXPLAIN QUERY PLAN shows it. The filter may give more rows than
- * asked for, never fewer: SQLite checks every row again. Comparisons whose meaning hangs on a
- * collation or on an affinity that is not known here stay with SQLite. */
+ * "newest", "fields(id,topic)". A word like "value#" is only for a join (scan.h). EXPLAIN QUERY
+ * PLAN shows it. The filter may give more rows than asked for, never fewer: SQLite checks every row
+ * again. Comparisons whose meaning hangs on a collation or on an affinity that is not known here
+ * stay with SQLite. */
 #ifndef MSG_EXT_PLAN_H
 #define MSG_EXT_PLAN_H
 

@@ -13,7 +13,7 @@ enum {
   BYTES_MAX = 64 << 20, /* Of more rows, the cache keeps only the hashes and the ids. */
   IDS_MAX = 1000,       /* It asks the store for at most this many of those at once. */
   CREDIT_MIN = 16384,   /* Indexed scans go to the store until they have cost this many rows. */
-  NEARBY_MS = 4,        /* The cost of a scan is that of a store which answers within this time. */
+  NEARBY_MS = 4,        /* Each further time of this length counts as the cost of one more scan. */
   RECENT_KEYS = 64,
   /* MongoDB closes a cursor that is idle for ten minutes, so an old source is not continued. */
   CONTINUE_MAX_MS = 60000
@@ -156,7 +156,7 @@ static int keep_next(msg_scan *s, msg_err *err) {
   return MSG_OK;
 }
 
-/* Reads up to `most` rows in all. After the last one it fills the buckets, in the source's order. */
+/* Reads up to `most` rows in all. After the last one it fills the buckets, keeping the order. */
 static int read_ahead(msg_scan *s, size_t most, msg_err *err) {
   kept_rows *k = &s->cache->kept;
   int rc = MSG_OK;
@@ -312,8 +312,8 @@ static int look_up(msg_scan_request *r, msg_err *err) {
   cache *c = s->cache;
   const size_t cost = c->keys ? s->ops->cost(r, c->keys) : MSG_SCAN_UNINDEXED;
   const bool is_indexed = cost != MSG_SCAN_UNINDEXED;
-  /* Such scans gain only from rows in memory that need no further test. */
-  const bool is_exact = is_indexed || !c->keys;
+  /* Such a scan gains nothing from the cache if it loses its other terms, or has only ids. */
+  const bool needs_exact_rows = is_indexed || !c->keys;
   c->hash = 0;
   for (int i = 0; i < c->argc; i++) {
     msg_value v;
@@ -322,7 +322,7 @@ static int look_up(msg_scan_request *r, msg_err *err) {
       if (rc != MSG_OK || !has_hash(&v))
         return rc;
       c->hash = add_hash(c->hash, v);
-    } else if (c->arguments[i].varies && is_exact) {
+    } else if (c->arguments[i].varies && needs_exact_rows) {
       return MSG_OK;
     }
   }
@@ -330,7 +330,7 @@ static int look_up(msg_scan_request *r, msg_err *err) {
   c->recent[c->hash % RECENT_KEYS] = c->hash;
   c->credit += is_indexed ? cost * (size_t)(1 + c->fastest_ms / NEARBY_MS) : 0;
   const bool waits = c->scans < 1U << c->sources || (is_indexed && c->credit < CREDIT_MIN);
-  if (c->kept.is_open ? is_exact && c->kept.bytes > BYTES_MAX : waits)
+  if (c->kept.is_open ? needs_exact_rows && c->kept.bytes > BYTES_MAX : waits)
     return MSG_OK;
   int rc = c->kept.is_open ? MSG_OK : open_kept(r, err);
   if (rc == MSG_OK && c->keys)

@@ -400,12 +400,13 @@ static int bind(msg_local_session *s, const struct text *t, sqlite3_stmt *stmt, 
   return rc == SQLITE_OK ? MSG_OK : msg_local_fail(s, rc, s->what, err);
 }
 
-/* Tells whether the filter admits nearly all states, or the ready jobs while those are many. */
+/* Tells whether the filter admits nearly all states, or the ready jobs while those are many. A
+ * count needs no rows, so the indexes serve it better. */
 static int wants_most(msg_local_session *s, const msg_filter *f, bool *out, msg_err *err) {
   static const char many_are_ready[] =
-      "SELECT 1 FROM @.msg_store_ready LIMIT 1 OFFSET 1000 + coalesce((SELECT max(seq) FROM"
-      " @.msg_store_message NOT INDEXED) - (SELECT min(seq) FROM @.msg_store_message NOT INDEXED), "
-      "0) / 8";
+      "SELECT 1 FROM @.msg_store_ready LIMIT 1 OFFSET 1000 + coalesce("
+      "(SELECT max(seq) FROM @.msg_store_message NOT INDEXED) -"
+      " (SELECT min(seq) FROM @.msg_store_message NOT INDEXED), 0) / 8";
   if (f->topic_count || is_led(f) || wants_next(f) || (msg_local_only_counts(f) && !f->order) ||
       (f->states && !(f->states & BIT(READY))))
     return MSG_OK;

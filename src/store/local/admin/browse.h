@@ -6,6 +6,7 @@
 
 #define MSG_LOCAL_ANY_STATE ((1u << MSG_STATE_COUNT) - 1)
 
+/** Tells whether the caller reads nothing of a message but its seq. */
 static inline bool msg_local_only_counts(const msg_filter *f) {
   return !(~f->unused & (MSG_FIELDS_ALL | MSG_FIELDS_OTHER) & ~MSG_FIELD_BIT(SEQ));
 }

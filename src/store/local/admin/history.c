@@ -16,10 +16,10 @@
   " AND id = ?6 AND topic = coalesce(?5, topic) ORDER BY finished_at " order ", seq " order
 
 /* The index orders the runs of each topic and outcome by time. OF_TOPIC and MERGED merge these
- * lists, so a reader that stops early pays only for its rows and one search in each. The queue of the
- * recursive query holds the next run of each list. Without the LIMIT, SQLite 3.40 may drop its
- * order. With a join, outdated statistics could make SQLite scan the runs, so both give only
- * the seq, by which the run is read. The plus in `+at` removes that column's affinity, which
+ * lists, so a reader that stops early pays only for its rows and for one search in each list. The
+ * queue of the recursive query holds the next run of each list. Without the LIMIT, SQLite 3.40 may
+ * drop its order. With a join, outdated statistics could make SQLite scan the runs, so both give
+ * only the seq, by which the run is read. The plus in `+at` removes that column's affinity, which
  * would make SQLite 3.54 sort all runs of one millisecond to find the next one. */
 #define INDEX " FROM @.msg_store_run " MSG_LOCAL_RUNS_BY_TOPIC " WHERE queue = ?1"
 #define LIST(outcome)                                                                              \

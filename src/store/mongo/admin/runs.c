@@ -17,8 +17,7 @@ typedef struct listing {
   const bson_t *first;     /* The document that opening has read, until it is handed out. */
   msg_mongo_run current;
   int64_t now_ms;
-  uint32_t
-      batch; /* Unless this is 0, it is the size of the next batch, which grows with each run. */
+  uint32_t batch; /* Unless this is 0, it is the size of the next batch. */
 } listing;
 
 static void end_cursor(listing *l) {
@@ -82,10 +81,10 @@ static bson_t *filter_of(const msg_run_filter *f, bool plain) {
 static bson_t *options_of(const msg_run_filter *f, const msg_mongo_store *store) {
   const int order = f->newest_first ? -1 : 1;
   const size_t batch = f->search.n > 0 ? MSG_MONGO_SEARCH_BATCH : f->batch;
-  msg_auto_bson *omitted = MSG_BSON({If(f->unused & MSG_RUN_BIT(VALUE)) "value": 0,
-                If(f->unused & MSG_RUN_BIT(RESULT)) "result": 0,
-                If(f->unused & MSG_RUN_BIT(ERROR)) "error": 0,
-                If(f->unused & MSG_RUN_BIT(DETAIL)) "detail": 0});
+  msg_auto_bson *omitted = MSG_BSON({
+    If(f->unused & MSG_RUN_BIT(VALUE)) "value": 0, If(f->unused & MSG_RUN_BIT(RESULT)) "result": 0,
+    If(f->unused & MSG_RUN_BIT(ERROR)) "error": 0,
+    If(f->unused & MSG_RUN_BIT(DETAIL)) "detail": 0});
   bson_t *opts = MSG_BSON({If(f->id || f->newest_first) ...{
                   "sort": {"finished_at": Int32(order), If(f->id) "attempt": Int32(order)},
                   "allowDiskUse": true},

@@ -70,7 +70,7 @@ static bool reads_lock_last(const msg_filter *f) {
   return f->id_count == 1 && !f->states && !f->term_count && !f->ignores_locks;
 }
 
-/* One command can then bring both. Older servers join no sharded collection. */
+/* Such a query brings the lock with it. Older servers cannot join a sharded collection. */
 static bool joins_lock(const msg_mongo_scan *scan, const msg_filter *f) {
   return reads_lock_last(f) && !scan->s->store->plain && !scan->s->store->sharded;
 }
@@ -185,9 +185,9 @@ static bson_t *computed_key(const msg_mongo_scan *scan, const msg_filter *f, boo
   if (f->order < MSG_ORDER_TIMESTAMP || (f->order == MSG_ORDER_DELIVERY && !may_wait))
     return NULL;
   const char *override = f->order == MSG_ORDER_TIMESTAMP ? "$sq.sent" : "$sq.deliver_at";
-  bson_t *stored = f->order == MSG_ORDER_ATTEMPTS
-      ? MSG_BSON({"$ifNull": ["$sq.attempts", 0]})
-                 : MSG_BSON({"$ifNull": [Name(override), "$timestamp"]});
+  bson_t *stored = MSG_BSON({"$ifNull": [
+    If(f->order == MSG_ORDER_ATTEMPTS) ...["$sq.attempts", 0],
+    If(f->order != MSG_ORDER_ATTEMPTS) ...[Name(override), "$timestamp"]]});
   if (scan->s->store->plain)
     return stored;
   return MSG_BSON({"$convert": {"input": Take(stored), "to": "long", "onError": 0, "onNull": 0}});
