@@ -154,6 +154,7 @@ static void only_repeated_scans_keep_rows_and_only_64_megabytes(void **state) {
            "orders LIMIT 80",
            MEGABYTE);
 #define SIZES "sum(length(value)) >> 20 FROM msg_jobs WHERE topic = 'big'"
+  assert_int_equal(peak_of("SELECT count(state) FROM msg_jobs WHERE topic = 'big'", 80), 0);
   assert_in_range(peak_of("SELECT " SIZES, 80), 1, 8);
   assert_in_range(
       peak_of("SELECT sum((SELECT " SIZES " AND priority > o.id)) FROM orders o WHERE id < 4", 240),

@@ -147,6 +147,12 @@ class QueryCost(Case):
     def test_a_limit_reads_few_jobs_of_several_collections(self):
         self.check_limits("multi")
 
+    def test_the_most_attempts_and_the_newest_runs_download_few_documents(self):
+        self.fill()
+        self.check("SELECT value FROM msg_jobs ORDER BY attempts DESC, seq DESC LIMIT 5", 5, nreturned=50)
+        self.db("canceller").one("SELECT msg_purge('mail')")
+        self.check("SELECT value FROM msg_runs ORDER BY finished_at DESC LIMIT 150", 150, nreturned=MANY * 2 // 3)
+
     def test_the_limit_applies_after_the_check(self):
         done = [java_message("t", exclusive=True, ttl_ms=0, priority=1, processed_by=["java"]) for _ in range(99)]
         self.insert(*done, *[java_message("t", exclusive=True, ttl_ms=0) for _ in range(9)])
