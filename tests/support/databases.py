@@ -10,7 +10,7 @@ from mongod_cluster import Admin, CommandError
 
 # These collections stay, with the indexes that any first call creates. All others are dropped.
 KEPT = {"msg", "msg_lck", "msg_keys", "msg_participants", "sq.records.msg"}
-ON_DEMAND_INDEXES = {"sq_group", "sq_direct", "sq_answer", "sq_key", "sq_member", "sq_waiting"}
+ON_DEMAND_INDEXES = {"sq_group", "sq_direct", "sq_answer", "sq_member", "sq_waiting"}
 
 emptied = {}  # The database that the next case may use, by the URI of its server.
 

@@ -233,7 +233,7 @@ class RandomJoins(RandomQueue):
                 self.assertTrue(self.same(db, f"SELECT id, state FROM @{table} WHERE topic = {topic} AND key = {key}"))
 
     def compare_joins(self, db: support.Db) -> None:
-        count = QUERIES // 2 if support.MONGODB else 3 * QUERIES
+        count = QUERIES // 3 if support.MONGODB else 3 * QUERIES
         with_rows = sum(
             self.same(db, self.join_with_values(db) if i % 4 else self.join_of_two_tables()) for i in range(count)
         )

@@ -39,7 +39,7 @@ class Reuse(Case):
         self.assertTrue(reused)
         self.assertNotIn("mmsg_other", found)
         ours = {name for name in found["msg"] if name.startswith("sq_")}
-        self.assertEqual(ours, {"sq_claim", "sq_topic", "sq_due", "sq_head"})
+        self.assertEqual(ours, {"sq_claim", "sq_topic", "sq_due", "sq_head", "sq_key"})
 
     def test_the_database_of_a_killed_node_is_not_used_again(self):
         self.assertEqual(self.following(lambda case: case.worker().rows("SELECT msg_enqueue('t', 1)")), (False, {}))

@@ -1,7 +1,9 @@
 """Which indexes there are: each costs every mark and every send. And such as another process is
 still building, which the server lists as if they were there.
 """
+import os
 import re
+import subprocess
 
 from harness import Background, Case, OwnServer, java_message, main, support, until
 from intercept import intercepted
@@ -22,7 +24,7 @@ class OnDemand(Listing):
         return {name for name in self.listed() if name.startswith("sq_")}
 
     def test_who_needs_one_makes_it(self):
-        n, few = self.db("n"), {"sq_claim", "sq_topic", "sq_due", "sq_head"}
+        n, few = self.db("n"), {"sq_claim", "sq_topic", "sq_due", "sq_head", "sq_key"}
         n.enqueue("t", "x")
         n.send("t", "x")
         claim = n.claim("t")
@@ -34,8 +36,15 @@ class OnDemand(Listing):
         self.assertEqual(self.ours(), few | {"sq_direct", "sq_group"})
         n.one("SELECT msg_request('t', 'x', 50)")
         self.assertEqual(self.ours(), few | {"sq_direct", "sq_group", "sq_answer"})
-        n.enqueue("t", "x", key="k", on_duplicate="replace")
-        self.assertEqual(self.ours(), few | {"sq_direct", "sq_group", "sq_answer", "sq_key"})
+
+    def test_an_older_collection_gets_the_index_of_the_keys_only_for_a_send_that_needs_it(self):
+        self.db("first", path=self.path + ".first").enqueue("t", "x")
+        self.admin.run(self.database, {"dropIndexes": "msg", "index": "sq_key"})
+        for on_duplicate in "ignore", "replace":
+            script = f".load '{os.environ['MSG_SO']}'\nSELECT msg_open('{support.target_of(self.path)}');"
+            script += f"""SELECT msg_enqueue('t', 1, '{{"key": "k", "on_duplicate": "{on_duplicate}"}}');"""
+            subprocess.run([support.SQLITE3], input=script, capture_output=True, text=True, check=True)
+            self.assertEqual("sq_key" in self.ours(), on_duplicate == "replace")
 
     def test_a_claim_restores_a_dropped_index_however_long_its_query_is(self):
         n = self.db("n")

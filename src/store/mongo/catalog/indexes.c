@@ -304,9 +304,15 @@ static int ensure_once(msg_mongo_session *s, msg_mongo_use *u, const char *colle
       !u->store->plain)
     rc = create_collection(u, collection, err);
   uint64_t there = found.there;
-  for (size_t i = 0; i < n; i++)
+  bool is_new = want == of_messages && s->place->kind != MSG_MONGO_LANES;
+  for (size_t i = 0; i < n; i++) {
+    is_new = is_new && !(is_ours(&want[i]) && there >> i & 1);
     if (want[i].flags & OF_SETS && there >> i & 1)
       s->queue->uses_sets = true;
+  }
+  /* Queries use sq_key too. Later, its build could take longer than a send may wait for it. */
+  if (rc == MSG_OK && is_new)
+    msg_mongo_need_keys(s);
   if (rc == MSG_OK)
     rc = ensure_as(s, u, collection, want, n, there, &narrow, err);
   if (rc != MSG_OK && !narrow)

@@ -105,7 +105,7 @@ int msg_mongo_routes_ready(const msg_mongo_session *s, msg_mongo_use *u, const m
     if (grouped)
       msg_mongo_need_groups(&at);
     for (size_t k = 0; k < r->at[i].n; k++)
-      if (r->at[i].items[k]->message->key)
+      if (r->at[i].items[k]->message->replaces || r->at[i].items[k]->message->keeps)
         msg_mongo_need_keys(&at);
     for (size_t k = 0; rc == MSG_OK && k < r->at[i].n; k++) {
       const msg_message *m = r->at[i].items[k]->message;
