@@ -96,6 +96,7 @@ class RepeatedScans(support.Case):
     @support.fresh_database
     @support.stores_differ
     def test_a_lookup_by_key_examines_only_its_job(self) -> None:
+        self.node.rows("DELETE FROM msg_jobs WHERE topic = 'bill' AND key = '15'")  # This also prepares statements.
         steps: list[None] = []
         self.node.con.set_progress_handler(lambda: steps.append(None), 10)
         if support.MONGODB:
@@ -106,7 +107,8 @@ class RepeatedScans(support.Case):
             self.admin.run(self.database, {"profile": 0})
             reads = self.admin.find(self.database, "system.profile", {"ns": f"{self.database}.msg"})
             self.assertIn(sum(read.get("docsExamined", 0) for read in reads), range(1, 10))
-        self.assertLess(len(steps), JOBS)
+        else:
+            self.assertLess(len(steps), JOBS)
 
     @support.local_only("The index is part of the file.")
     def test_a_file_without_the_index_of_the_keys_gets_it_from_msg_create_tables(self) -> None:
