@@ -48,11 +48,11 @@ static int report_omitted(const examination *x, enum finding kind) {
 
 /* ---- paused topics ---- */
 
-static int report_policy_pause(examination *x, const char *topic, int64_t ready,
-                               const char *policy) {
+static int report_policy_pause(examination *x, const msg_count *topic, const char *policy) {
   char text[TEXT_MAX];
-  snprintf(text, sizeof text, "%s: %lld ready, paused by the policy '%s'", msg_show(topic).s,
-           (long long)ready, msg_show(policy).s);
+  snprintf(text, sizeof text, "%s: %lld ready, paused by the policy '%s'%s",
+           msg_show(topic->name).s, (long long)topic->ready, msg_show(policy).s,
+           topic->locked > 0 ? ", but " MSG_JAVA_IGNORES_PAUSE : "");
   msg_str advice = MSG_STR_INIT;
   msg_advise_resuming(&advice, policy);
   int rc = advice.nomem ? MSG_NOMEM : report(x, PAUSED, text, advice.s);
@@ -65,7 +65,7 @@ static int check_pauses(examination *x, const msg_count *topic) {
   if (!policy)
     return MSG_OK;
   int rc = msg_texts_note(&x->pausing, policy);
-  return rc == MSG_OK ? report_policy_pause(x, topic->name, topic->ready, policy) : rc;
+  return rc == MSG_OK ? report_policy_pause(x, topic, policy) : rc;
 }
 
 /* A forgotten pause will hold up the next job, so it is named even while nothing waits. */
@@ -74,7 +74,7 @@ static int check_idle_pauses(examination *x) {
   for (size_t i = 0; rc == MSG_OK && x->policies && i < x->policies->n; i++) {
     const char *policy = msg_pattern_text(x->policies->rows[i].pattern);
     if (x->policies->rows[i].policy.paused && !msg_texts_have(&x->pausing, policy))
-      rc = report_policy_pause(x, policy, 0, policy);
+      rc = report_policy_pause(x, &(msg_count){.name = (char *)policy}, policy);
   }
   return rc;
 }

@@ -2,7 +2,7 @@
 #include "engine/monitor/diagnosis.h"
 #include "ext/vtab/snapshot.h"
 
-enum { TOPIC, CAUSE, EXPLANATION, ADVICE, COLUMNS };
+enum { TOPIC, CAUSE, EXPLANATION, ADVICE, STALLED, COLUMNS };
 
 static int add_row(void *rows, const msg_diagnosis *diagnosis) {
   msg_value *row = msg_rows_add(rows);
@@ -12,6 +12,7 @@ static int add_row(void *rows, const msg_diagnosis *diagnosis) {
   msg_rows_text(rows, &row[CAUSE], diagnosis->cause);
   msg_rows_text(rows, &row[EXPLANATION], diagnosis->explanation);
   msg_rows_text(rows, &row[ADVICE], diagnosis->advice);
+  row[STALLED] = msg_value_int(diagnosis->stalled);
   return msg_rows_status(rows);
 }
 
@@ -26,7 +27,8 @@ int msg_table_backlogs_register(msg_connection *c) {
   static const msg_snapshot_def table = {
       .name = "msg_backlogs",
       .summary = "Says why the jobs of each topic wait, and what to do.",
-      .sql = "CREATE TABLE x(topic TEXT, cause TEXT, explanation TEXT, advice TEXT)",
+      .sql = "CREATE TABLE x(topic TEXT, cause TEXT, explanation TEXT, advice TEXT,"
+             " stalled INTEGER HIDDEN)",
       .columns = COLUMNS,
       .load = load,
       .can_load_one = true,

@@ -22,8 +22,7 @@ static int allowed_restarts(void) {
   return retries - 1 - retries / 10;
 }
 
-/* A restart ends the read transaction only if nothing else keeps it open. */
-static bool can_restart(sqlite3 *db, const char *schema) {
+bool msg_can_restart(sqlite3 *db, const char *schema) {
   int running = 0;
   for (sqlite3_stmt *s = sqlite3_next_stmt(db, NULL); s; s = sqlite3_next_stmt(db, s))
     running += sqlite3_stmt_busy(s) != 0;
@@ -49,7 +48,7 @@ int msg_lock_or_restart(msg_connection *c, msg_opened *o, bool *restarts, msg_er
   struct msg_restarts r = c->restarts;
   c->restarts.count = 0;
   int rc = msg_session_lock(o->session, err);
-  if (rc != MSG_BUSY || !can_restart(c->db, o->schema))
+  if (rc != MSG_BUSY || !msg_can_restart(c->db, o->schema))
     return rc;
   const int64_t now_ms = msg_clock_mono_ms();
   if (r.count == 0 || now_ms - r.last_ms > RESTART_GAP_MS)

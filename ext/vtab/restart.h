@@ -8,6 +8,8 @@
 
 #include "ext/connection/connection.h"
 
+/** A restart ends the read transaction on the schema only if nothing else keeps it open. */
+bool msg_can_restart(sqlite3 *db, const char *schema);
 /** Takes the write lock in xBegin. With MSG_BUSY, *restarts tells whether to start again. */
 int msg_lock_or_restart(msg_connection *c, msg_opened *o, bool *restarts, msg_err *err);
 

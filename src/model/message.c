@@ -16,7 +16,7 @@ void msg_message_init(msg_message *m) {
 static void free_texts(msg_message *m) {
   char *texts[] = {m->msg,      m->map,    m->additional, m->processed_by, m->key,
                    m->group,    m->reason, m->owner,      m->part_of,      m->wait_for,
-                   m->progress, m->signal, m->sleep,      m->extra};
+                   m->progress, m->signal, m->sleep,      m->extra,        m->java_worker};
   for (size_t i = 0; i < sizeof texts / sizeof texts[0]; i++)
     if (texts[i])
       msg_free(texts[i]);
@@ -47,10 +47,10 @@ static bool own_text(char **field) {
 /* Takes over every text; those after a failed one become NULL, so that clear frees no borrowed
  * text. */
 static bool own_texts(msg_message *m) {
-  char **fields[] = {&m->topic,        &m->msg,     &m->map,      &m->additional, &m->sender,
-                     &m->sender_host,  &m->key,     &m->group,    &m->reason,     &m->owner,
-                     &m->processed_by, &m->part_of, &m->wait_for, &m->progress,   &m->signal,
-                     &m->sleep,        &m->extra};
+  char **fields[] = {&m->topic,        &m->msg,     &m->map,        &m->additional, &m->sender,
+                     &m->sender_host,  &m->key,     &m->group,      &m->reason,     &m->owner,
+                     &m->processed_by, &m->part_of, &m->wait_for,   &m->progress,   &m->signal,
+                     &m->sleep,        &m->extra,   &m->java_worker};
   bool ok = true;
   for (size_t i = 0; i < sizeof fields / sizeof fields[0]; i++) {
     if (ok)

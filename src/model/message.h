@@ -75,6 +75,7 @@ typedef struct msg_message {
   /* From MongoDB: a Java node may have sent this job, and then deletes it by id at its expiry. */
   bool sender_deletes;
   msg_oid origin;       /* From MongoDB: the id that such a job had before it died, or zero. */
+  char *java_worker;    /* From MongoDB: this Java node has marked the job as processed. */
   bool is_unsent;       /* From a scan: the open transaction sends it, so no server has it yet. */
   bool was_lost;        /* From a claim: the previous attempt ended without a settlement. */
   bool runs_alone;      /* From a worker's claim: it may have killed its worker. */

@@ -305,8 +305,9 @@ typedef struct msg_count {
   char *name; /* topic or queue */
   int64_t depth, ready, delayed, claimed, blocked, dead;
   int64_t broadcasts; /* live broadcasts and directs, part of ready */
-  int64_t listeners;  /* nodes alive that listen (a queue: to anything) */
-  int64_t oldest_ms;  /* The due message that has waited longest did so since then; 0 if none. */
+  /* These live nodes listen (a queue: to anything). It is -1 if only Java nodes may do so. */
+  int64_t listeners;
+  int64_t oldest_ms; /* The due message that has waited longest did so since then; 0 if none. */
   int64_t claimed_since_ms; /* A topic's oldest claim began then; 0 if it has none. */
   int64_t locked; /* Java nodes hold these of the claimed jobs, so max_claimed leaves them out. */
   int64_t marked; /* These of the locked jobs look finished, so high_water leaves them out. */

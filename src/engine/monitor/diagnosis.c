@@ -10,7 +10,7 @@
 #include "model/options.h"
 #include "model/unknown_task.h"
 
-enum { STALLED_MS = 60000, STALLED_LOCK_MS = 600000 };
+enum { STALLED_MS = 60000 };
 static const char UNKNOWN_TASK[] = "unknown_task", UNKNOWN[] = "unknown";
 static const char NO_RECIPIENT[] = "no_recipient";
 
@@ -88,36 +88,42 @@ static double per_second(int64_t count, int64_t span_ms) {
 }
 
 static double ended_per_s(const msg_evidence *e) {
-  return e->samples.span_ms > 0 ? per_second(e->samples.acked + e->samples.dead, e->samples.span_ms)
-                                : per_second(e->runs.done + e->runs.dead, e->runs.span_ms);
+  const double ours = e->samples.span_ms > 0
+                          ? per_second(e->samples.acked + e->samples.dead, e->samples.span_ms)
+                          : per_second(e->runs.done + e->runs.dead, e->runs.span_ms);
+  return ours + (e->java.is_working ? e->java.ended_per_s : 0);
 }
 
 /* Continues a sentence with how fast the backlog changes, and returns the cause that this shows. */
 static const char *append_pace(const msg_evidence *e, msg_str *text) {
-  double ended = ended_per_s(e), sent = per_second(e->samples.sent, e->samples.span_ms);
+  const double ended = ended_per_s(e);
+  const double sent =
+      e->java.takes_part ? e->java.sent_per_s : per_second(e->samples.sent, e->samples.span_ms);
   if (ended <= 0) {
-    msg_str_append(text, e->samples.span_ms > 0 || e->runs.all > 0
+    msg_str_append(text, e->samples.span_ms > 0 || e->runs.all > 0 || e->java.is_working
                              ? "; no job is known to have ended recently"
                              : "; how fast jobs arrive and end is not known without samples");
     return UNKNOWN;
   }
-  if (e->samples.span_ms == 0 || e->count.broadcasts > 0) { /* Broadcasts count as sent too. */
+  /* In the samples, broadcasts count as sent too. */
+  if (!e->java.takes_part && (e->samples.span_ms == 0 || e->count.broadcasts > 0)) {
     msg_str_appendf(text,
                     "; %s/s end, so it would drain in %s if no more came, but how many arrive is "
                     "not known",
                     rounded(ended).s, drain_time(e, ended).s);
     return UNKNOWN;
   }
+  const char *bound = e->java.is_working ? "at least " : "";
   if (sent < ended) {
     msg_str_appendf(text,
-                    "; jobs end faster than they arrive (%s/s in, %s/s out), so it drains in %s",
-                    rounded(sent).s, rounded(ended).s, drain_time(e, ended - sent).s);
+                    "; jobs end faster than they arrive (%s/s in, %s%s/s out), so it drains in %s",
+                    rounded(sent).s, bound, rounded(ended).s, drain_time(e, ended - sent).s);
     return "draining";
   }
   msg_str_appendf(
       text,
-      "; jobs arrive %s they end (%s/s in, %s/s out), and it would drain in %s if no more came",
-      sent > ended ? "faster than" : "as fast as", rounded(sent).s, rounded(ended).s,
+      "; jobs arrive %s they end (%s/s in, %s%s/s out), and it would drain in %s if no more came",
+      sent > ended ? "faster than" : "as fast as", rounded(sent).s, bound, rounded(ended).s,
       drain_time(e, ended).s);
   return "growing";
 }
@@ -134,7 +140,8 @@ static const char *paused(const msg_evidence *e, finding *f) {
   const char *policy = msg_policies_source(e->policies, e->count.name, MSG_POLICY_PAUSED);
   if (!policy)
     return NULL;
-  msg_str_appendf(&f->text, "It is paused by the policy '%s'", policy);
+  msg_str_appendf(&f->text, "It is paused by the policy '%s'%s", policy,
+                  e->java.is_working ? ", but " MSG_JAVA_IGNORES_PAUSE : "");
   msg_advise_resuming(&f->advice, policy);
   return "paused";
 }
@@ -209,7 +216,7 @@ static const char *unknown_worker(finding *f, const char *text) {
 }
 
 static const char *unclaimed(const msg_evidence *e, finding *f) {
-  if (!e->ready_overdue || e->served)
+  if (!e->ready_overdue || e->served || e->java.is_working)
     return NULL;
   if (e->claims > 0 && e->claims == e->claims_of_dead_nodes) {
     f->stalled = e->oldest_age_ms >= STALLED_MS;
@@ -236,29 +243,34 @@ static const char *unclaimed(const msg_evidence *e, finding *f) {
   return "no_worker";
 }
 
-/* Behind a backlog of ready jobs, even a fresh lock is on an old job. */
+/* Behind a backlog of ready jobs, even a live node's fresh lock is on an old job. Such a node may
+ * also be running its other jobs, so only one of them is freed. */
 static const char *stale_claim(const msg_evidence *e, finding *f) {
-  long long jobs = e->stale.jobs;
-  if (jobs == 0 || e->ready_overdue)
+  static const struct {
+    const char *node, *advice;
+  } OWNERS[] = {[MSG_OWNER_ALIVE] = {"Java", "if that node no longer works on the job"},
+                [MSG_OWNER_UNLISTED] = {"unlisted Java",
+                                        "a live Java node need not announce itself, so check first "
+                                        "that this one has stopped; to free its jobs"},
+                [MSG_OWNER_DEAD] = {"dead", "to free the jobs of that node"}};
+  const long long jobs = e->stale.jobs;
+  const bool is_alive = e->stale.state == MSG_OWNER_ALIVE;
+  if (jobs == 0 || (is_alive && e->ready_overdue))
     return NULL;
   msg_str_appendf(&f->text,
-                  "%lld %s under an old lock or claim; the oldest has been due for %s, and the %s "
+                  "%lld %s under a stale lock or claim; one has been due for %s, and the %s node "
                   "'%s' holds it",
                   jobs, jobs == 1 ? "job is" : "jobs are",
-                  duration((double)e->stale.age_ms / 1000).s,
-                  e->stale.has_dead_owner ? "dead node" : "Java node", msg_show(e->stale.owner).s);
+                  duration((double)e->stale.age_ms / 1000).s, OWNERS[e->stale.state].node,
+                  msg_show(e->stale.owner).s);
   if (e->stale.left_ms < MSG_DURATION_MAX_MS)
     msg_str_appendf(&f->text, " for another %s", duration((double)e->stale.left_ms / 1000).s);
-  msg_str_append(
-      &f->advice,
-      "if no node works on these jobs any more, run DELETE FROM msg_locks WHERE id IN (");
-  for (long long i = 0; i < jobs && i < MSG_STALE_IDS_MAX; i++) {
-    char id[MSG_OID_HEX + 1];
-    msg_oid_hex(&e->stale.ids[i], id);
-    append_sql(&f->advice, i ? ", " : "", id, "");
-  }
-  msg_str_append(&f->advice, ");");
-  f->stalled = e->stale.has_dead_owner || e->stale.age_ms >= STALLED_LOCK_MS;
+  char id[MSG_OID_HEX + 1];
+  msg_oid_hex(&e->stale.id, id);
+  msg_str_append(&f->advice, OWNERS[e->stale.state].advice);
+  append_sql(&f->advice, ", run DELETE FROM msg_locks WHERE owner = ", e->stale.owner, " AND ");
+  append_sql(&f->advice, is_alive ? "id = " : "topic = ", is_alive ? id : e->count.name, ";");
+  f->stalled = true;
   return "stale_claim";
 }
 
@@ -317,7 +329,10 @@ static const char *slow(const msg_evidence *e, finding *f) {
   const char *cause = append_pace(e, &f->text);
   if (e->failed > 0)
     msg_str_appendf(&f->text, "; at least %lld failed and will be retried", (long long)e->failed);
-  if (e->samples.span_ms == 0 && !e->lacks_records)
+  if (e->java.is_working)
+    msg_str_append(&f->advice, "Java nodes leave no times, so capture its traffic with the script "
+                               "msg_traffic.sql, and add workers if it has more in than out");
+  else if (e->samples.span_ms == 0 && !e->lacks_records)
     msg_str_append(&f->advice, "to measure the rates, run this twice, some seconds apart: "
                                "SELECT msg_sample();");
   else if (strcmp(cause, "draining") != 0)
@@ -334,9 +349,9 @@ static int diagnose(void *arg, const msg_evidence *e) {
   const receiver *to = arg;
   finding f = {0};
   const char *cause;
-  if (!(cause = paused(e, &f)) && !(cause = unknown_task(e, &f)) &&
-      !(cause = no_recipient(e, &f)) && !(cause = unclaimed(e, &f)) &&
-      !(cause = stale_claim(e, &f)) && !(cause = failing(e, &f)) && !(cause = limited(e, &f)))
+  if (!(cause = stale_claim(e, &f)) && !(cause = paused(e, &f)) && !(cause = unknown_task(e, &f)) &&
+      !(cause = no_recipient(e, &f)) && !(cause = unclaimed(e, &f)) && !(cause = failing(e, &f)) &&
+      !(cause = limited(e, &f)))
     cause = slow(e, &f);
   if (e->first.group)
     append_first_of_group(&e->first, &f.text);

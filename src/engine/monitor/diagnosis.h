@@ -4,11 +4,13 @@
 
 #include "store/store.h"
 
+#define MSG_JAVA_IGNORES_PAUSE "Java nodes ignore a pause, and go on running its jobs"
+
 typedef struct msg_diagnosis {
   const char *topic, *cause;
   const char *explanation; /* This is one sentence with its full stop. */
   const char *advice;      /* It may end with an SQL statement. It is NULL if no action is due. */
-  bool stalled;            /* Its jobs have lacked a worker for longer than one needs to start. */
+  bool stalled;            /* Its jobs will not run until somebody acts, so it is a warning. */
 } msg_diagnosis;
 
 /* Receives a borrowed diagnosis. A non-zero return stops the listing. */

@@ -12,6 +12,7 @@ enum {
   OVERDUE_MS = 10000,
   RECENT_MS = 60000,
   STALE_MS = 60000,
+  STALE_LOCK_MS = 600000,
   ROWS_MAX = MSG_SUBJECT_ROWS_MAX,
   FEW_RUNS = 10,
   SHORTEST_SPAN_MS = 10000
@@ -32,7 +33,7 @@ typedef struct survey {
   size_t node_count, node_cap;
   msg_texts serving;
   msg_texts texts; /* The topics, the claims and the nodes borrow these. */
-  bool has_silent_worker;
+  bool has_silent_worker, has_java_node;
 } survey;
 
 static int optional(int rc) {
@@ -380,6 +381,53 @@ static int add_sample(void *arg, const msg_sample *sample) {
   return MSG_OK;
 }
 
+static int64_t all_if_java(const msg_subject *t) {
+  return t->e.java.takes_part ? t->e.count.depth : 0;
+}
+
+/* The jobs come newest first. A job has no time of its end, but all that were sent since this one
+ * have also ended since then. Between two jobs a node holds no lock, so the newest one shows it at
+ * work, unless that is long ago or the node has passed over an older job. */
+static int note_processed(msg_subject *t, const msg_message *job) {
+  if (!job->java_worker)
+    return MSG_NOTFOUND;
+  const int64_t age_ms = due_for_ms(t->survey, job);
+  const msg_participant *node = find_node(t->survey, job->java_worker);
+  if (t->counted++ == 0 && node && node->alive && age_ms < STALE_LOCK_MS &&
+      age_ms + OVERDUE_MS > t->e.oldest_age_ms)
+    t->e.java.is_working = true;
+  const double per_s =
+      1000.0 * (double)t->counted / (double)(age_ms > OVERDUE_MS ? age_ms : OVERDUE_MS);
+  t->e.java.ended_per_s = per_s > t->e.java.ended_per_s ? per_s : t->e.java.ended_per_s;
+  return MSG_OK;
+}
+
+/* Only the younger half of the wait counts, so that an earlier burst is not taken for a rate. */
+static int note_arrival(msg_subject *t, const msg_message *job) {
+  const int64_t age_ms = due_for_ms(t->survey, job), half_ms = t->e.oldest_age_ms / 2;
+  if (age_ms < half_ms && half_ms > 0)
+    t->e.java.sent_per_s =
+        1000.0 * (double)++t->counted / (double)(t->wanted == 1 && age_ms > 0 ? age_ms : half_ms);
+  return MSG_OK;
+}
+
+static int read_java_rates(const survey *s, msg_err *err) {
+  msg_question q = {filter_of(MSG_STATE_READY), false, ROWS_MAX, all_if_java, note_arrival};
+  q.filter.states |= 1U << (unsigned)MSG_STATE_CLAIMED | 1U << (unsigned)MSG_STATE_BLOCKED;
+  q.filter.order = MSG_ORDER_SEQ;
+  q.filter.descending = true;
+  for (size_t i = 0; i < s->topics.n; i++)
+    s->topics.at[i].e.java.takes_part = s->has_java_node || s->topics.at[i].e.count.locked > 0;
+  const int rc = ask(s, q, err);
+  for (size_t i = 0; i < s->topics.n; i++)
+    s->topics.at[i].counted = 0;
+  q.filter.states = 1U << (unsigned)MSG_STATE_PROCESSED;
+  q.filter.jobs = false;
+  q.most = MSG_SUBJECT_SHARED_MAX;
+  q.note = note_processed;
+  return rc == MSG_OK ? ask(s, q, err) : rc;
+}
+
 /* ---- workers ---- */
 
 static int note_participant(void *arg, const msg_participant *node) {
@@ -390,20 +438,22 @@ static int note_participant(void *arg, const msg_participant *node) {
       msg_grow(&s->nodes, &s->node_cap, s->node_count + 1, sizeof copy) != MSG_OK)
     return MSG_NOMEM;
   s->nodes[s->node_count++] = copy;
+  s->has_java_node |= node->alive && !copy.process[0] && !msg_session_is_local(s->session);
   return MSG_OK;
 }
 
-static void note_stale(msg_evidence *e, const claim *c, const msg_message *job, int64_t age_ms,
-                       int64_t now_ms) {
-  if (e->stale.jobs < MSG_STALE_IDS_MAX)
-    e->stale.ids[e->stale.jobs] = job->id;
-  e->stale.jobs++;
-  if (age_ms <= e->stale.age_ms)
-    return;
-  e->stale.owner = c->owner;
-  e->stale.age_ms = age_ms;
-  e->stale.left_ms = job->until_ms - now_ms;
-  e->stale.has_dead_owner = job->token[0] != '\0';
+/* Returns 0 unless the claim is stale. Our own claims end with their lease, and a script may claim
+ * in one process and acknowledge in another. A Java node's lock does not tell when it began, and
+ * its node need not be listed. */
+static enum msg_stale_owner stale_owner(const survey *s, const msg_message *job,
+                                        const msg_participant *owner) {
+  const bool is_lock = !job->token[0], lasts = job->until_ms - s->now_ms >= STALE_MS;
+  const int64_t age_ms = due_for_ms(s, job);
+  if (owner && !owner->alive)
+    return is_lock || (lasts && age_ms >= STALE_MS) ? MSG_OWNER_DEAD : 0;
+  if (!is_lock || age_ms < (owner ? STALE_LOCK_MS : STALE_MS))
+    return 0;
+  return owner ? MSG_OWNER_ALIVE : MSG_OWNER_UNLISTED;
 }
 
 static int add_claim(void *arg, const msg_message *job) {
@@ -423,9 +473,13 @@ static int add_claim(void *arg, const msg_message *job) {
   bool has_left = !is_lock && s->now_ms - job->since_ms >= STALE_MS && !owner;
   e->claims++;
   e->claims_of_dead_nodes += is_dead || has_left;
-  int64_t age_ms = due_for_ms(s, job);
-  if ((is_lock || is_dead) && age_ms >= STALE_MS && job->until_ms - s->now_ms >= STALE_MS)
-    note_stale(e, &c, job, age_ms, s->now_ms);
+  const enum msg_stale_owner state = stale_owner(s, job, owner);
+  const int64_t age_ms = due_for_ms(s, job);
+  e->java.is_working |= is_lock && !is_dead;
+  e->stale.jobs += state != 0;
+  if (state > e->stale.state || (state && state == e->stale.state && age_ms > e->stale.age_ms))
+    e->stale = (typeof(e->stale)){e->stale.jobs, job->id, c.owner,
+                                  state,         age_ms,  job->until_ms - s->now_ms};
   return MSG_OK;
 }
 
@@ -512,7 +566,8 @@ int msg_evidence_list(msg_session *session, const char *topic, msg_evidence_fn f
   int rc;
   if ((rc = read_topics(&s, err)) != MSG_OK || (rc = read_claims(&s, err)) != MSG_OK ||
       (rc = keep_backlogs(&s, err)) != MSG_OK || s.topics.n == 0 ||
-      (rc = read_workers(&s, err)) != MSG_OK || (rc = read_runs(&s, err)) != MSG_OK)
+      (rc = read_workers(&s, err)) != MSG_OK || (rc = read_runs(&s, err)) != MSG_OK ||
+      (rc = read_java_rates(&s, err)) != MSG_OK)
     goto done;
   rc = optional(msg_history_list(session, s.now_ms - RECENT_MS, add_sample, &s, err));
   if (rc == MSG_OK)

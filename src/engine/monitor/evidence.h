@@ -10,7 +10,8 @@
 #include "store/policy_set.h"
 #include "store/store.h"
 
-enum { MSG_STALE_IDS_MAX = 10 };
+/* This is what is known of the owner of a stale claim. A later value is the more certain fault. */
+enum msg_stale_owner { MSG_OWNER_ALIVE = 1, MSG_OWNER_UNLISTED, MSG_OWNER_DEAD };
 
 typedef struct msg_evidence {
   msg_count count; /* Its `ready` leaves out the broadcasts. */
@@ -36,16 +37,21 @@ typedef struct msg_evidence {
     bool has_others;        /* These jobs have more than one recipient among them. */
     bool has_other_backlog; /* Another ready job is overdue too. */
   } absent;
-  /* A claim is stale if its job has been due for a minute, if it lasts for another minute, and if
-   * it belongs to a dead node or is a Java node's lock. Such a lock does not tell when it began. */
+  /* These fields describe the oldest job of the most certain stale claims (see stale_owner). */
   struct {
-    int64_t jobs;
-    msg_oid ids[MSG_STALE_IDS_MAX]; /* These are the first of the jobs. */
-    const char *owner;              /* This field and the next two describe the oldest job. */
+    int64_t jobs; /* This one counts the stale claims of all owners. */
+    msg_oid id;
+    const char *owner;
+    enum msg_stale_owner state;
     int64_t age_ms, left_ms;
-    bool has_dead_owner;
   } stale;
 
+  /* Java nodes count nothing and leave no runs, so these rates come from the jobs' documents. */
+  struct {
+    bool takes_part; /* The other fields are set only if this is true. */
+    bool is_working; /* A Java node that is not known to be gone works on the topic. */
+    double sent_per_s, ended_per_s; /* The second rate is a lower bound. */
+  } java;
   struct {
     int64_t all, done, dead, lost, span_ms;
   } runs; /* These count the attempts that have ended in the last minute. */

@@ -6,10 +6,6 @@
 #include "base/sort.h"
 #include "base/texts.h"
 
-/* A server ranks all jobs of the topics that share a query. For a topic with more jobs than this,
- * that takes longer than the round trips of its own query, which stops early. */
-enum { SHARED_MAX = 2000 };
-
 static int compare_name(const void *name, const void *t) {
   return strcmp(name, ((const msg_subject *)t)->e.count.name);
 }
@@ -66,7 +62,9 @@ static int read_batch(batch *b, msg_session *session, msg_err *err) {
   if (b->names.n > 1) {
     filter.limit = -1;
     /* A topic's first jobs can be in the group that was named for another topic. */
-    filter.topic_limit = b->q->of_group ? SHARED_MAX : MSG_SUBJECT_ROWS_MAX;
+    filter.topic_limit = b->q->of_group || b->q->most > MSG_SUBJECT_ROWS_MAX
+                             ? MSG_SUBJECT_SHARED_MAX
+                             : MSG_SUBJECT_ROWS_MAX;
   }
   return msg_each_job(session, &filter, pass_job, b, err);
 }
@@ -91,7 +89,8 @@ static int ask_together(const msg_subjects *some, msg_session *session, const ms
 /* The local store ignores topic_limit, so only topics that are read whole share its query. */
 int msg_subjects_ask(const msg_subjects *all, msg_session *session, const msg_question *q,
                      msg_err *err) {
-  int64_t shared_max = msg_session_is_local(session) ? MSG_SUBJECT_ROWS_MAX : SHARED_MAX;
+  int64_t shared_max =
+      msg_session_is_local(session) ? MSG_SUBJECT_ROWS_MAX : MSG_SUBJECT_SHARED_MAX;
   int rc = ask_together(all, session, q, shared_max, err);
   for (size_t i = 0; rc == MSG_OK && i < all->n; i++)
     if (q->jobs(&all->at[i]) > shared_max)

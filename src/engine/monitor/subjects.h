@@ -7,6 +7,9 @@
 
 /* The failures of a topic are estimated from this many jobs or runs. */
 enum { MSG_SUBJECT_ROWS_MAX = 200 };
+/* A server ranks all jobs of the topics that share a query. For a topic with more jobs than this,
+ * that takes longer than the round trips of its own query, which stops early. */
+enum { MSG_SUBJECT_SHARED_MAX = 2000 };
 
 typedef struct msg_reasons {
   int64_t failed, unknown_tasks;
@@ -19,6 +22,7 @@ typedef struct msg_subject {
   msg_reasons delayed, ready; /* These count the first jobs in each of the two states. */
   msg_reasons hidden;         /* This counts the unknown tasks behind the first delayed jobs. */
   msg_message follower;       /* This is the oldest job that nothing but its group holds back. */
+  int64_t counted;            /* The current question about a rate has counted so many jobs. */
   int wanted;                 /* The current listing gives the topic at most so many more rows. */
 } msg_subject;
 
@@ -31,7 +35,7 @@ typedef struct msg_subjects {
 typedef struct msg_question {
   msg_filter filter; /* It names no topic. Its limit applies only to a query for one topic. */
   bool of_group;     /* The group of each topic's follower replaces the terms of the filter. */
-  int most;          /* It examines at most so many jobs of a topic, up to MSG_SUBJECT_ROWS_MAX. */
+  int most;          /* It examines at most so many jobs of a topic. */
   /* Returns how many of the topic's jobs can match, or 0 to leave the topic out. */
   int64_t (*jobs)(const msg_subject *);
   /* Receives a borrowed job, and returns MSG_NOTFOUND if that job does not count. */

@@ -55,9 +55,11 @@ static void add_gap(msg_traffic *t, const char *text) {
   add_row(t, "missed", NULL, msg_clock_now_ms(), &m);
 }
 
-static void add_job_row(msg_traffic *t, const entry *e, const char *event, int64_t at_ms) {
+static void add_job_row(msg_traffic *t, entry *e, const char *event, int64_t at_ms) {
   msg_message m = MSG_MESSAGE_INIT;
   m.id = e->job.id;
+  m.since_ms = e->changed_ms;
+  e->changed_ms = at_ms;
   set_text(t, &m.topic, e->topic);
   set_text(t, &m.sender, e->owner);
   add_row(t, event, "job", at_ms, &m);
@@ -93,6 +95,7 @@ static entry *remember(msg_traffic *t, msg_feed_job job, const msg_message *m) {
     return NULL;
   e->is_job = is_job;
   e->sent_ms = m->timestamp_ms;
+  e->changed_ms = m->deliver_at_ms > m->timestamp_ms ? m->deliver_at_ms : m->timestamp_ms;
   e->deletes_when_done = m->delete_after_processing;
   set_text(t, &e->topic, is_job ? m->topic : NULL);
   return e;
@@ -284,6 +287,7 @@ static void remember_existing(msg_traffic *t, const msg_message *m, bool is_loca
   if (!e || !is_claimed)
     return;
   set_text(t, &e->owner, m->owner);
+  e->changed_ms = m->since_ms;
   e->is_locked = !m->token[0];
   e->is_marked = e->is_locked && strcmp(m->processed_by, "[]") != 0;
 }
@@ -408,6 +412,25 @@ int msg_traffic_wait(msg_traffic *t, msg_node *node, msg_call *call, int64_t tim
     rc = wait_for_rows(t, &w, err);
   msg_use_end(&use);
   return rc;
+}
+
+int msg_traffic_follow(msg_traffic *t, msg_node *node, msg_call *call, msg_traffic_span *span,
+                       msg_err *err) {
+  while (t->n == 0 && !span->is_over) {
+    const int64_t left_ms = span->end_ms - msg_clock_mono_ms();
+    const int rc = msg_traffic_wait(t, node, call, left_ms > 0 ? left_ms : 0, err);
+    const bool is_away = rc == MSG_UNAVAILABLE || rc == MSG_BUSY;
+    if (rc != MSG_OK && !is_away)
+      return rc;
+    const bool is_behind = is_away || t->sink.is_behind;
+    span->is_over = left_ms <= (is_behind ? -CATCH_UP_MS : 0);
+    if (span->is_over && is_behind)
+      add_gap(t, is_away ? "the store could not be read at the end of the span"
+                         : "the span ended before the watch had read all of its events");
+    else if (is_away)
+      msg_clock_sleep_ms(ROUND_MS);
+  }
+  return t->nomem ? msg_err_nomem(err) : MSG_OK;
 }
 
 /* --- life ---------------------------------------------------------------------------------- */

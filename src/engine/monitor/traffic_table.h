@@ -11,6 +11,7 @@ typedef struct msg_traffic_entry {
   msg_feed_job job;
   char *topic, *owner; /* The entry owns these. */
   int64_t sent_ms;
+  int64_t changed_ms; /* The job became due or had its last row then. This is 0 if unknown. */
   bool is_job, deletes_when_done;
   bool is_locked; /* The claim is a Java node's lock. */
   bool is_marked; /* That node has marked the job. */

@@ -245,7 +245,13 @@ static int look_at_store(msg_use *u, msg_session *session, bool durable, search 
   if (rc != MSG_OK && rc != MSG_NOTFOUND)
     return rc;
   bool live = false;
-  if (rc == MSG_NOTFOUND || !job.exclusive || job.state == MSG_STATE_PROCESSED) {
+  if (job.java_worker && job.state != MSG_STATE_CLAIMED) { /* A Java node leaves no run. */
+    const msg_run run = {.topic = job.topic,
+                         .node = job.java_worker,
+                         .attempt = job.attempts + 1,
+                         .sent_ms = job.timestamp_ms};
+    rc = set_status(s->out, msg_outcome_name(MSG_OUTCOME_DONE), &run, s->err);
+  } else if (rc == MSG_NOTFOUND || !job.exclusive || job.state == MSG_STATE_PROCESSED) {
     rc = look_at_runs(u, session, NULL, s);
   } else if (job.state == MSG_STATE_EXPIRED) {
     rc = note_expired(session, &job, s);

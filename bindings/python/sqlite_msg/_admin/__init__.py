@@ -6,6 +6,7 @@ milliseconds since 1970. Whatever the operator can put right is an AdminError wi
 
 from .._client.redaction import redact
 from .actions import Action, Selection, apply, pause_schedule, run_schedule, select, signal
+from .capturing import traffic
 from .copies import COPY_COLUMNS, job_copies
 from .database import AdminError, Database, Row
 from .editing import edit_and_retry, editable, why_not_editable
@@ -138,6 +139,7 @@ __all__ = [
     "to_pause",
     "to_resume",
     "topics",
+    "traffic",
     "unknown_topic",
     "why_empty",
     "why_not_editable",

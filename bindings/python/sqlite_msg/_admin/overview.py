@@ -14,6 +14,7 @@ RATE_WINDOW_MS = 60_000
 _COUNTS = ("depth", "ready", "delayed", "claimed", "blocked", "dead", "broadcasts", "listeners")
 _EVENTS = ("sent", "acked", "dead_lettered")
 _PEAKS = ("oldest_age_ms", "wait_p50_ms", "wait_p99_ms")
+_JAVA_NODE = "SELECT 1 FROM msg_participants WHERE alive AND pid IS NULL LIMIT 1"
 _POINT = ", ".join(
     [
         "max(time) AS time, sum(interval_ms) AS interval_ms",
@@ -29,6 +30,7 @@ def topics(db: Database, topic: str | None = None, *, span_ms: int = 900_000, po
     A row has the columns of msg_topics, the name of its most specific `policy`, `paused` and the policy that it is
     `paused_by`, and `samples` as samples() gives them. `sent_per_s`, `acked_per_s`, `dead_lettered_per_s`,
     `wait_p50_ms` and `wait_p99_ms` cover the last minute or the last sample, and are None without recent samples.
+    Java nodes count nothing, so beside them a rate of 0 is None too.
     `backlog` is None, or has a `cause` and its sentence as `text`.
     """
     counts = db.rows(f"SELECT topic, {', '.join(_COUNTS)}, oldest_age_ms FROM msg_topics")
@@ -44,6 +46,7 @@ def topics(db: Database, topic: str | None = None, *, span_ms: int = 900_000, po
     causes = backlogs(db, topic)
     shown = names if topic is None else {topic}
     paused_by = pausing_policies(db, shown) if rules else {}
+    has_java = any(series.values()) and not db.is_local and bool(db.optional_rows("participants", _JAVA_NODE))
     rows = []
     for name in sorted(shown):
         rows.append(
@@ -52,7 +55,7 @@ def topics(db: Database, topic: str | None = None, *, span_ms: int = 900_000, po
                 "paused": name in paused_by,
                 "paused_by": paused_by.get(name),
                 "policy": policy_of(db, name) if rules else None,
-                **_recent(series[name]),
+                **_recent(series[name], has_java),
                 "samples": series[name],
                 "backlog": causes.get(name),
             }
@@ -80,12 +83,14 @@ def rates(db: Database, topic: str | None = None, *, span_ms: int = 3_600_000) -
     return db.optional_rows("runs", f"SELECT *, {per_s} FROM msg_rates(?, ?)", span_ms, topic)
 
 
-def _recent(series: list[Row]) -> Row:
+def _recent(series: list[Row], has_java: bool) -> Row:
     """A monitor that samples less than once a minute is not late before two of its intervals have passed."""
     now = now_ms()
     recent = [p for p in series if p["interval_ms"] and now - p["time"] <= max(RATE_WINDOW_MS, 2 * p["interval_ms"])]
     elapsed_ms = sum(point["interval_ms"] for point in recent)
     rates = {f"{c}_per_s": 1000 * sum(p[c] for p in recent) / elapsed_ms if recent else None for c in _EVENTS}
+    if has_java:
+        rates = {name: rate or None for name, rate in rates.items()}
     waits = {c: max((p[c] for p in recent if p[c] is not None), default=None) for c in ("wait_p50_ms", "wait_p99_ms")}
     return {**rates, **waits}
 

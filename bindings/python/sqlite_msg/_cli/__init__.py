@@ -2,6 +2,7 @@
 
 import argparse
 import os
+import re
 from dataclasses import fields
 
 from .. import _admin as admin
@@ -51,6 +52,13 @@ def add_filter_arguments(parser: argparse.ArgumentParser, states: tuple[str, ...
 def filter_of(arguments: argparse.Namespace) -> admin.Filter:
     names = {field.name for field in fields(admin.Filter)}
     return admin.Filter(**{name: value for name, value in vars(arguments).items() if name in names and value != []})
+
+
+def seconds(text: str) -> float:
+    value = float(text) if re.fullmatch(r"[0-9]*\.?[0-9]+", text) else admin.parse_duration(text) / 1000
+    if not 0.01 <= value <= 86_400:
+        raise argparse.ArgumentTypeError(f"{text!r} is not between 10ms and 1d")
+    return value
 
 
 def whole_number(text: str) -> int:

@@ -38,6 +38,7 @@ _COMMANDS: dict[str, tuple[str, Callable[[argparse.ArgumentParser], None], Calla
     "send": ("broadcast a message and print its id", sending.add_send_arguments, sending.send),
     "tail": ("print broadcasts as they come", watching.add_arguments, watching.tail),
     "watch": ("print every send, claim and ending as it happens", watching.add_arguments, watching.watch),
+    "traffic": ("capture the traffic, and show rates and latencies", watching.add_traffic_arguments, watching.traffic),
     "retry": ("make dead or delayed jobs ready", actions.add_job_arguments, actions.retry),
     "cancel": ("remove jobs", actions.add_job_arguments, actions.cancel),
     "signal": ("send a signal, or replace that of a dead letter", actions.add_signal_arguments, actions.signal),

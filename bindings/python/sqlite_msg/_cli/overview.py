@@ -3,7 +3,6 @@
 import argparse
 import json
 import os
-import re
 import sys
 import time
 from collections import defaultdict, deque
@@ -14,7 +13,7 @@ from itertools import islice
 from .. import _admin as admin
 from .._admin.filters import matching
 from .._client.connection import is_temporary
-from . import UsageError, open_queue, output, whole_number
+from . import UsageError, open_queue, output, seconds, whole_number
 
 _BARS = 15
 _NO_TOPICS = "No topic has messages."
@@ -45,7 +44,7 @@ def status(arguments: argparse.Namespace) -> int:
 
 def add_top_arguments(parser: argparse.ArgumentParser) -> None:
     add_status_arguments(parser)
-    parser.add_argument("--interval", type=_seconds, default=1.0, help="the time between refreshes (default: 1s)")
+    parser.add_argument("--interval", type=seconds, default=1.0, help="the time between refreshes (default: 1s)")
     parser.add_argument("--count", type=whole_number, metavar="N", help="exit after N refreshes")
 
 
@@ -136,13 +135,6 @@ def _sentences(topic: admin.Row) -> tuple[str, str]:
 def _long_notes(topics: list[admin.Row]) -> list[str]:
     """A terminal has no room for a sentence in a row, so these lines follow its table."""
     return [admin.format_value(f"{topic['topic']}: {text}") for topic in topics for text in _sentences(topic) if text]
-
-
-def _seconds(text: str) -> float:
-    seconds = float(text) if re.fullmatch(r"[0-9]*\.?[0-9]+", text) else admin.parse_duration(text) / 1000
-    if not 0.01 <= seconds <= 86_400:
-        raise argparse.ArgumentTypeError(f"{text!r} is not between 10ms and 1d")
-    return seconds
 
 
 def subscriptions(arguments: argparse.Namespace) -> int:

@@ -1,4 +1,4 @@
-"""The subcommands `watch` and `tail`, which print a queue's traffic and change nothing."""
+"""The subcommands `watch`, `tail` and `traffic`, which print a queue's traffic and change nothing."""
 
 import argparse
 import signal
@@ -10,7 +10,7 @@ from itertools import islice
 from .. import _admin as admin
 from .._client.connection import is_temporary
 from .._work.signals import STOP_SIGNALS
-from . import open_queue, output, whole_number
+from . import open_queue, output, seconds, whole_number
 
 _WAIT_MS = 250  # Python notices Ctrl-C only between two waits.
 _WATCHED_BROADCASTS = """SELECT id, topic, value, actor AS sender, at AS sent_at FROM msg_watch(?, ?)
@@ -39,6 +39,35 @@ def tail(arguments: argparse.Namespace) -> int:
         return "  ".join(map(admin.format_value, (admin.format_time(row["sent_at"]), row["topic"], row["value"])))
 
     return _print_rows(arguments, _broadcasts, line)
+
+
+def add_traffic_arguments(parser: argparse.ArgumentParser) -> None:
+    parser.add_argument("pattern", nargs="?", default="*", metavar="PATTERN", help="default: all topics")
+    parser.add_argument("--for", dest="span", type=seconds, default=10, help="how long to capture (default: 10s)")
+    parser.add_argument("--graph", action="store_true", help="print only the input for Graphviz")
+    output.add_json_argument(parser)
+
+
+def traffic(arguments: argparse.Namespace) -> int:
+    signal.signal(signal.SIGINT, signal.SIG_DFL)  # Python would notice Ctrl-C only after the capture.
+    with open_queue(arguments) as db:
+        views = admin.traffic(db, arguments.pattern, round(1000 * arguments.span))
+    [span] = views["span"]
+    if span["missed"]:
+        output.note(f"The counts are partial {span['missed']}.")
+    if arguments.json:
+        print(output.as_json({"graph": views["graph"]} if arguments.graph else views))
+    elif arguments.graph:
+        for row in views["graph"]:
+            print(admin.format_value(row["line"]))
+    elif not span["events"]:
+        print(f"Nothing has happened in {arguments.span:g} s.")
+    else:
+        for name in "topics", "requests", "unanswered", "nodes":
+            print(f"{name.capitalize()}:")
+            output.print_table(views[name], "There are none.")
+            print()
+    return 0
 
 
 def _print_rows(

@@ -162,6 +162,7 @@ struct audience {
   msg_texts nodes; /* who listens, and to what */
   msg_texts patterns;
   msg_texts people; /* all participants */
+  bool has_unknown; /* The topics of a live Java node are not known. */
 };
 
 static void audience_clear(struct audience *a) {
@@ -186,14 +187,14 @@ static int note_listener(void *arg, const msg_listener *row) {
 /* Without `needs_people`, the participants are read only to tell which listeners are alive. */
 static int audience_load(msg_mongo_session *s, bool needs_people, struct audience *a,
                          msg_err *err) {
-  int rc = msg_mongo_listeners(&s->base, note_listener, a, err);
+  int rc = msg_mongo_known_listeners(s, note_listener, a, &a->has_unknown, err);
   if (rc == MSG_OK && (needs_people || a->nodes.n > 0))
     rc = msg_mongo_presence_list(&s->base, note_person, a, err);
   return rc == MSG_NOMEM ? msg_err_nomem(err) : rc;
 }
 
 /* Nodes that listen to the topic; NULL: to anything. Each counts once. */
-static int64_t audience_of(const struct audience *a, const char *topic) {
+static int64_t audience_of(const struct audience *a, const char *topic, const msg_count *count) {
   int64_t n = 0;
   for (size_t i = 0; i < a->nodes.n; i++) {
     bool counted = false, listens = !topic || msg_pattern_match_text(a->patterns.at[i], topic);
@@ -202,7 +203,7 @@ static int64_t audience_of(const struct audience *a, const char *topic) {
                 (!topic || msg_pattern_match_text(a->patterns.at[j], topic));
     n += listens && !counted && msg_texts_have(&a->alive, a->nodes.at[i]);
   }
-  return n;
+  return n == 0 && (a->has_unknown || count->locked > 0) ? -1 : n;
 }
 
 /* ---- topics ---- */
@@ -222,7 +223,7 @@ static int give_topic(void *arg, const bson_t *doc, msg_err *err) {
   if (!topic || (c.depth == 0 && c.dead == 0))
     return MSG_OK;
   c.name = (char *)topic;
-  c.listeners = audience_of(l->audience, topic);
+  c.listeners = audience_of(l->audience, topic, &c);
   return l->fn(l->arg, &c);
 }
 
@@ -352,7 +353,7 @@ int msg_mongo_queues(msg_session *base, msg_count_fn fn, void *arg, msg_err *err
     msg_count c = {0};
     rc = count_queue(&all, i, &c, err);
     c.name = all.names.at[i];
-    c.listeners = audience_of(&all.audiences[i], NULL);
+    c.listeners = audience_of(&all.audiences[i], NULL, &c);
     if (rc == MSG_OK && (c.depth || c.dead || all.audiences[i].people.n))
       rc = fn(arg, &c);
   }

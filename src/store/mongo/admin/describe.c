@@ -121,6 +121,13 @@ static int tell_arbiters(const struct telling *t, const bson_t *hello) {
                       "sends and claims: replace the arbiter by a member with data");
 }
 
+/* With any other connection string, libmongoc discovers the members of the replica set. */
+static bool is_direct(const mongoc_uri_t *uri) {
+  const mongoc_host_list_t *hosts = mongoc_uri_get_hosts(uri);
+  return mongoc_uri_get_option_as_bool(uri, MONGOC_URI_DIRECTCONNECTION,
+                                       hosts && !hosts->next && !mongoc_uri_get_replica_set(uri));
+}
+
 static int tell_topology(const struct telling *t) {
   bson_t reply;
   bson_error_t error = {0};
@@ -133,9 +140,9 @@ static int tell_topology(const struct telling *t) {
     char *hosts = msg_str_take(&s);
     msg_str_appendf(&s, "replica set '%s':%s", set, hosts ? hosts : "");
     msg_free(hosts);
-    if (!mongoc_uri_get_replica_set(mongoc_client_get_uri(t->u->client)))
+    if (is_direct(mongoc_client_get_uri(t->u->client)))
       advice = "the connection string names one member alone, so a failover is not followed: add "
-               "replicaSet";
+               "replicaSet, and leave out directConnection";
   } else if (t->s->store->sharded) {
     msg_str_append(&s, "sharded cluster");
   } else {
@@ -217,7 +224,18 @@ static bool holds_messages(const msg_mongo_places *places, const char *name) {
   return false;
 }
 
-/* A user who may not list the collections gets no such row. */
+/* A user who may not list the collections gets neither this row nor the next. */
+static int tell_empty_database(const struct telling *t) {
+  msg_texts names = {0};
+  const bool is_empty =
+      msg_mongo_collection_names(t->u, "doctor", &names, NULL) == MSG_OK && !names.n;
+  msg_texts_clear(&names);
+  return is_empty ? report(t, "empty database", t->s->store->db,
+                           "it has no collection, so no node has used it: check the name of the "
+                           "database in the connection string")
+                  : MSG_OK;
+}
+
 static int tell_collations(const struct telling *t) {
   msg_mongo_places places = {0};
   mongoc_database_t *database = mongoc_client_get_database(t->u->client, t->s->store->db);
@@ -326,9 +344,9 @@ int msg_mongo_describe(msg_session *base, msg_describe_fn fn, void *arg, msg_err
     return rc;
   const struct telling t = {s, &u, fn, arg};
   static int (*const TELLERS[])(const struct telling *) = {
-      tell_driver,     tell_server,  tell_topology,  tell_clock,  tell_concern,
-      tell_quarantine, tell_history, tell_sets,      tell_events, tell_groups,
-      tell_orphans,    tell_lanes,   tell_collations};
+      tell_driver,     tell_server,  tell_topology,       tell_clock,     tell_concern,
+      tell_quarantine, tell_history, tell_sets,           tell_events,    tell_groups,
+      tell_orphans,    tell_lanes,   tell_empty_database, tell_collations};
   for (size_t i = 0; rc == MSG_OK && i < sizeof TELLERS / sizeof TELLERS[0]; i++)
     rc = TELLERS[i](&t);
   if (rc == MSG_OK)

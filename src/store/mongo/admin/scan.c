@@ -200,7 +200,7 @@ static bson_t *limit_topics(const msg_mongo_scan *scan, const msg_filter *f) {
     {"$setWindowFields": {
       "partitionBy": {"st": Take(msg_mongo_state_expr()), "topic": {"$ifNull": ["$topic", "$name"]},
                       "stored": "$sq.state", "waits": {"$gt": ["$sq.wait_for", null]}},
-      "sortBy": {"_id": 1},
+      "sortBy": {"_id": Int32(f->descending ? -1 : 1)},
       "output": {"sq_rank": {"$denseRank": {}}}}},
     {"$match": {"sq_rank": {"$lte": Long(f->topic_limit + (int64_t)scan->locks.n)}}}]);
 }

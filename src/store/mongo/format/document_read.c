@@ -511,6 +511,8 @@ int msg_mongo_message(const bson_t *doc, int64_t now_ms, bool bare, msg_message 
     ok = read_marks(&last.marks.it, claimed ? out->owner : NULL, &marks);
   if (ok)
     settle_claim(out, &marks, state, now_ms);
+  if (ok && out->exclusive && !state && marks.n > 0)
+    ok = (out->java_worker = msg_strdup(marks.at[0])) != NULL;
   if (ok && !bare)
     ok = write_marks(&marks, out);
   msg_free(marks.at);

@@ -327,6 +327,8 @@ struct telling {
   size_t own_count;
   msg_listener_fn fn;
   void *arg;
+  msg_texts answered; /* These Java nodes have named their topics. */
+  bool has_unknown;
 };
 
 static bool is_own(const struct telling *t, const char *node) {
@@ -336,16 +338,19 @@ static bool is_own(const struct telling *t, const char *node) {
   return false;
 }
 
-/* A participant of our kind. */
+/* The participants come after the answers. */
 static int tell_participant(void *arg, const bson_t *doc, msg_err *err) {
   struct telling *t = arg;
   const char *node = msg_mongo_get_text(doc, "_id");
   bson_iter_t pattern;
   int rc = MSG_OK;
   (void)err;
-  if (!node || is_own(t, node) || !msg_mongo_is_alive(t->s, doc) ||
-      !msg_mongo_get_array(doc, "sq.listens", &pattern))
+  if (!node || is_own(t, node) || !msg_mongo_is_alive(t->s, doc))
     return MSG_OK;
+  if (!msg_mongo_get_array(doc, "sq.listens", &pattern)) {
+    t->has_unknown |= !msg_texts_have(&t->answered, node);
+    return MSG_OK;
+  }
   while (rc == MSG_OK && bson_iter_next(&pattern)) {
     if (!BSON_ITER_HOLDS_UTF8(&pattern))
       continue;
@@ -358,8 +363,7 @@ static int tell_participant(void *arg, const bson_t *doc, msg_err *err) {
 static int tell_answer(void *arg, const msg_mongo_answer *a, msg_err *err) {
   struct telling *t = arg;
   bson_iter_t topic = a->topics;
-  int rc = MSG_OK;
-  (void)err;
+  int rc = msg_texts_add(&t->answered, a->node) == MSG_OK ? MSG_OK : msg_err_nomem(err);
   while (rc == MSG_OK && !is_own(t, a->node) && bson_iter_next(&topic)) {
     msg_listener row = {(char *)a->node, (char *)bson_iter_key(&topic), true};
     if (strcmp(row.pattern, MSG_MONGO_STATUS_TOPIC) != 0)
@@ -368,7 +372,8 @@ static int tell_answer(void *arg, const msg_mongo_answer *a, msg_err *err) {
   return rc;
 }
 
-static int tell_all(msg_mongo_session *s, msg_listener_fn fn, void *arg, msg_err *err) {
+static int tell_all(msg_mongo_session *s, msg_listener_fn fn, void *arg, bool *has_unknown,
+                    msg_err *err) {
   msg_mongo_own *own = NULL;
   msg_mongo_use u;
   struct telling t = {.s = s, .fn = fn, .arg = arg};
@@ -380,14 +385,17 @@ static int tell_all(msg_mongo_session *s, msg_listener_fn fn, void *arg, msg_err
     rc = msg_mongo_answers_and_listeners(s, &u, tell_answer, tell_participant, &t, err);
     msg_mongo_give(&u);
   }
+  *has_unknown = t.has_unknown;
+  msg_texts_clear(&t.answered);
   msg_mongo_own_free(own, t.own_count);
   return rc;
 }
 
-int msg_mongo_listeners(msg_session *base, msg_listener_fn fn, void *arg, msg_err *err) {
+int msg_mongo_known_listeners(msg_mongo_session *s, msg_listener_fn fn, void *arg,
+                              bool *has_unknown, msg_err *err) {
   msg_listener *list = NULL;
   size_t n = 0;
-  int rc = copy_all((msg_mongo_session *)base, &list, &n);
+  int rc = copy_all(s, &list, &n);
   if (rc != MSG_OK)
     msg_err_nomem(err);
   for (size_t i = 0; rc == MSG_OK && i < n; i++)
@@ -397,5 +405,9 @@ int msg_mongo_listeners(msg_session *base, msg_listener_fn fn, void *arg, msg_er
     msg_free(list[i].pattern);
   }
   msg_free(list);
-  return rc == MSG_OK ? tell_all((msg_mongo_session *)base, fn, arg, err) : rc;
+  return rc == MSG_OK ? tell_all(s, fn, arg, has_unknown, err) : rc;
+}
+
+int msg_mongo_listeners(msg_session *base, msg_listener_fn fn, void *arg, msg_err *err) {
+  return msg_mongo_known_listeners((msg_mongo_session *)base, fn, arg, &(bool){}, err);
 }

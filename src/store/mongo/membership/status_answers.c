@@ -62,8 +62,9 @@ static int tell_answer(void *arg, const bson_t *doc, msg_err *err) {
   return is_of_our_kind(a.topics) ? MSG_OK : t->fn(t->arg, &a, err);
 }
 
+/* A Java node may listen, although its document does not say so. */
 static bson_t *listening(void) {
-  return MSG_BSON([{"$match": {"sq.listens.0": {"$exists": true}}}]);
+  return MSG_BSON([{"$match": {"$or": [{"sq.listens.0": {"$exists": true}}, {"sq": null}]}}]);
 }
 
 static int query(const msg_mongo_session *s, msg_mongo_use *u, const msg_mongo_places *places,

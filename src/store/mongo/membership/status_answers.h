@@ -23,7 +23,7 @@ typedef int (*msg_mongo_answer_fn)(void *arg, const msg_mongo_answer *a, msg_err
  *  participants. asker: whom they answered, and *to what; NULL: anybody, anything. */
 int msg_mongo_answers(msg_mongo_session *s, msg_mongo_use *u, const char *asker, const msg_oid *to,
                       msg_mongo_answer_fn fn, void *arg, msg_err *err);
-/** Does that for all answers. The same command reads our participants that listen to anything. */
+/** Does that for all answers. The same command then reads the participants that may listen. */
 int msg_mongo_answers_and_listeners(msg_mongo_session *s, msg_mongo_use *u, msg_mongo_answer_fn fn,
                                     msg_mongo_row_fn participant, void *arg, msg_err *err);
 /** Append what keeps a registry's answers out. */
