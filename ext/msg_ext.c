@@ -225,16 +225,10 @@ static int run_file(msg_invocation *in, msg_err *err) {
 }
 
 static int register_file(msg_connection *c) {
-  static const msg_function function = {
-      "msg_file",
-      1,
-      1,
-      SQLITE_DIRECTONLY,
-      0,
-      run_file,
-      "msg_file(schema)",
-      "Returns as JSON whether and how a second connection may open a database."};
-  return msg_functions_add(c, &function, 1);
+  static const msg_function FUNCTIONS[] = {
+      {"msg_file", 1, 1, MSG_FUNCTION_INTERNAL | SQLITE_DIRECTONLY, 0, run_file, "msg_file(schema)",
+       "Returns as JSON whether and how a second connection may open a database."}};
+  return msg_functions_add(c, FUNCTIONS, 1);
 }
 
 /* --- the MongoDB store --------------------------------------------------------------------- */

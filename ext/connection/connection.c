@@ -207,7 +207,8 @@ void msg_registration_free(void *registration) {
 int msg_connection_add_help(msg_connection *c, msg_help help) {
   if (msg_grow(&c->help, &c->help_capacity, c->help_count + 1, sizeof help) != MSG_OK)
     return SQLITE_NOMEM;
-  c->help[c->help_count++] = help;
+  if (help.summary)
+    c->help[c->help_count++] = help;
   return SQLITE_OK;
 }
 

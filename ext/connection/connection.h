@@ -123,8 +123,9 @@ void msg_registration_free(void *registration);
 /* This is a row of the table msg_help. A table whose usage is NULL gets a plain SELECT there. */
 typedef struct msg_help {
   const char *kind, *name, *usage, *summary;
+  bool internal; /* Only a package's worker or the extension itself needs the name. */
 } msg_help;
-/** Adds the static texts of a function or table to msg_help. Returns an SQLite code. */
+/** Adds static texts to msg_help, unless the summary is NULL. Returns an SQLite code. */
 int msg_connection_add_help(msg_connection *c, msg_help help);
 
 /** Returns a static text that says why the node can have no session of its own now, or NULL. */

@@ -21,6 +21,7 @@ enum {
   GIVES_JSON = SQLITE_RESULT_SUBTYPE,
   ACTS = 0x40000000, /* It sends, receives, settles or edits. SQLite does not get this flag. */
   SENDS = ACTS | 0x20000000, /* It does not get this one either. */
+  INTERNAL = MSG_FUNCTION_INTERNAL,
   DIRECT = SQLITE_DIRECTONLY /* a hostile schema must not consume, block or reconfigure */
 };
 
@@ -29,7 +30,7 @@ static const msg_function FUNCTIONS[] = {
      "Opens a node on 'local' or 'mongodb://...', and returns its sender id."},
     {"msg_close", 0, 1, DIRECT, 0, msg_run_close, "msg_close([node])",
      "Closes a node, by default the current one."},
-    {"msg_node_serial", 0, 0, 0, 0, msg_run_node_serial, "msg_node_serial()",
+    {"msg_node_serial", 0, 0, INTERNAL, 0, msg_run_node_serial, "msg_node_serial()",
      "Returns a number that changes whenever another node becomes the current one."},
     {"msg_config", 1, 2, DIRECT, 0, msg_run_config, "msg_config(key [, value])",
      "Reads or changes a setting of the current node."},
@@ -64,7 +65,7 @@ static const msg_function FUNCTIONS[] = {
      "Leases a job, and returns it as JSON with its token, or NULL."},
     {"msg_ack", 1, 2, ACTS, MSG_SETTLE_ACK, msg_run_ack, "msg_ack(id [, token])",
      "Finishes a claimed job. If its lease is lost, returns 0 or fails a transaction."},
-    {"msg_ack_results", -1, -1, ACTS | TAKES_VALUE, MSG_SETTLE_ACK, msg_run_ack_results,
+    {"msg_ack_results", -1, -1, INTERNAL | ACTS | TAKES_VALUE, MSG_SETTLE_ACK, msg_run_ack_results,
      "msg_ack_results(id, token, result, ...)",
      "Finishes one claimed job or an array of them, with one result for each."},
     {"msg_release", 1, 4, ACTS, MSG_SETTLE_RELEASE, msg_run_release,
@@ -84,28 +85,29 @@ static const msg_function FUNCTIONS[] = {
     {"msg_claim_timeout", 3, 4, DIRECT, 0, msg_run_claim_timeout,
      "msg_claim_timeout(id, token, timeout_ms [, elapsed_ms])",
      "Limits how long the extension renews a claim."},
-    {"msg_claim_finish", 2, 3, DIRECT, 0, msg_run_claim_finish,
+    {"msg_claim_finish", 2, 3, INTERNAL | DIRECT, 0, msg_run_claim_finish,
      "msg_claim_finish(id, token [, result])",
      "Lets the extension acknowledge a finished job if its worker is late with that."},
-    {"msg_claim_pause", 3, 3, DIRECT, 0, msg_run_claim_pause, "msg_claim_pause(id, token, paused)",
-     "Begins or ends a pause of a claim's timer."},
-    {"msg_postpone_ms", 2, 2, DIRECT, 0, msg_run_postpone_ms, "msg_postpone_ms(id, attempt)",
+    {"msg_claim_pause", 3, 3, INTERNAL | DIRECT, 0, msg_run_claim_pause,
+     "msg_claim_pause(id, token, paused)", "Begins or ends a pause of a claim's timer."},
+    {"msg_postpone_ms", 2, 2, INTERNAL | DIRECT, 0, msg_run_postpone_ms,
+     "msg_postpone_ms(id, attempt)",
      "Returns how long a busy worker may snooze a job that has to run alone."},
     {"msg_claim_state", 2, 2, DIRECT, 0, msg_run_claim_state, "msg_claim_state(id, token)",
      "Returns the state of a claim: held, timed_out, cancelled or lost."},
-    {"msg_completion_state", 2, 3, DIRECT, 0, msg_run_completion_state,
+    {"msg_completion_state", 2, 3, INTERNAL | DIRECT, 0, msg_run_completion_state,
      "msg_completion_state(id, token [, forget])",
      "Returns pending or committed for a claim that the action complete has settled."},
     {"msg_progress", 3, 3, DIRECT | TAKES_VALUE, 0, msg_run_progress,
      "msg_progress(id, token, value)",
      "Reports the progress of a renewed claim, which msg_status shows."},
-    {"msg_duration_ms", 1, 1, 0, 0, msg_run_duration_ms, "msg_duration_ms(value)",
+    {"msg_duration_ms", 1, 1, INTERNAL, 0, msg_run_duration_ms, "msg_duration_ms(value)",
      "Converts a duration such as '1m30s' to milliseconds."},
-    {"msg_status", 1, 1, GIVES_JSON, 0, msg_run_status, "msg_status(id)",
-     "Returns the state, result and error of a job as JSON, or NULL."},
-    {"msg_status", 2, 2, DIRECT | GIVES_JSON, 0, msg_run_status, "msg_status(id, timeout_ms)",
-     "Waits for a job to end, and returns its status as JSON, or NULL."},
-    {"msg_attempt_state", 2, 2, 0, 0, msg_run_attempt_state, "msg_attempt_state(id, attempt)",
+    {"msg_status", 1, 1, GIVES_JSON, 0, msg_run_status, "msg_status(id [, timeout_ms])",
+     "Returns a job's state, result and error as JSON. With a timeout, awaits its end."},
+    {"msg_status", 2, 2, DIRECT | GIVES_JSON, 0, msg_run_status, NULL, NULL},
+    {"msg_attempt_state", 2, 2, INTERNAL, 0, msg_run_attempt_state,
+     "msg_attempt_state(id, attempt)",
      "Returns the state in which an attempt has left its job, such as delayed or dead."},
     {"msg_cancel", 1, 1, ACTS, 0, msg_run_cancel, "msg_cancel(id)",
      "Cancels an unfinished job. Returns 0 if there is none with this id."},
@@ -115,19 +117,20 @@ static const msg_function FUNCTIONS[] = {
      "Runs the SQL for each job, with parameters such as :id and :value."},
     {"msg_serve", 2, 3, ACTS | DIRECT, 0, msg_run_serve, "msg_serve(topic, sql [, options])",
      "Answers each call or request with the result of the SQL."},
-    {"msg_check_locks", 0, 0, DIRECT, 0, msg_run_check_locks, "msg_check_locks()",
+    {"msg_check_locks", 0, 0, INTERNAL | DIRECT, 0, msg_run_check_locks, "msg_check_locks()",
      "Fails if it finds that this process has lost its locks on a WAL file."},
     {"msg_connection_state", 0, 0, DIRECT | GIVES_JSON, 0, msg_run_connection_state,
      "msg_connection_state()",
      "Returns as JSON whether the connection has a transaction or statements open."},
-    {"msg_write_transaction", 1, 1, DIRECT, 0, msg_run_write_transaction,
+    {"msg_write_transaction", 1, 1, INTERNAL | DIRECT, 0, msg_run_write_transaction,
      "msg_write_transaction(serial)",
      "Tells whether another connection of this process holds the write lock."},
     {"msg_wake", 1, 1, DIRECT, 0, msg_run_wake, "msg_wake(serial)",
      "Ends the current or next wait of another connection of this process."},
-    {"msg_file_fault", 1, 1, DIRECT, 0, msg_run_file_fault, "msg_file_fault(result_code)",
+    {"msg_file_fault", 1, 1, INTERNAL | DIRECT, 0, msg_run_file_fault,
+     "msg_file_fault(result_code)",
      "Tells whether the queue's file is as full, damaged or read-only as a code says."},
-    {"msg_disk_full", 0, 0, DIRECT, 0, msg_run_disk_full, "msg_disk_full()",
+    {"msg_disk_full", 0, 0, INTERNAL | DIRECT, 0, msg_run_disk_full, "msg_disk_full()",
      "Tells whether the disk of the main file or of the queue's file is full."},
     {"msg_yield_ms", 1, 1, DIRECT, 0, msg_run_yield_ms, "msg_yield_ms(busy_ms)",
      "Returns how long a worker loop should leave the write lock to others."},
@@ -143,9 +146,11 @@ static const msg_function FUNCTIONS[] = {
      "Stops all workers from claiming a topic or pattern, and keeps its limits."},
     {"msg_resume_topic", 1, 1, ACTS | DIRECT | GIVES_JSON, false, msg_run_pause_topic,
      "msg_resume_topic(topic)", "Ends the pause of this topic or pattern. Other pauses stay."},
-    {"msg_task_retries", 1, 1, DIRECT, 0, msg_run_task_retries, "msg_task_retries(tasks)",
+    {"msg_task_retries", 1, 1, INTERNAL | DIRECT, 0, msg_run_task_retries,
+     "msg_task_retries(tasks)",
      "Stores the max_attempts and backoff that the code of each task declares."},
-    {"msg_task_history", 1, 1, DIRECT, 0, msg_run_task_history, "msg_task_history(topics)",
+    {"msg_task_history", 1, 1, INTERNAL | DIRECT, 0, msg_run_task_history,
+     "msg_task_history(topics)",
      "Keeps the runs of tasks for seven days, unless a policy gives them a keep_ms."},
     {"msg_safe_updates", 0, 1, DIRECT, 0, msg_run_safe_updates, "msg_safe_updates([on])",
      "Refuses an UPDATE or DELETE of messages that has no condition."},
@@ -229,7 +234,7 @@ static void run(sqlite3_context *ctx, int argc, sqlite3_value **argv) {
 }
 
 static int register_arity(msg_connection *c, const msg_function *f, int argc) {
-  int flags = f->flags & ~SENDS;
+  int flags = f->flags & ~(SENDS | INTERNAL);
   if (sqlite3_libversion_number() < RESULT_SUBTYPE_SINCE)
     flags &= ~SQLITE_RESULT_SUBTYPE;
   msg_registration *r = msg_registration_new(c, f);
@@ -242,7 +247,8 @@ static int register_arity(msg_connection *c, const msg_function *f, int argc) {
 int msg_functions_add(msg_connection *c, const msg_function *functions, size_t n) {
   int rc = SQLITE_OK;
   for (const msg_function *f = functions; rc == SQLITE_OK && f < functions + n; f++) {
-    rc = msg_connection_add_help(c, (msg_help){"function", f->name, f->usage, f->summary});
+    rc = msg_connection_add_help(
+        c, (msg_help){"function", f->name, f->usage, f->summary, .internal = f->flags & INTERNAL});
     for (int argc = f->lo; rc == SQLITE_OK && argc <= f->hi; argc++)
       rc = register_arity(c, f, argc);
   }

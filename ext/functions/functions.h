@@ -18,13 +18,15 @@ typedef struct msg_invocation {
 /** Sets the result on MSG_OK; any other code is reported as the error in *err. */
 typedef int (*msg_function_run)(msg_invocation *in, msg_err *err);
 
+enum { MSG_FUNCTION_INTERNAL = 0x10000000 }; /* This flag is for msg_help, and not for SQLite. */
+
 typedef struct msg_function {
   const char *name;
   int lo, hi; /* arguments */
   int flags;
   int verb;
   msg_function_run run;
-  const char *usage, *summary; /* The table msg_help shows these. */
+  const char *usage, *summary; /* msg_help shows these. A further row of a name has none. */
 } msg_function;
 
 /** This is the msg_side_effect_lookup of call_check.h. */
@@ -146,7 +148,7 @@ int msg_in_call(const msg_invocation *in, const char *node, enum msg_call_kind k
 /** These describe option i of a function. After the last option, the name is NULL. */
 msg_option_help msg_work_option_help(size_t i);
 msg_option_help msg_listen_option_help(size_t i);
-msg_option_help msg_extend_option_help(size_t i);
+extern const msg_help msg_extend_renew_help;
 
 /** Registers every scalar function on the connection. Returns an SQLite result code. */
 int msg_functions_register(msg_connection *c);

@@ -225,11 +225,9 @@ static int settle(msg_invocation *in, const msg_settle *how, struct batch *b, ms
   return MSG_OK;
 }
 
-msg_option_help msg_extend_option_help(size_t i) {
-  const msg_option_help renew = {"msg_extend", "renew", "true",
-                                 "Lets this connection go on renewing the lease."};
-  return i == 0 ? renew : (msg_option_help){0};
-}
+const msg_help msg_extend_renew_help = {"option", "renew", "msg_extend(..., '{\"renew\": true}')",
+                                        "Lets this connection go on renewing the lease.",
+                                        .internal = true};
 
 static int read_extend_option(void *renew, const char *key, const msg_value *v, bool is_bool,
                               msg_err *err) {

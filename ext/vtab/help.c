@@ -7,7 +7,7 @@
 #include "ext/functions/functions.h"
 #include "ext/vtab/snapshot.h"
 
-enum { KIND, NAME, USAGE, SUMMARY, CORE, COLUMNS };
+enum { KIND, NAME, USAGE, SUMMARY, CORE, INTERNAL, COLUMNS };
 enum { USAGE_SIZE = 160 };
 
 /* Most programs need only these names, so they come first and in this order. */
@@ -26,8 +26,9 @@ static int core_rank(const char *name) {
   return rank;
 }
 
+/* Only a statement that reads the column internal gets the internal names. */
 static void add_row(msg_rows *rows, msg_help help) {
-  msg_value *row = msg_rows_add(rows);
+  msg_value *row = help.internal && (rows->unused & 1U << INTERNAL) ? NULL : msg_rows_add(rows);
   if (!row)
     return;
   char select[USAGE_SIZE];
@@ -37,6 +38,7 @@ static void add_row(msg_rows *rows, msg_help help) {
   msg_rows_text(rows, &row[USAGE], help.usage ? help.usage : select);
   msg_rows_text(rows, &row[SUMMARY], help.summary);
   row[CORE] = msg_value_int(core_rank(help.name) < CORE_COUNT);
+  row[INTERNAL] = msg_value_int(help.internal);
 }
 
 static void add_options(msg_rows *rows, msg_option_help (*describe)(size_t)) {
@@ -45,7 +47,7 @@ static void add_options(msg_rows *rows, msg_option_help (*describe)(size_t)) {
     char usage[USAGE_SIZE];
     snprintf(usage, sizeof usage, "%s(..., '{\"%s\": %s}')", option.function, option.name,
              option.example);
-    add_row(rows, (msg_help){"option", option.name, usage, option.summary});
+    add_row(rows, (msg_help){"option", option.name, usage, .summary = option.summary});
   }
 }
 
@@ -64,7 +66,7 @@ static void add_setting(msg_rows *rows, const msg_setting_info *setting) {
     snprintf(usage, sizeof usage,
              quoted ? "msg_open(..., '{\"%s\": \"%s\"}')" : "msg_open(..., '{\"%s\": %s}')",
              setting->name, setting->dflt);
-  add_row(rows, (msg_help){"setting", setting->name, usage, setting->help});
+  add_row(rows, (msg_help){"setting", setting->name, usage, .summary = setting->help});
 }
 
 static int compare_rows(const void *left, const void *right) {
@@ -81,7 +83,7 @@ static int load(msg_table *table, msg_rows *rows, msg_err *err) {
   add_options(rows, msg_send_option_help);
   add_options(rows, msg_work_option_help);
   add_options(rows, msg_listen_option_help);
-  add_options(rows, msg_extend_option_help);
+  add_row(rows, msg_extend_renew_help);
   for (size_t i = 0; i < msg_settings_count(); i++)
     add_setting(rows, msg_settings_info(i));
   if (rows->nomem)
@@ -94,8 +96,9 @@ int msg_table_help_register(msg_connection *c) {
   static const msg_snapshot_def table = {
       .name = "msg_help",
       .usage = "SELECT usage, summary FROM msg_help WHERE name LIKE '%claim%'",
-      .summary = "Describes every function, table, option and setting, the core first.",
-      .sql = "CREATE TABLE x(kind TEXT, name TEXT, usage TEXT, summary TEXT, core INTEGER HIDDEN)",
+      .summary = "Describes the public functions, tables, options and settings, the core first.",
+      .sql = "CREATE TABLE x(kind TEXT, name TEXT, usage TEXT, summary TEXT, core INTEGER HIDDEN,"
+             " internal INTEGER HIDDEN)",
       .columns = COLUMNS,
       .load = load,
   };

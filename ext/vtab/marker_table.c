@@ -199,10 +199,13 @@ static const sqlite3_module OWNER_MODULE = {
     .xDisconnect = owner_disconnect,
 };
 
+static int add(msg_connection *c, const char *name, const sqlite3_module *module,
+               const char *summary) {
+  int rc = msg_connection_add_help(c, (msg_help){"table", name, NULL, summary, .internal = true});
+  return rc == SQLITE_OK ? msg_table_register(c, name, module, NULL, NULL) : rc;
+}
+
 int msg_table_marker_register(msg_connection *c) {
-  int rc = msg_table_register(c, NAME, &MARKER_MODULE, NULL,
-                              "This table is internal. The table msg_pending shows the outbox.");
-  return rc == SQLITE_OK
-             ? msg_table_register(c, OWNER, &OWNER_MODULE, NULL, "This table is internal.")
-             : rc;
+  int rc = add(c, NAME, &MARKER_MODULE, "Reports commits. The table msg_pending shows the outbox.");
+  return rc == SQLITE_OK ? add(c, OWNER, &OWNER_MODULE, "Reports the connection's close.") : rc;
 }

@@ -352,12 +352,5 @@ static void init_module(void) {
 int msg_record_table_register(msg_connection *c, const msg_record_table_def *def) {
   static int once;
   msg_once(&once, init_module);
-  if (msg_connection_add_help(c, (msg_help){"table", def->snapshot.name, def->snapshot.usage,
-                                            def->snapshot.summary}) != SQLITE_OK)
-    return SQLITE_NOMEM;
-  msg_registration *r = msg_registration_new(c, def);
-  if (!r)
-    return SQLITE_NOMEM;
-  return sqlite3_create_module_v2(msg_connection_db(c), def->snapshot.name, &module, r,
-                                  msg_registration_free);
+  return msg_snapshot_register_module(c, &def->snapshot, &module);
 }

@@ -25,7 +25,7 @@ static inline bool msg_record_row_gives(const msg_record_row *row, int column) {
 }
 
 typedef struct msg_record_table_def {
-  msg_snapshot_def snapshot; /* It has `has_node`, and its `load` is msg_record_table_load. */
+  msg_snapshot_def snapshot; /* It is first, has `has_node`, and loads by msg_record_table_load. */
   const char *kind;
   const char *key_column; /* Names the first column in errors. */
   size_t max_rows;

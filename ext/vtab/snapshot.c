@@ -463,8 +463,8 @@ const msg_snapshot_def *msg_snapshot_find(const char *name) {
 
 int msg_snapshot_register_module(msg_connection *c, const msg_snapshot_def *def,
                                  const sqlite3_module *module) {
-  if (msg_connection_add_help(c, (msg_help){"table", def->name, def->usage, def->summary}) !=
-      SQLITE_OK)
+  if (msg_connection_add_help(
+          c, (msg_help){"table", def->name, def->usage, .summary = def->summary}) != SQLITE_OK)
     return SQLITE_NOMEM;
   msg_registration *r = msg_registration_new(c, def);
   if (!r)

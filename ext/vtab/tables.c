@@ -8,7 +8,7 @@
 
 int msg_table_register(msg_connection *c, const char *name, const sqlite3_module *module,
                        const char *usage, const char *summary) {
-  if (summary && msg_connection_add_help(c, (msg_help){"table", name, usage, summary}) != SQLITE_OK)
+  if (msg_connection_add_help(c, (msg_help){"table", name, usage, .summary = summary}) != SQLITE_OK)
     return SQLITE_NOMEM;
   msg_connection_ref(c); /* given back in any case, now or when the module goes */
   return sqlite3_create_module_v2(msg_connection_db(c), name, module, c, msg_connection_unref);

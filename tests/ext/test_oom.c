@@ -63,7 +63,7 @@ static const char *const STATEMENTS[] = {
     "SELECT * FROM msg_watch('wo*', 0); SELECT msg_enqueue('work', 5); SELECT msg_claim('work');"
     "SELECT msg_purge('work'); SELECT msg_send('word', 6); SELECT * FROM msg_watch('wo*', 0)",
     "SELECT msg_doctor()",
-    "SELECT count(*) FROM msg_help",
+    "SELECT count(*) FROM msg_help WHERE internal IN (0, 1)",
     "SELECT msg_close()",
     "BEGIN; SELECT msg_claim('work'); SAVEPOINT a; SELECT msg_enqueue('work', 2); ROLLBACK",
     "BEGIN; SELECT msg_claim('work'); SELECT msg_listen('a'); SELECT msg_claim('work'); ROLLBACK",

@@ -23,6 +23,7 @@ class Reference(unittest.TestCase):
         self.db.enable_load_extension(True)
         self.db.load_extension(MSG_SO)
         self.db.execute("SELECT msg_open()").fetchall()
+        self.internal = self.names("SELECT name FROM msg_help WHERE internal")
 
     def names(self, sql):
         return {name for (name,) in self.db.execute(sql)}
@@ -39,15 +40,15 @@ class Reference(unittest.TestCase):
 
     def test_functions(self):
         names = self.names("SELECT name FROM pragma_function_list WHERE name GLOB 'msg_*'")
-        self.assert_named(names, "docs/reference/functions.md")
+        self.assert_named(names - self.internal, "docs/reference/functions.md")
 
     def test_tables(self):
         names = self.names("SELECT name FROM pragma_module_list WHERE name GLOB 'msg_*'")
-        names -= self.names("SELECT name FROM pragma_function_list")
+        names -= self.names("SELECT name FROM pragma_function_list") | self.internal
         self.assert_named(names - {"msg_queue"}, "docs/reference/tables.md")  # That stub only lets tables be dropped.
 
     def test_columns(self) -> None:
-        for table in self.names("SELECT name FROM msg_help WHERE kind = 'table'") - {"msg_outbox", "msg_owner"}:
+        for table in self.names("SELECT name FROM msg_help WHERE kind = 'table'"):
             with self.subTest(table):
                 columns = self.names(f"SELECT name FROM pragma_table_xinfo('{table}')")
                 hidden = columns - self.names(f"SELECT name FROM pragma_table_info('{table}')")
@@ -59,6 +60,19 @@ class Reference(unittest.TestCase):
         known = self.names("SELECT name FROM msg_help") | {"msg_store", "msg_store_destination", "msg_views"}
         for page in ["man/msg.7", *glob.glob("docs/reference/*.md", root_dir=SOURCE)]:
             self.assertEqual(set(re.findall(r"(?<![\w#-])msg_\w+", read(page))) - known, set(), page)
+
+    def test_the_table_of_internal_names_has_exactly_their_usages(self) -> None:
+        section = read("docs/internals/protocols.md").split("### Internal names")[1].replace("…", "...")
+        usages = self.names("SELECT iif(kind = 'table', name, usage) FROM msg_help WHERE internal")
+        self.assertCountEqual(re.findall(r"^\| `(.*?)` \|", section, re.MULTILINE), usages)
+
+    def test_internal_names_are_in_neither_the_reference_nor_the_man_page(self) -> None:
+        # The name of an option can also be that of a column, so only its use as an option counts.
+        patterns = {rf"\b{name}\b" if name.startswith("msg_") else rf'option `{name}`|("|\[dq]){name}("|\\)'
+                    for name in self.internal}
+        self.assertTrue(patterns)
+        for page in ["man/msg.7", *glob.glob("docs/reference/*.md", root_dir=SOURCE)]:
+            self.assertEqual([pattern for pattern in patterns if re.search(pattern, read(page))], [], page)
 
     def test_counters(self):
         self.assert_named(self.names("SELECT name FROM msg_stats"), "docs/reference/tables.md")

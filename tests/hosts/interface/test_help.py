@@ -31,7 +31,7 @@ class Help(Case):
         return self.db("ann", path=":memory:")
 
     def entries(self, kind: str) -> list[tuple[str, str, str]]:
-        rows = self.db().rows("SELECT name, usage, summary FROM msg_help WHERE kind = ?", kind)
+        rows = self.db().rows("SELECT name, usage, summary FROM msg_help WHERE kind = ? AND internal IN (0, 1)", kind)
         self.assertTrue(rows)
         return rows
 
@@ -51,7 +51,8 @@ class Help(Case):
             self.assertEqual(names[: len(wanted)], wanted, page)
 
     def test_rows_are_sorted_and_have_short_sentences(self) -> None:
-        rows, rank = self.db().rows("SELECT * FROM msg_help"), {name: n for n, name in enumerate(self.core())}
+        rows = self.db().rows("SELECT * FROM msg_help WHERE internal IN (0, 1)")
+        rank = {name: n for n, name in enumerate(self.core())}
         self.assertEqual(rows, sorted(set(rows), key=lambda row: (rank.get(row[1], len(rank)), row)))
         self.assertEqual({row[0] for row in rows}, {"function", "table", "option", "setting"})
         for kind, name, usage, summary in rows:
@@ -66,12 +67,24 @@ class Help(Case):
             self.db().rows("SELECT name, narg FROM pragma_function_list WHERE name GLOB 'msg_*'"),
         )
 
+    def test_a_function_is_listed_once(self) -> None:
+        names = [name for name, _, _ in self.entries("function")]
+        self.assertCountEqual(names, set(names))
+
+    def test_internal_names_are_listed_only_on_request(self) -> None:
+        db = self.db()
+        public, internal = db.rows("SELECT * FROM msg_help"), db.rows("SELECT * FROM msg_help WHERE internal")
+        self.assertLessEqual({"msg_claim_finish", "msg_file", "msg_outbox", "renew"}, {row[1] for row in internal})
+        self.assertEqual(db.rows("SELECT * FROM msg_help WHERE NOT internal"), public)
+        self.assertCountEqual(db.rows("SELECT * FROM msg_help WHERE internal IN (0, 1)"), public + internal)
+        self.assertEqual(db.rows("SELECT * FROM msg_help WHERE name = 'msg_outbox'"), [])
+
     def test_functions_name_their_arguments_as_the_manual_does(self) -> None:
-        reference = Path(SOURCE, "docs/reference/functions.md").read_text("utf-8").replace("…", "...")
-        usages = {usage for _, usage, _ in self.entries("function")}
-        usages -= {"msg_status(id)", "msg_status(id, timeout_ms)"}  # The reference has one signature for both.
-        usages.add("msg_status(id [, timeout_ms])")
-        self.assertEqual([usage for usage in usages if f"`{usage}`" not in reference], [])
+        for internal, page in enumerate(["docs/reference/functions.md", "docs/internals/protocols.md"]):
+            text = Path(SOURCE, page).read_text("utf-8").replace("…", "...")
+            usages = self.db().column("SELECT usage FROM msg_help WHERE kind = 'function' AND internal = ?", internal)
+            self.assertTrue(usages)
+            self.assertEqual([usage for usage in usages if f"`{usage}`" not in text], [], page)
 
     def test_every_table_has_a_usage_that_runs(self) -> None:
         modules = self.db().column("SELECT name FROM pragma_module_list WHERE name GLOB 'msg_*'")

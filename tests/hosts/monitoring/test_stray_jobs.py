@@ -50,7 +50,9 @@ class StrayJobs(Case):
         self.assertEqual(db.rows(FINDING), [])
 
     def test_a_table_with_every_option_is_moved(self) -> None:
-        options = self.db().column("SELECT DISTINCT quote(name) FROM msg_help WHERE kind = 'option'")
+        options = self.db().column(
+            "SELECT DISTINCT quote(name) FROM msg_help WHERE kind = 'option' AND internal IN (0, 1)"
+        )
         self.plain().executescript(f"""
             CREATE TABLE msg_jobs(topic, value, options, {", ".join(options)});
             INSERT INTO msg_jobs(topic, value) VALUES ('t', 1);

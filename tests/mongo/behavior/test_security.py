@@ -263,7 +263,7 @@ class Rights(OwnServer):
                 writer.close()
                 self.admin.run(self.database, {"updateUser": USER, "roles": ["read"]})
                 db = self.open(None, layout=layout, queue=layout, read_only=True)
-                tables = set(db.column("SELECT name FROM msg_help WHERE kind = 'table'"))
+                tables = set(db.column("SELECT name FROM msg_help WHERE kind = 'table' AND internal IN (0, 1)"))
                 for table in sorted(tables - {"msg_await", "msg_claim", "msg_request", "msg_answers"}):
                     db.rows(f"SELECT * FROM {table}")
                 support.read_views(db)

@@ -224,7 +224,7 @@ test("a task takes the same options of a job as the extension", () => {
     }
     return true;
   };
-  for (const option of column("SELECT name FROM msg_help WHERE kind = 'option'")) {
+  for (const option of column("SELECT name FROM msg_help WHERE kind = 'option' AND internal IN (0, 1)")) {
     if (["id", "exclusive", "timeout_ms"].includes(option)) continue;
     const ofSend = isKnown(() => msg.enqueue(db, name, 1, { [option]: [] }));
     assert.equal(isKnown(() => msg.defineTask(name, { [option]: [] }, handler)), ofSend, option);
