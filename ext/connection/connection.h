@@ -123,7 +123,8 @@ void msg_registration_free(void *registration);
 /* This is a row of the table msg_help. A table whose usage is NULL gets a plain SELECT there. */
 typedef struct msg_help {
   const char *kind, *name, *usage, *summary;
-  bool internal; /* Only a package's worker or the extension itself needs the name. */
+  bool internal;  /* Only a package's worker or the extension itself needs the name. */
+  bool innocuous; /* The views and triggers of an untrusted schema may use it. */
 } msg_help;
 /** Adds static texts to msg_help, unless the summary is NULL. Returns an SQLite code. */
 int msg_connection_add_help(msg_connection *c, msg_help help);

@@ -75,7 +75,7 @@ static int tell_process(const struct examination *x, msg_err *err) {
 
 /* --- the connection ------------------------------------------------------------------------ */
 
-/* Newer shells turn the trust off. That matters only to a file whose schema mentions our names. */
+/* Newer shells turn the trust off. That matters only for our names that are not innocuous. */
 static int tell_trust(const struct examination *x, msg_err *err) {
   char value[8], affected[2] = "";
   int rc = msg_nested_text(x->c, "PRAGMA trusted_schema", value, sizeof value, err);
@@ -84,17 +84,18 @@ static int tell_trust(const struct examination *x, msg_err *err) {
   bool off = strcmp(value, "0") == 0;
   if (off)
     rc = msg_nested_text(x->c,
-                         "SELECT 1 FROM main.sqlite_schema WHERE type IN ('trigger', 'view')"
-                         " AND name NOT GLOB 'msg_store*' AND instr(lower(sql), 'msg_')",
+                         "SELECT 1 FROM main.sqlite_schema s, msg_help h WHERE NOT innocuous"
+                         " AND internal IN (0, 1) AND h.name GLOB 'msg_*'"
+                         " AND type IN ('trigger', 'view') AND s.name NOT GLOB 'msg_store*'"
+                         " AND lower(sql) || ' ' GLOB '*[^a-z0-9_]' || h.name || '[^a-z0-9_]*'",
                          affected, sizeof affected, err);
   if (rc == MSG_NOMEM || rc == MSG_INTERRUPTED)
     return rc;
-  return tell(
-      x, "trusted schema", off ? "off" : "on",
-      affected[0]
-          ? "the file's triggers and views cannot use the extension: turn trusted_schema on "
-            "if you trust the file, or use TEMP triggers and views"
-          : NULL);
+  return tell(x, "trusted schema", off ? "off" : "on",
+              affected[0]
+                  ? "a stored trigger or view uses a name that is not innocuous: turn "
+                    "trusted_schema on if you trust the file, or use TEMP triggers and views"
+                  : NULL);
 }
 
 static int tell_hidden_tables(const struct examination *x, msg_err *err) {

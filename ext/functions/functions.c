@@ -22,6 +22,7 @@ enum {
   ACTS = 0x40000000, /* It sends, receives, settles or edits. SQLite does not get this flag. */
   SENDS = ACTS | 0x20000000, /* It does not get this one either. */
   INTERNAL = MSG_FUNCTION_INTERNAL,
+  PURE = SQLITE_INNOCUOUS,   /* It reads only its arguments, so an untrusted schema may call it. */
   DIRECT = SQLITE_DIRECTONLY /* a hostile schema must not consume, block or reconfigure */
 };
 
@@ -34,7 +35,7 @@ static const msg_function FUNCTIONS[] = {
      "Returns a number that changes whenever another node becomes the current one."},
     {"msg_config", 1, 2, DIRECT, 0, msg_run_config, "msg_config(key [, value])",
      "Reads or changes a setting of the current node."},
-    {"msg_version", 0, 0, 0, 0, msg_run_version, "msg_version()",
+    {"msg_version", 0, 0, PURE, 0, msg_run_version, "msg_version()",
      "Returns the version of the extension."},
     {"msg_doctor", 0, 0, GIVES_JSON, 0, msg_run_doctor, "msg_doctor()",
      "Returns the table msg_doctor as JSON."},
@@ -101,7 +102,7 @@ static const msg_function FUNCTIONS[] = {
     {"msg_progress", 3, 3, DIRECT | TAKES_VALUE, 0, msg_run_progress,
      "msg_progress(id, token, value)",
      "Reports the progress of a renewed claim, which msg_status shows."},
-    {"msg_duration_ms", 1, 1, INTERNAL, 0, msg_run_duration_ms, "msg_duration_ms(value)",
+    {"msg_duration_ms", 1, 1, INTERNAL | PURE, 0, msg_run_duration_ms, "msg_duration_ms(value)",
      "Converts a duration such as '1m30s' to milliseconds."},
     {"msg_status", 1, 1, GIVES_JSON, 0, msg_run_status, "msg_status(id [, timeout_ms])",
      "Returns a job's state, result and error as JSON. With a timeout, awaits its end."},
@@ -160,12 +161,12 @@ static const msg_function FUNCTIONS[] = {
      "Makes the dead letters of a topic ready again, and returns their number."},
     {"msg_policy", 1, 3, 0, 0, msg_run_policy, "msg_policy(topic [, column [, node]])",
      "Returns a topic's most specific policy, or the value in force for one column."},
-    {"msg_topic_matches", 2, 2, 0, 0, msg_run_topic_matches, "msg_topic_matches(pattern, topic)",
+    {"msg_topic_matches", 2, 2, PURE, 0, msg_run_topic_matches, "msg_topic_matches(pattern, topic)",
      "Returns 1 if the name or pattern selects the topic, or else 0."},
-    {"msg_contains", 2, 2, SQLITE_DETERMINISTIC | SQLITE_INNOCUOUS, 0, msg_run_contains,
+    {"msg_contains", 2, 2, SQLITE_DETERMINISTIC | PURE, 0, msg_run_contains,
      "msg_contains(value, json)",
      "Returns 1 if the value is JSON that contains the object, or else 0."},
-    {"msg_skip_reason", 3, 3, 0, 0, msg_run_skip_reason,
+    {"msg_skip_reason", 3, 3, PURE, 0, msg_run_skip_reason,
      "msg_skip_reason(event_topic, patterns, former_patterns)",
      "Returns why a subscriber skips the job of a former pattern, or NULL."},
     {"msg_cache_invalidate", 1, 2, ACTS | TAKES_VALUE, 0, msg_run_cache_invalidate,
@@ -247,8 +248,8 @@ static int register_arity(msg_connection *c, const msg_function *f, int argc) {
 int msg_functions_add(msg_connection *c, const msg_function *functions, size_t n) {
   int rc = SQLITE_OK;
   for (const msg_function *f = functions; rc == SQLITE_OK && f < functions + n; f++) {
-    rc = msg_connection_add_help(
-        c, (msg_help){"function", f->name, f->usage, f->summary, .internal = f->flags & INTERNAL});
+    rc = msg_connection_add_help(c, (msg_help){"function", f->name, f->usage, f->summary,
+                                               f->flags & INTERNAL, f->flags & PURE});
     for (int argc = f->lo; rc == SQLITE_OK && argc <= f->hi; argc++)
       rc = register_arity(c, f, argc);
   }

@@ -170,6 +170,7 @@ static const msg_snapshot_def HISTORY = {
            " acked INTEGER, expired INTEGER, dead_lettered INTEGER, missed INTEGER,"
            " wait_p50_ms INTEGER, wait_p99_ms INTEGER, interval_ms INTEGER, depth_time INTEGER)",
     .columns = 18,
+    .innocuous = true,
     .load = load_history,
     .can_load_from = true};
 
@@ -218,6 +219,7 @@ static const msg_snapshot_def RATES = {
            " topic HIDDEN)",
     .columns = 7,
     .arguments = 2,
+    .innocuous = true,
     .load = load_rates};
 
 static const msg_function FUNCTIONS[] = {

@@ -72,7 +72,7 @@ static void finish(sqlite3_context *ctx) {
 int msg_sparkline_register(msg_connection *c) {
   int rc = msg_connection_add_help(
       c, (msg_help){"function", "msg_sparkline", "msg_sparkline(x [, width])",
-                    .summary = "Aggregates a column of numbers into a line of bars."});
+                    "Aggregates a column of numbers into a line of bars.", .innocuous = true});
   for (int argc = 1; rc == SQLITE_OK && argc <= 2; argc++)
     rc = sqlite3_create_function_v2(msg_connection_db(c), "msg_sparkline", argc,
                                     SQLITE_UTF8 | SQLITE_INNOCUOUS, NULL, NULL, step, finish, NULL);

@@ -193,6 +193,24 @@ void msg_connection_open_failed(msg_connection *c, const char *target) {
     c->open_failed = true;
 }
 
+int msg_connection_may_open(msg_connection *c, const char *table, msg_err *err) {
+  char like[32], sql[96], found[2];
+  int trusted = 0;
+  sqlite3_db_config(c->db, SQLITE_DBCONFIG_TRUSTED_SCHEMA, -1, &trusted);
+  if (c->current || trusted || is_like(NULL, "local%"))
+    return MSG_OK;
+  snprintf(like, sizeof like, "%%%s%%", table);
+  for (sqlite3_stmt *s = sqlite3_next_stmt(c->db, NULL); s; s = sqlite3_next_stmt(c->db, s))
+    if (sqlite3_stmt_busy(s) && sqlite3_sql(s) && sqlite3_strlike(like, sqlite3_sql(s), 0) == 0)
+      return MSG_OK;
+  snprintf(sql, sizeof sql, "SELECT 1 FROM temp.sqlite_schema WHERE sql LIKE '%s'", like);
+  int rc = msg_nested_text(c, sql, found, sizeof found, err);
+  if (rc != MSG_OK || found[0])
+    return rc;
+  return msg_err_set(err, MSG_MISUSE,
+                     "the file's untrusted schema may not open MSG_TARGET: call msg_open() first");
+}
+
 /* The first verb of a connection: MSG_TARGET and MSG_OPTIONS, or the defaults. */
 static int open_default(msg_connection *c, msg_opened **out, msg_err *err) {
   msg_settings settings;

@@ -23,6 +23,10 @@ int msg_connection_open(msg_connection *c, const char *target, const msg_setting
 void msg_connection_refuse(msg_connection *c, const msg_opening *opening);
 /** For a MongoDB target, this keeps later calls from opening the local store instead. */
 void msg_connection_open_failed(msg_connection *c, const char *target);
+/** Keeps an untrusted schema from opening a remote MSG_TARGET through the innocuous `table`, as
+ *  that would deliver the file's outbox and record the server's address in it. The user's own SQL
+ *  must name the table, in a running statement or in temp. Errors: MSG_MISUSE. */
+int msg_connection_may_open(msg_connection *c, const char *table, msg_err *err);
 /** The node a verb acts on: `name` of this connection, or (NULL) the current one, opened by default
  *  if there never was one. Checks fork and file replacement, and (re)creates the temp tables where
  *  that is safe. Errors: MSG_INVALID an unknown name, or one that is open on two stores or queues;

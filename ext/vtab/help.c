@@ -7,7 +7,7 @@
 #include "ext/functions/functions.h"
 #include "ext/vtab/snapshot.h"
 
-enum { KIND, NAME, USAGE, SUMMARY, CORE, INTERNAL, COLUMNS };
+enum { KIND, NAME, USAGE, SUMMARY, CORE, INTERNAL, INNOCUOUS, COLUMNS };
 enum { USAGE_SIZE = 160 };
 
 /* Most programs need only these names, so they come first and in this order. */
@@ -39,6 +39,7 @@ static void add_row(msg_rows *rows, msg_help help) {
   msg_rows_text(rows, &row[SUMMARY], help.summary);
   row[CORE] = msg_value_int(core_rank(help.name) < CORE_COUNT);
   row[INTERNAL] = msg_value_int(help.internal);
+  row[INNOCUOUS] = msg_value_int(help.innocuous);
 }
 
 static void add_options(msg_rows *rows, msg_option_help (*describe)(size_t)) {
@@ -98,7 +99,7 @@ int msg_table_help_register(msg_connection *c) {
       .usage = "SELECT usage, summary FROM msg_help WHERE name LIKE '%claim%'",
       .summary = "Describes the public functions, tables, options and settings, the core first.",
       .sql = "CREATE TABLE x(kind TEXT, name TEXT, usage TEXT, summary TEXT, core INTEGER HIDDEN,"
-             " internal INTEGER HIDDEN)",
+             " internal INTEGER HIDDEN, innocuous INTEGER HIDDEN)",
       .columns = COLUMNS,
       .load = load,
   };

@@ -315,17 +315,10 @@ static int table_rollback_to(sqlite3_vtab *table, int number) {
 
 static int table_connect(sqlite3 *db, void *aux, int argc, const char *const *argv,
                          sqlite3_vtab **out, char **text) {
-  const msg_registration *r = aux;
-  const msg_record_table_def *def = r->def;
-  msg_err err = MSG_ERR_INIT;
-  if (msg_table_no_arguments(argc, argv, &err) != MSG_OK)
-    return msg_table_refuse(text, &err);
-  int rc = msg_table_connect(db, r->c, def->snapshot.sql, sizeof(record_table),
-                             MSG_TABLE_CONSTRAINT, out);
+  int rc = msg_snapshot_connect(db, aux, argc, argv, sizeof(record_table), out, text);
   if (rc == SQLITE_OK) {
-    record_table *t = (record_table *)*out;
-    t->def = def;
-    t->base.def = &def->snapshot;
+    ((record_table *)*out)->def = ((const msg_registration *)aux)->def;
+    sqlite3_vtab_config(db, SQLITE_VTAB_CONSTRAINT_SUPPORT, 1); /* This lets OR IGNORE work. */
   }
   return rc;
 }

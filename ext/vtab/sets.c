@@ -31,6 +31,7 @@ int msg_table_sets_register(msg_connection *c) {
       .sql = "CREATE TABLE x(name TEXT, unfinished INTEGER, dead INTEGER, waiting INTEGER,"
              " holds INTEGER HIDDEN)",
       .columns = COLUMNS,
+      .innocuous = true,
       .load = load,
       .can_load_one = true,
   };

@@ -64,7 +64,8 @@ int msg_snapshot_connect(sqlite3 *db, void *aux, int argc, const char *const *ar
   msg_err err = MSG_ERR_INIT;
   if (msg_table_no_arguments(argc, argv, &err) != MSG_OK)
     return msg_table_refuse(text, &err);
-  int rc = msg_table_connect(db, r->c, def->sql, size, 0, out);
+  int rc =
+      msg_table_connect(db, r->c, def->sql, size, def->innocuous ? MSG_TABLE_INNOCUOUS : 0, out);
   if (rc == SQLITE_OK)
     ((snapshot_table *)*out)->def = def;
   return rc;
@@ -235,7 +236,9 @@ static int load(snapshot_cursor *c, int key_count, sqlite3_value **keys, msg_err
   if (t->def->can_load_one && type == SQLITE_TEXT &&
       !(c->rows.key = (const char *)sqlite3_value_text(key)))
     return msg_err_nomem(err);
-  int rc = t->def->load(&t->table, &c->rows, err);
+  int rc = t->def->innocuous ? msg_connection_may_open(t->table.c, t->def->name, err) : MSG_OK;
+  if (rc == MSG_OK)
+    rc = t->def->load(&t->table, &c->rows, err);
   if (c->rows.nomem)
     rc = msg_err_nomem(err);
   c->loaded = rc == MSG_OK && !c->rows.key && !c->rows.from && !t->def->arguments;
@@ -463,8 +466,8 @@ const msg_snapshot_def *msg_snapshot_find(const char *name) {
 
 int msg_snapshot_register_module(msg_connection *c, const msg_snapshot_def *def,
                                  const sqlite3_module *module) {
-  if (msg_connection_add_help(
-          c, (msg_help){"table", def->name, def->usage, .summary = def->summary}) != SQLITE_OK)
+  const msg_help help = {"table", def->name, def->usage, def->summary, false, def->innocuous};
+  if (msg_connection_add_help(c, help) != SQLITE_OK)
     return SQLITE_NOMEM;
   msg_registration *r = msg_registration_new(c, def);
   if (!r)

@@ -47,6 +47,7 @@ typedef struct msg_snapshot_def {
   /** UPDATE of `value`, column `changing`, the only one that may be; NULL: none may. */
   int (*update)(msg_table *t, const char *key, sqlite3_value *value, msg_err *err);
   int changing;
+  bool innocuous; /* It is read-only and shows only counts, so an untrusted schema may read it. */
   bool can_load_one; /* `load` observes rows->key. The key is the first column, and is text. */
   /* `load` observes rows->from. The first column is an integer, and the first two are unique. */
   bool can_load_from;

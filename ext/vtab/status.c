@@ -344,11 +344,13 @@ static const msg_snapshot_def TABLES[] = {
      .summary = "Counts the messages of each queue by state.",
      .sql = "CREATE TABLE x(queue TEXT, " COUNTS ")",
      .columns = COUNT_CELLS,
+     .innocuous = true,
      .load = load_queues},
     {.name = "msg_topics",
      .summary = "Counts the messages of each topic by state.",
      .sql = "CREATE TABLE x(topic TEXT, " COUNTS ", paused INTEGER, note TEXT)",
      .columns = COUNT_CELLS + 2,
+     .innocuous = true,
      .load = load_topics,
      .can_load_one = true},
     {.name = "msg_locks",
@@ -383,14 +385,11 @@ static const msg_snapshot_def TABLES[] = {
      .load = load_listeners},
 };
 
-static int register_all(msg_connection *c, const msg_snapshot_def *defs, size_t n) {
-  int rc = SQLITE_OK;
-  for (size_t i = 0; rc == SQLITE_OK && i < n; i++)
-    rc = msg_snapshot_register(c, &defs[i]);
-  return rc;
-}
-
 int msg_table_status_register(msg_connection *c) {
-  int rc = register_all(c, TABLES, sizeof TABLES / sizeof TABLES[0]);
-  return rc == SQLITE_OK ? register_all(c, msg_process_tables, msg_process_table_count) : rc;
+  int rc = SQLITE_OK;
+  for (size_t i = 0; rc == SQLITE_OK && i < sizeof TABLES / sizeof TABLES[0]; i++)
+    rc = msg_snapshot_register(c, &TABLES[i]);
+  for (size_t i = 0; rc == SQLITE_OK && i < msg_process_table_count; i++)
+    rc = msg_snapshot_register(c, &msg_process_tables[i]);
+  return rc;
 }

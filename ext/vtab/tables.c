@@ -20,6 +20,8 @@ static int configure(sqlite3 *db, unsigned flags) {
   int rc = SQLITE_OK;
   if (flags & MSG_TABLE_DIRECT)
     rc = sqlite3_vtab_config(db, SQLITE_VTAB_DIRECTONLY);
+  else if (flags & MSG_TABLE_INNOCUOUS)
+    rc = sqlite3_vtab_config(db, SQLITE_VTAB_INNOCUOUS);
   if (rc == SQLITE_OK && (flags & MSG_TABLE_CONSTRAINT))
     rc = sqlite3_vtab_config(db, SQLITE_VTAB_CONSTRAINT_SUPPORT, 1);
   return rc;

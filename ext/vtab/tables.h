@@ -60,8 +60,9 @@ typedef struct msg_table {
 } msg_table;
 
 enum {
-  MSG_TABLE_DIRECT = 1,    /* may not be used from a schema: views, triggers */
-  MSG_TABLE_CONSTRAINT = 2 /* xUpdate refuses before it changes anything: OR IGNORE works */
+  MSG_TABLE_DIRECT = 1,     /* may not be used from a schema: views, triggers */
+  MSG_TABLE_CONSTRAINT = 2, /* xUpdate refuses before it changes anything: OR IGNORE works */
+  MSG_TABLE_INNOCUOUS = 4   /* Even an untrusted schema may use it. */
 };
 
 /** xConnect: declare `sql` and make a zeroed object of `size` bytes that begins with a msg_table.

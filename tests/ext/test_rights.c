@@ -2,6 +2,7 @@
 #include "support/cmocka_compat.h"
 
 #include <stdio.h>
+#include <stdlib.h>
 #include <string.h>
 
 #include "support/host.h"
@@ -63,6 +64,27 @@ static void triggers_where_the_schema_is_not_trusted(void **state) {
   host_fails(db, SQLITE_ERROR, "unsafe use of msg_enqueue()", "INSERT INTO app VALUES (4)");
   assert_string_equal(host_text(db, "SELECT group_concat(value) FROM msg_claim('work', 9)"),
                       "1,2,3");
+  host_close(db);
+}
+
+static int set_unknown_target(void **) {
+  return setenv("MSG_TARGET", "nonsense:", 1);
+}
+
+static int unset_target(void **) {
+  return unsetenv("MSG_TARGET");
+}
+
+/* The error about the target shows that a statement has tried to open it. */
+static void counts_where_the_schema_is_not_trusted(void **) {
+  sqlite3 *db = host_open(host_path());
+  host_run(db, "PRAGMA trusted_schema = OFF; CREATE VIEW v AS SELECT depth FROM msg_topics");
+  host_fails(db, SQLITE_ERROR, "call msg_open() first", "SELECT * FROM v");
+  host_fails(db, SQLITE_ERROR, "unknown target", "SELECT * FROM msg_topics");
+  host_run(db, "CREATE TEMP VIEW own AS SELECT depth FROM msg_topics");
+  host_fails(db, SQLITE_ERROR, "unknown target", "SELECT * FROM own");
+  host_run(db, "SELECT msg_open('local'); SELECT msg_enqueue('work', 1)");
+  assert_string_equal(host_text(db, "SELECT * FROM v"), "1");
   host_close(db);
 }
 
@@ -333,6 +355,8 @@ int main(void) {
   const struct CMUnitTest tests[] = {
       cmocka_unit_test(views),
       cmocka_unit_test(triggers_where_the_schema_is_not_trusted),
+      cmocka_unit_test_setup_teardown(counts_where_the_schema_is_not_trusted, set_unknown_target,
+                                      unset_target),
       cmocka_unit_test(query_only),
       cmocka_unit_test(read_only_file),
       cmocka_unit_test(authorizer),
