@@ -8,7 +8,7 @@
 
 int msg_table_register(msg_connection *c, const char *name, const sqlite3_module *module,
                        const char *usage, const char *summary) {
-  if (summary && msg_connection_add_help(c, (msg_help){"table", name, usage, summary}) != SQLITE_OK)
+  if (msg_connection_add_help(c, (msg_help){"table", name, usage, .summary = summary}) != SQLITE_OK)
     return SQLITE_NOMEM;
   msg_connection_ref(c); /* given back in any case, now or when the module goes */
   return sqlite3_create_module_v2(msg_connection_db(c), name, module, c, msg_connection_unref);
@@ -20,6 +20,8 @@ static int configure(sqlite3 *db, unsigned flags) {
   int rc = SQLITE_OK;
   if (flags & MSG_TABLE_DIRECT)
     rc = sqlite3_vtab_config(db, SQLITE_VTAB_DIRECTONLY);
+  else if (flags & MSG_TABLE_INNOCUOUS)
+    rc = sqlite3_vtab_config(db, SQLITE_VTAB_INNOCUOUS);
   if (rc == SQLITE_OK && (flags & MSG_TABLE_CONSTRAINT))
     rc = sqlite3_vtab_config(db, SQLITE_VTAB_CONSTRAINT_SUPPORT, 1);
   return rc;
