@@ -98,6 +98,9 @@ CREATE TEMP VIEW IF NOT EXISTS msg_check AS
   SELECT 'backlog: ' || cause, count(*), min(topic) || ': ' || advice, 'msg_check_backlogs'
   FROM msg_check_backlogs WHERE advice IS NOT NULL GROUP BY cause
   UNION ALL
+  SELECT item, 1, value || ': ' || advice, 'msg_doctor'
+  FROM total CROSS JOIN msg_doctor WHERE ready IS NULL AND item = 'empty database'
+  UNION ALL
   SELECT 'claimed for long', n,
          printf('if the worker of the oldest claim hangs, stop it and run DELETE FROM msg_locks WHERE id = %Q;', id),
          'msg_check_long_claims' FROM (SELECT count(*) AS n, max(age_ms), id FROM msg_check_long_claims) WHERE n

@@ -5,6 +5,7 @@
 #include "base/mem.h"
 #include "base/process.h"
 #include "base/str.h"
+#include "engine/monitor/diagnosis.h"
 #include "engine/node/serving.h"
 #include "ext/vtab/snapshot.h"
 #include "store/matches.h"
@@ -56,7 +57,7 @@ static msg_value *add_count(struct reading *r, const msg_count *count) {
   for (int i = 0; i < 7; i++)
     row[1 + i] = msg_value_int(numbers[i]);
   row[8] = age(r, count->oldest_ms);
-  row[9] = msg_value_int(count->listeners);
+  row[9] = count->listeners < 0 ? (msg_value){0} : msg_value_int(count->listeners);
   return row;
 }
 
@@ -73,8 +74,10 @@ static int add_topic(void *arg, const msg_count *count) {
     return MSG_NOMEM;
   row[COUNT_CELLS] =
       msg_value_int(msg_policies_merge(r->policies, count->name, MSG_POLICY_PAUSED).paused);
-  if (count->broadcasts > 0 && count->ready == count->broadcasts &&
-      msg_node_claimed_in_vain(r->o->node, count->name))
+  if (row[COUNT_CELLS].i && count->locked > 0)
+    msg_rows_text(r->rows, &row[COUNT_CELLS + 1], MSG_JAVA_IGNORES_PAUSE);
+  else if (count->broadcasts > 0 && count->ready == count->broadcasts &&
+           msg_node_claimed_in_vain(r->o->node, count->name))
     msg_rows_text(r->rows, &row[COUNT_CELLS + 1],
                   "claimed here, but only broadcasts wait: use msg_await");
   return msg_rows_status(r->rows);
@@ -91,7 +94,7 @@ static int load_topics(msg_table *t, msg_rows *rows, msg_err *err) {
   int rc = begin(t, rows, &r, err);
   if (rc != MSG_OK)
     return rc;
-  if (!(rows->unused & 1U << COUNT_CELLS)) /* Only the column paused needs the policies. */
+  if (~rows->unused & 3U << COUNT_CELLS) /* Only the columns paused and note need the policies. */
     rc = msg_policies_load(r.call.session, &r.policies, err);
   if (rc == MSG_OK || rc == MSG_AUTH) /* A user who may not read records still sees the counts. */
     rc = r.call.session->ops->admin.topics(r.call.session, rows->key, add_topic, &r, err);

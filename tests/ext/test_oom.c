@@ -62,6 +62,7 @@ static const char *const STATEMENTS[] = {
     "SELECT msg_config('lease_ms', 7)",
     "SELECT * FROM msg_watch('wo*', 0); SELECT msg_enqueue('work', 5); SELECT msg_claim('work');"
     "SELECT msg_purge('work'); SELECT msg_send('word', 6); SELECT * FROM msg_watch('wo*', 0)",
+    "SELECT * FROM (VALUES (1), (2)) CROSS JOIN msg_watch('w*') WHERE duration_ms = 0",
     "SELECT msg_doctor()",
     "SELECT count(*) FROM msg_help WHERE internal IN (0, 1)",
     "SELECT msg_close()",

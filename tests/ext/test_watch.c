@@ -13,7 +13,7 @@ static void a_call_continues_after_the_last_row_that_was_read(void **state) {
   host_run(db, "SELECT * FROM " ALL "; SELECT msg_send('t', value) FROM json_each('[1,2,3,4,5]')");
   assert_int_equal(host_int(db, "SELECT value FROM " ALL " LIMIT 1"), 1);
   assert_string_equal(ROWS("value", "(SELECT value FROM " ALL " LIMIT 2)"), "2,3");
-  assert_string_equal(ROWS("value", "(VALUES (1), (2)) CROSS JOIN " ALL), "4,5,4,5");
+  assert_string_equal(ROWS("value", "(VALUES (1), (2)) CROSS JOIN " ALL), "4,5");
   host_run(db, "SELECT msg_send('t', 6)");
   host_fails(db, SQLITE_ERROR, "INVALID", "SELECT * FROM msg_watch('[', 0)");
   host_fails(db, SQLITE_ERROR, "timeout_ms", "SELECT * FROM msg_watch('*', -1)");
@@ -92,6 +92,33 @@ static void a_reset_store_is_reported_as_a_gap(void **state) {
   assert_string_equal(ROWS("value", ALL), "2");
 }
 
+static void a_span_continues_a_watch_or_has_its_own(void **) {
+  host_run(db, "SELECT * FROM " ALL "; SELECT msg_send('t', value) FROM json_each('[1,2]')");
+  assert_string_equal(ROWS("value", "msg_watch('t') WHERE duration_ms = 20"), "null");
+  assert_string_equal(ROWS("value || ' ' || duration_ms", "msg_watch('*', NULL, '20ms')"),
+                      "1 20,2 20");
+  host_run(db, "SELECT msg_send('t', 3)");
+  assert_string_equal(ROWS("value", "msg_watch('t') WHERE duration_ms = 0"), "null");
+  assert_string_equal(ROWS("value", ALL), "3");
+  host_fails(db, SQLITE_ERROR, "both", "SELECT * FROM " ALL " WHERE duration_ms = 1");
+  host_fails(db, SQLITE_ERROR, "duration_ms", "SELECT * FROM msg_watch WHERE duration_ms = 'x'");
+}
+
+static void a_span_fails_if_its_watch_is_replaced(void **) {
+  host_run(db, "SELECT * FROM " ALL "; SELECT msg_send('t', 1)");
+  host_fails(db, SQLITE_ERROR, "another pattern",
+             "SELECT (SELECT count(*) FROM msg_watch(w.topic, 0)) FROM msg_watch('*') AS w"
+             " WHERE duration_ms = '1h'");
+}
+
+static void a_capture_can_be_the_first_call_and_a_join_can_be_refused(void **) {
+  host_run(db, "CREATE TEMP TABLE capture AS SELECT * FROM msg_watch('*') WHERE duration_ms = 20");
+  assert_int_equal(host_int(db, "SELECT count(*) FROM temp.sqlite_schema WHERE name = 'msg_watch'"),
+                   1);
+  host_fails(db, SQLITE_ERROR, "could miss",
+             "SELECT * FROM (VALUES ('a'), ('b')) CROSS JOIN " ALL " WHERE topic = column1");
+}
+
 int main(void) {
   const struct CMUnitTest tests[] = {
       HOST_TEST(a_call_continues_after_the_last_row_that_was_read, &db),
@@ -100,6 +127,9 @@ int main(void) {
       HOST_TEST(too_many_jobs_are_reported_as_a_gap, &db),
       HOST_TEST(only_commits_are_shown, &db),
       HOST_TEST(an_open_cursor_keeps_its_node, &db),
+      HOST_TEST(a_span_continues_a_watch_or_has_its_own, &db),
+      HOST_TEST(a_span_fails_if_its_watch_is_replaced, &db),
+      HOST_TEST(a_capture_can_be_the_first_call_and_a_join_can_be_refused, &db),
       HOST_TEST(a_reset_store_is_reported_as_a_gap, &db),
   };
   return cmocka_run_group_tests(tests, NULL, NULL);

@@ -10,6 +10,7 @@ Comments right before a block change that:
   <!-- not run: REASON -->           is left alone
   <!-- mongodb -->                   runs only where the messages are in MongoDB (mongo/test_sql.py), with SERVERS
                                      standing for the server; `mongodb, ` may also precede the notes below
+  <!-- java -->                      needs the documents of Java nodes, so only mongo/test_on_call.py runs it
   <!-- file NAME -->                 is saved under that name instead of being run
   <!-- continues -->                 sql: in the database of the sql block before
   <!-- eventually -->                console: each query is repeated until it prints what the page says
@@ -180,7 +181,7 @@ class Page:
             self.errors.append("a fence is not written as ```LANGUAGE and ``` at the beginning of a line")
         try:
             for line, lang, note, body in blocks(text):
-                if not note.startswith("not run") and (mongodb or not note.startswith("mongodb")):
+                if not note.startswith(("not run", "java")) and (mongodb or not note.startswith("mongodb")):
                     self.run(line, lang, note.removeprefix("mongodb, "), on_server(body, mongodb) if mongodb else body)
         finally:
             for name in list(self.running):

@@ -182,7 +182,7 @@ class Advice(Queue):
     def test_a_long_claim_in_the_check(self) -> None:
         self.free_long_claim(check("claimed for long"))
 
-    @follows("any more, run DELETE FROM msg_locks")
+    @follows(", run DELETE FROM msg_locks WHERE owner")
     def test_the_claims_of_a_killed_worker(self) -> None:
         self.add(TOPIC, 2)
         killed = self.worker("killed", {"participant_timeout_ms": 3000, "registry_update_interval_s": 1})

@@ -21,7 +21,8 @@ class Checks(Case):
         self.assertEqual([row[:2] for row in rows], [("marked", "stale_claim"), ("unmarked", "stale_claim")])
         self.assertRegex(rows[0][2], "^6 jobs .* due for 1h.* Java node 'J' holds it for another (59m|1h)")
         self.assertEqual(db.column("SELECT topic FROM msg_backlogs WHERE topic = 'marked'"), ["marked"])
-        self.assertRegex(self.warnings(db)["stalled topic"], "^marked: ")
+        stalled = db.column("SELECT value FROM msg_doctor WHERE item = 'stalled topic' AND advice NOT NULL")
+        self.assertEqual([value.partition(":")[0] for value in stalled], ["marked", "unmarked"])
         db.rows(rows[0][3].partition("run ")[2])
         self.assertEqual(len(db.claims("marked")), 6)
 

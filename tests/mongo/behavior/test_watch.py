@@ -1,7 +1,7 @@
 """msg_watch on MongoDB: the locks of Java nodes, and a change stream that is lost."""
 
 from atlas import Atlas
-from harness import HOUR_MS, Case, home, java_message, lane, locks, main, until
+from harness import HOUR_MS, Case, clock, home, java_message, lane, locks, main, until
 
 CURSOR_NOT_FOUND = {"errmsg": "cursor not found", "code": 43}
 HISTORY_LOST = {"errmsg": "the resume point may no longer be in the oplog", "code": 286}
@@ -127,6 +127,24 @@ class LostStream(Watching):
         self.assertFails("UNAVAILABLE", self.read)
         outage.end()
         self.assertEqual(self.events(), ["sent java"])
+
+    def test_a_span_outlasts_an_outage_or_ends_with_a_gap(self):
+        def drive(event):
+            """The first row starts an outage, which ends unless it is the second span."""
+            if not outages[spans:]:
+                outages.append(self.between.refuse("getMore", SHUTTING_DOWN, *([] if spans else [4])))
+                self.shop.send("during")
+            if spans or event == "during":
+                clock.skip(HOUR_MS + (5000 if spans else 0))
+            return event
+
+        outages, sql = [], "SELECT drive(coalesce(topic, event)) FROM msg_watch('*') WHERE duration_ms = '1h'"
+        self.watcher.con.create_function("drive", 1, drive)
+        spans = 0
+        self.assertEqual(self.watcher.column(sql), ["t", "during"])
+        spans = 1
+        self.java_job()
+        self.assertEqual(self.watcher.column(sql), ["t", "missed"])
 
     def test_a_stream_that_cannot_be_resumed_is_a_gap(self):
         self.between.refuse("getMore", HISTORY_LOST, 2)

@@ -191,6 +191,8 @@ class Advice(Mixed):
             return f"{done.returncode} {done.stdout}{done.stderr}"
 
         target = support.target_of(self.path)
+        misspelt = target.replace(self.database, self.database + "x")
+        self.assertEqual(check(misspelt, "{}"), "1 empty database: 1\n")
         self.node("multi").enqueue("mail", 1)
         self.assertEqual(check(target, "{}"), "0 ")
         self.assertRegex(check(target, '{"layout": "standard"}'), "(?s)^2 .*use the layout 'multi'")
@@ -212,7 +214,14 @@ class Advice(Mixed):
                          {"standard": [lane, topic], "dual": [topic], "multi": [main, lane]})
 
 
-class Manual(Mixed):
+class StoredAnswers(Mixed):
+    WHO_ANSWERS_WHOM = """WITH m AS MATERIALIZED (
+          SELECT id, topic, sender, recipients, in_answer_to, timestamp FROM msg_messages
+          WHERE delete_at IS NULL OR delete_at > 1000 * unixepoch('now'))
+        SELECT a.topic, a.sender, coalesce(q.sender, a.recipients ->> 0), count(*), avg(a.timestamp - q.timestamp)
+        FROM m AS a LEFT JOIN m AS q ON q.id = a.in_answer_to
+        WHERE a.in_answer_to IS NOT NULL GROUP BY 1, 2, 3"""
+
     def exchange(self, layout, topic, responder, took_ms, request_stays=True, lifetime_ms=support.HOUR_MS):
         """Stores a request of the node shop and its answer, as Java nodes have written them."""
         folder = "" if layout == "standard" else layout + "/"
@@ -228,15 +237,12 @@ class Manual(Mixed):
         self.insert(answer, collection="msg" if layout == "standard" else lane("shop", layout))
 
     def check_who_answers_whom(self, layout):
-        with open(os.path.join(support.SOURCE, "docs", "operations", "inspecting.md")) as page:
-            example = re.search(r"^sqlite> (WITH .*?;)\n(.*?)^```", page.read(), re.DOTALL | re.MULTILINE)
         self.exchange(layout, "price", "pricing", 30)
         self.exchange(layout, "price", "pricing", 50)
         self.exchange(layout, "price", "pricing", 900, lifetime_ms=-support.HOUR_MS)
         self.exchange(layout, "stock", "store", 10, request_stays=False)
-        rows = self.node(layout, read_only=True).dicts(example[1].replace("   ...> ", ""))
-        printed = ["|".join("" if cell is None else str(cell) for cell in row.values()) for row in rows]
-        self.assertEqual(["|".join(rows[0]), *printed], example[2].splitlines())
+        self.assertEqual(self.node(layout, read_only=True).rows(self.WHO_ANSWERS_WHOM),
+                         [("price", "pricing", "shop", 2, 40.0), ("stock", "store", "shop", 1, None)])
 
     def test_who_answers_whom_on_standard(self):
         self.check_who_answers_whom("standard")

@@ -253,6 +253,30 @@ class Local(CommandCase):
         row = json.loads(lines.stdout.readline())
         self.assertEqual((row["event"], row["id"], row["topic"], row["value"]), ("claimed", id, "news.job", None))
 
+    def traffic(self, *arguments):
+        """Send jobs until a capture has seen one, and return what the command printed."""
+
+        def attempt():
+            process = self.start("traffic", "--for", "0.5s", *arguments)
+            until(lambda: sqlite_msg.enqueue(self.db, "mail", "tea") and process.poll() is not None)
+            out, error = (data.decode() for data in process.communicate(timeout=PATIENCE_S))
+            self.assertEqual((process.returncode, error), (0, ""))
+            return "mail" in out and out
+
+        return until(attempt)
+
+    def test_traffic_prints_the_views_of_the_script(self):
+        views = json.loads(self.traffic("--json"))
+        self.assertEqual(list(views), ["span", "topics", "requests", "unanswered", "nodes", "graph"])
+        [span], [topic] = views["span"], views["topics"]
+        count = span["events"]
+        self.assertEqual((span["seconds"], span["missed"]), (0.5, None))
+        self.assertEqual([topic[name] for name in ("messages", "bytes", "in_per_s")], [count, 3 * count, 2 * count])
+        self.assertRegex(self.traffic(), r"(?s)\ATopics:\nTOPIC +MESSAGES .*\nRequests:\nThere are none.*\nNodes:\nNODE ")
+        self.assertRegex(self.traffic("m*", "--graph"), r'(?s)\Adigraph .* -> "topic mail" .*\n}\n\Z')
+        self.assertEqual(self.call("traffic", "other", "--for", "10ms"), "Nothing has happened in 0.01 s.\n")
+        self.assertIn("not between", self.call("traffic", "--for", "2d", status=2))
+
     def test_tail_prints_broadcasts_at_once_and_takes_nothing(self):
         tail = self.follow("tail")
         sqlite_msg.enqueue(self.db, "news.local", "a job")
