@@ -82,8 +82,8 @@ static int lend(msg_connection *c, const char *schema, msg_opened *o, msg_err *e
   o->host = msg_zalloc(sizeof *o->host);
   if (!o->schema || !o->host)
     return msg_err_nomem(err);
-  *o->host = (msg_host){msg_connection_db(c), o->schema,    msg_nested_interrupted, c, enlist,
-                        follow_commit,        first_session};
+  *o->host = (msg_host){msg_connection_db(c), o->schema,     msg_nested_interrupted, c, enlist,
+                        follow_commit,        first_session, &c->local_scans};
   return MSG_OK;
 }
 

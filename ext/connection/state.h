@@ -59,6 +59,7 @@ struct msg_connection {
     unsigned cursors;
     bool has_read; /* One of the open cursors, or one before it, has given out a claim. */
   } claims;
+  struct msg_local_scan *local_scans; /* This belongs to the local adapter. */
   msg_statement statement;
   msg_verdicts verdicts;
   msg_nested nested;

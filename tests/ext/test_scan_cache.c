@@ -213,6 +213,31 @@ static void a_statement_that_keeps_sending_rarely_reads_all(void **state) {
   assert_int_equal(rows_read, 2 * JOBS);
 }
 
+static void a_scan_beside_a_new_seq_is_whole_or_an_error(void **state) {
+  (void)state;
+  host_run(db, "INSERT INTO msg_messages(topic, ttl_ms) SELECT 'news', '9h' FROM orders");
+  bool has_failed = true;
+  for (long nth = 1; has_failed; nth += scaled_step(1)) {
+    sqlite3_stmt *all = start("SELECT id FROM msg_messages", 2);
+    sqlite3_stmt *news = start("SELECT id FROM msg_messages WHERE topic = 'news'", 2);
+    fail_alloc_arm(nth, false);
+    host_text(db, "UPDATE msg_messages SET priority = %ld WHERE seq > %d AND topic = 'news'", nth,
+              JOBS);
+    has_failed = fail_alloc_disarm();
+    for (int i = 0; i < 2; i++) {
+      int rows = 2, step;
+      while ((step = sqlite3_step(i ? all : news)) == SQLITE_ROW)
+        rows++;
+      if (step == SQLITE_DONE)
+        assert_int_equal(rows, i ? JOBS + 8 : 8);
+      else
+        assert_true(has_failed);
+    }
+    sqlite3_finalize(all);
+    sqlite3_finalize(news);
+  }
+}
+
 #define TEST(test) cmocka_unit_test_setup_teardown(test, setup, teardown)
 
 int main(void) {
@@ -226,6 +251,7 @@ int main(void) {
       TEST(above_64_megabytes_a_join_finds_its_rows_by_their_ids),
       TEST(a_join_without_memory_is_right_or_an_error),
       TEST(a_statement_that_keeps_sending_rarely_reads_all),
+      TEST(a_scan_beside_a_new_seq_is_whole_or_an_error),
       TEST(only_repeated_scans_keep_rows_and_only_64_megabytes),
   };
   return cmocka_run_group_tests(tests, install, NULL);

@@ -1,4 +1,4 @@
-"""A scan returns exactly once each job that matches from its start to its end, whatever changes meanwhile.
+"""A scan returns exactly once each message that matches from its start to its end, whatever changes meanwhile.
 
 MSG_PUSHDOWN="SEED QUERIES" runs other or more scans.
 """
@@ -35,6 +35,14 @@ CHANGES = [
     "SELECT msg_retry(:claimed, 'again')",
     "SELECT msg_reject(:claimed, 'bad')",
     "SELECT msg_ack(:claimed)",
+]
+BROADCAST_TERMS = ["1", "topic = 'a'", "topic IN ('a', 'b')", "seq > 0", "state IN ('ready', 'delayed')", "priority > 0"]
+# On the file, each of these gives broadcasts a new seq. The last one does so by its sweep.
+BROADCAST_CHANGES = [
+    "UPDATE msg_messages SET priority = priority + 1 WHERE id = :id",
+    "UPDATE msg_messages SET priority = priority + 1 WHERE topic = :topic",
+    "UPDATE msg_messages SET deliver_at = 1000 * unixepoch() - 5000 WHERE topic = :topic AND state = 'delayed'",
+    "SELECT msg_claim('no_jobs', 1)",
 ]
 
 
@@ -155,6 +163,69 @@ class ChangingScans(support.Case):
             self.assert_once(returned, steady, sql, changes)
             checked += len(steady)
         self.assertGreater(checked, rounds)
+
+    def send_broadcasts(self, count: int) -> list[str]:
+        """Replaces the messages by broadcasts, of which every second one is delayed."""
+        self.node.rows("DELETE FROM msg_messages")
+        self.node.rows(
+            "INSERT INTO msg_messages(topic, options) SELECT iif(key % 3, 'a', 'b'), value FROM json_each(?)",
+            json.dumps([{"ttl_ms": 99 * HOUR_MS, "delay_ms": n % 2 * 1000 * (n + 20)} for n in range(count)]),
+        )
+        self.node.one("SELECT msg_flush(60000)")
+        return self.node.column("SELECT id FROM msg_messages ORDER BY id")
+
+    def test_broadcasts_change_between_the_rows(self) -> None:
+        pick = self.random.choice
+        for _ in range(QUERIES // (5 if support.MONGODB else 1)):
+            ids = self.send_broadcasts(pick([30, 30, 150 if support.MONGODB else 800]))
+            terms = pick(BROADCAST_TERMS)
+            steady = set(self.node.column(f"SELECT id FROM msg_messages WHERE {terms}"))
+            sql = f"SELECT id FROM msg_messages WHERE {terms} {pick(ORDERS)}"
+            returned, changes = [], []
+            for (id,) in itertools.islice(self.node.con.execute(sql), 2000):
+                returned.append(id)
+                if self.random.random() < 3 / len(steady):
+                    clock.advance(0 if support.MONGODB else 10000)
+                    changes.append(pick(BROADCAST_CHANGES))
+                    self.node.con.execute(changes[-1], {"id": pick(ids), "topic": pick("ab")}).fetchall()
+            self.assert_once(returned, steady, sql, changes)
+
+    @support.local_only("Only the file gives a broadcast a new seq.")
+    def test_a_scan_keeps_renumbered_broadcasts_in_their_places(self) -> None:
+        self.send_broadcasts(1200)
+        queries = [
+            f"SELECT {column} FROM msg_messages WHERE {terms} {order}"
+            for column in ("id", "1")
+            for terms in ("1", "topic = 'a'")
+            for order in ("", "ORDER BY seq DESC", "ORDER BY id", "ORDER BY id LIMIT 700 OFFSET 5")
+        ]
+        for sql, before, is_undone in itertools.product(queries, (1, 600), (False, True)):
+            with self.subTest(sql=sql, before=before, is_undone=is_undone):
+                expected = self.node.rows(sql)
+                self.assertGreaterEqual(len(expected), 700)
+                self.node.rows("BEGIN")
+                self.node.rows("SAVEPOINT change")
+                scan = self.node.con.execute(sql)
+                returned = scan.fetchmany(before)
+                self.node.rows("UPDATE msg_messages SET priority = 1 WHERE seq % 10 < 2")
+                self.node.send("a")
+                returned += scan.fetchmany(50)
+                self.node.rows("ROLLBACK TO change" if is_undone else "RELEASE change")
+                returned += scan.fetchall()
+                self.node.rows("ROLLBACK")
+                self.assertTrue(returned == expected, f"{len(returned)} rows differ from the {len(expected)} before")
+
+    @support.local_only("Only the file gives a broadcast a new seq.")
+    def test_another_node_of_the_connection_makes_broadcasts_due(self) -> None:
+        ids = self.send_broadcasts(30)
+        self.node.open("second")
+        newest = self.node.one("SELECT max(seq) FROM msg_messages")
+        scan = self.node.con.execute("SELECT id FROM msg_messages WHERE node = 'me' ORDER BY id")
+        returned = scan.fetchmany(3)
+        clock.advance(60000)
+        self.assertIsNone(self.node.claim("no_jobs"))
+        self.assertEqual([id for (id,) in returned + scan.fetchall()], ids)
+        self.assertEqual(self.node.one("SELECT max(seq) FROM msg_messages"), newest + 15)
 
 
 if __name__ == "__main__":

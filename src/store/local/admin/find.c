@@ -3,7 +3,12 @@
  *
  * The host may write between two rows, and a change of state moves a job from one index to another.
  * An open statement over those indexes could then miss the job or give it twice. Such a statement
- * therefore always runs to its end, and makes a list of numbers. */
+ * therefore always runs to its end, and makes a list of numbers.
+ *
+ * A broadcast gets a new number when it becomes due or its priority changes. Before the connection
+ * does that, each open scan lists the ids that it has still to give, and goes on by those. */
+#include <stddef.h>
+
 #include "base/clock.h"
 #include "base/mem.h"
 #include "store/local/admin/browse.h"
@@ -41,6 +46,10 @@ typedef struct local_find {
   size_t next;
   msg_local_seqs given; /* These sorted numbers of the first list are not given again. */
   msg_local_takers takers;
+  msg_local_scan scan;
+  bool is_by_id; /* `ids` has replaced the list, and `rows` reads the message with an id. */
+  msg_texts ids;
+  int failure; /* Unless this is MSG_OK, listing the ids has failed and lost rows. */
 } local_find;
 
 /* ---- the browse ---- */
@@ -50,16 +59,26 @@ static void drop_rows(local_find *f) {
   f->rows = NULL;
 }
 
+static void stop_following(local_find *f) {
+  msg_local_scan **at = f->scan.before_renumbering ? f->s->host->scans : NULL;
+  while (at && *at != &f->scan)
+    at = &(*at)->next;
+  if (at)
+    *at = f->scan.next;
+  f->scan = (msg_local_scan){};
+}
+
 static void finish(local_find *f) {
   drop_rows(f);
   msg_local_done(f->s, f->pin);
   f->pin = NULL;
+  stop_following(f);
 }
 
-static int prepare_lookup(local_find *f, msg_err *err) {
+static int prepare_lookup(local_find *f, const char *from, msg_err *err) {
   msg_str sql = MSG_STR_INIT;
   msg_local_select_row(&sql, f->filter.unused);
-  msg_str_append(&sql, FROM "m.seq = ?1");
+  msg_str_append(&sql, from);
   return msg_local_prepare(f->s, &sql, &f->rows, err);
 }
 
@@ -74,7 +93,7 @@ static int browse(local_find *f, int first, msg_err *err) {
   if (rc == MSG_OK && has_rows)
     f->rows = stmt;
   else if (rc == MSG_OK && (rc = msg_local_seqs_read(f->s, stmt, &f->list, err)) == MSG_OK)
-    rc = f->list.n > 0 ? prepare_lookup(f, err) : MSG_OK;
+    rc = f->list.n > 0 ? prepare_lookup(f, FROM "m.seq = ?1", err) : MSG_OK;
   f->is_first = first > 0 && f->list.n == (size_t)first;
   return rc;
 }
@@ -127,11 +146,46 @@ static int start(local_find *f, msg_err *err) {
 /* Moves `rows` to its next row. A listed message may have been deleted meanwhile. */
 static int step(local_find *f, msg_err *err) {
   int rc = MSG_NOTFOUND;
+  while (f->is_by_id && rc == MSG_NOTFOUND && f->next < f->ids.n) {
+    sqlite3_reset(f->rows);
+    if ((rc = msg_local_bind(f->s, f->rows, err, "t", f->ids.at[f->next++])) == MSG_OK)
+      rc = msg_local_row(f->s, f->rows, err);
+  }
+  if (f->is_by_id)
+    return rc;
   for (; f->is_listed && rc == MSG_NOTFOUND && f->next < f->list.n; f->next++)
     rc = f->is_count ? MSG_OK : msg_local_row_at(f->s, f->rows, f->list.at[f->next], err);
   if (rc == MSG_NOTFOUND && f->is_first)
     return (rc = browse_rest(f, err)) == MSG_OK ? step(f, err) : rc;
   return f->is_listed ? rc : msg_local_row(f->s, f->rows, err);
+}
+
+static bool is_pending(const local_find *f, int64_t seq) {
+  return f->is_by_id || (seq <= f->top && !msg_local_seqs_have(&f->given, seq));
+}
+
+/* Unlike the new numbers, the ids also stay right if the renumbering is rolled back. */
+static int list_ids(msg_local_scan *scan, msg_err *err) {
+  static const char sql[] = "SELECT id FROM @.msg_store_message WHERE seq = ?1";
+  local_find *f = (local_find *)((char *)scan - offsetof(local_find, scan));
+  sqlite3_stmt *stmt = NULL;
+  stop_following(f);
+  int rc = msg_local_stmt(f->s, sql, &stmt, err);
+  while (rc == MSG_OK && (f->is_on_row || (rc = step(f, err)) == MSG_OK)) {
+    f->is_on_row = false;
+    const int64_t seq = f->is_listed ? f->list.at[f->next - 1] : sqlite3_column_int64(f->rows, 0);
+    if (is_pending(f, seq) && (rc = msg_local_row_at(f->s, stmt, seq, err)) == MSG_OK) {
+      const char *id = (const char *)sqlite3_column_text(stmt, 0);
+      rc = id && msg_texts_add(&f->ids, id) == MSG_OK ? MSG_OK : msg_err_nomem(err);
+    }
+    rc = rc == MSG_NOTFOUND ? MSG_OK : rc;
+  }
+  msg_local_done(f->s, stmt);
+  drop_rows(f);
+  f->is_by_id = true;
+  f->is_listed = false;
+  f->next = 0;
+  return f->failure = rc == MSG_NOTFOUND ? prepare_lookup(f, FROM "m.id = ?1", err) : rc;
 }
 
 /* Steps to the first row, so that a lock is met where it can be waited for. */
@@ -147,6 +201,10 @@ static int find_work(msg_local_session *s, void *arg, msg_err *err) {
   f->is_on_row = (rc = step(f, err)) == MSG_OK;
   if (!f->is_on_row)
     finish(f);
+  else if (!f->is_lookup && !s->own && s->host->scans) {
+    f->scan = (msg_local_scan){*s->host->scans, list_ids};
+    *s->host->scans = &f->scan;
+  }
   return rc == MSG_NOTFOUND ? MSG_OK : rc;
 }
 
@@ -192,15 +250,11 @@ static int read_row(msg_local_session *s, sqlite3_stmt *stmt, unsigned unused, i
   return rc;
 }
 
-static bool is_wanted(const local_find *f, const msg_message *m) {
-  if (f->is_lookup)
-    return msg_filter_match(&f->filter, m);
-  return m->seq <= f->top && !msg_local_seqs_have(&f->given, m->seq);
-}
-
 int msg_local_find_next(msg_find *base, msg_message *out, msg_err *err) {
   local_find *f = (local_find *)base;
   int rc = f->rows ? MSG_OK : MSG_NOTFOUND;
+  if (f->failure != MSG_OK)
+    rc = msg_err_set(err, f->failure, "find: a write that failed has ended this scan");
   f->s->what = "find";
   while (rc == MSG_OK && (f->is_on_row || (rc = step(f, err)) == MSG_OK)) {
     f->is_on_row = false;
@@ -210,7 +264,8 @@ int msg_local_find_next(msg_find *base, msg_message *out, msg_err *err) {
       return MSG_OK;
     }
     rc = read_row(f->s, f->rows, f->filter.unused, f->now_ms, &f->takers, out, err);
-    if (rc == MSG_OK && is_wanted(f, out))
+    if (rc == MSG_OK &&
+        (f->is_lookup ? msg_filter_match(&f->filter, out) : is_pending(f, out->seq)))
       return MSG_OK;
     msg_message_clear(out);
   }
@@ -227,6 +282,7 @@ void msg_local_find_close(msg_find *base) {
   msg_filter_clear(&f->filter);
   msg_free(f->list.at);
   msg_free(f->given.at);
+  msg_texts_clear(&f->ids);
   msg_free(f);
 }
 

@@ -20,6 +20,8 @@ struct msg_host {
   int (*follow_commit)(void *arg, msg_err *err);
   /* This returns the first session that the connection has open on the store. It may be NULL. */
   msg_session *(*first_session)(void *arg, const msg_store *store);
+  /* All hosts of one connection share this list of its open scans (move.h). It may be NULL. */
+  struct msg_local_scan **scans;
 };
 
 /** Identity of the file behind host: "local:<device>:<inode>:<locking>", or

@@ -192,9 +192,10 @@ int msg_local_next_seq(msg_local_session *s, int64_t *out, msg_err *err) {
   static const char sql[] = "UPDATE @.sqlite_sequence SET seq = seq + 1"
                             " WHERE name = 'msg_store_message' RETURNING seq";
   int rc = msg_local_restore_sequence(s, err);
-  if (rc != MSG_OK)
-    return rc;
-  return msg_local_number(s, sql, out, err, "");
+  msg_local_scan **scans = s->own ? NULL : s->host->scans;
+  while (rc == MSG_OK && scans && *scans)
+    rc = (*scans)->before_renumbering(*scans, err);
+  return rc == MSG_OK ? msg_local_number(s, sql, out, err, "") : rc;
 }
 
 /* ---- states ---- */

@@ -94,7 +94,15 @@ int msg_local_lanes_drop(msg_local_session *s, int64_t seq, msg_err *err);
   " AND p.queue = " queue " AND p.topic = " topic " AND p.priority = " priority                    \
   " ORDER BY p.seq DESC"
 
-/** A number greater than every seq given so far. */
+/* This is an open scan that still relies on the seq of its messages. */
+typedef struct msg_local_scan {
+  struct msg_local_scan *next;
+  /* This ends that reliance, and takes the scan off its host's list even if it fails. */
+  int (*before_renumbering)(struct msg_local_scan *, msg_err *);
+} msg_local_scan;
+
+/** Returns a seq above all earlier ones for a stored broadcast, and first tells the open scans of
+ *  the connection. A message may change its seq only to a number from this function. */
 int msg_local_next_seq(msg_local_session *s, int64_t *out, msg_err *err);
 
 /** Growing array of seqs. */
