@@ -216,9 +216,7 @@ static int end_life(msg_local_session *s, int64_t seq, msg_err *err) {
   msg_oid id;
   if (!msg_local_undone_any(s->store->undone))
     return MSG_OK;
-  int rc = msg_local_bound(s, sql, &stmt, err, "i", seq);
-  if (rc == MSG_OK)
-    rc = msg_local_row(s, stmt, err);
+  int rc = msg_local_first(s, sql, &stmt, err, "i", seq);
   if (rc == MSG_OK && msg_oid_parse((const char *)sqlite3_column_text(stmt, 0), &id))
     msg_local_undone_redrive(s->store->undone, &id, sqlite3_column_int64(stmt, 1),
                              sqlite3_column_int(stmt, 2));

@@ -251,9 +251,8 @@ static const char sql_deadline[] =
 static int deadline_work(msg_local_session *s, void *arg, msg_err *err) {
   int64_t *at_ms = arg;
   sqlite3_stmt *stmt = NULL;
-  int rc = msg_local_bound(s, sql_deadline, &stmt, err, "");
-  if (rc == MSG_OK && (rc = msg_local_row(s, stmt, err)) == MSG_OK &&
-      sqlite3_column_type(stmt, 0) != SQLITE_NULL)
+  int rc = msg_local_first(s, sql_deadline, &stmt, err, "");
+  if (rc == MSG_OK && sqlite3_column_type(stmt, 0) != SQLITE_NULL)
     *at_ms = sqlite3_column_int64(stmt, 0);
   msg_local_done(s, stmt);
   return rc;

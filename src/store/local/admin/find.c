@@ -136,8 +136,8 @@ static int start(local_find *f, msg_err *err) {
     return by_id ? msg_local_bound(s, sql_get, &f->rows, err, "dt", filter.ids, s->queue)
                  : msg_local_bound(s, sql_at, &f->rows, err, "it", filter.seq.lo, s->queue);
   }
-  int rc = msg_local_stmt(s, sql_top, &f->pin, err);
-  if (rc != MSG_OK || (rc = msg_local_row(s, f->pin, err)) != MSG_OK)
+  const int rc = msg_local_first(s, sql_top, &f->pin, err, "");
+  if (rc != MSG_OK)
     return rc;
   f->top = sqlite3_column_int64(f->pin, 0);
   return browse(f, filter.limit < 0 ? FIRST_LIST : 0, err);
@@ -307,8 +307,8 @@ static int get_work(msg_local_session *s, void *arg, msg_err *err) {
   struct getting *g = arg;
   msg_local_takers takers = {0};
   sqlite3_stmt *stmt = NULL;
-  int rc = msg_local_bound(s, sql_get, &stmt, err, "dt", g->id, s->queue);
-  if (rc == MSG_OK && (rc = msg_local_row(s, stmt, err)) == MSG_OK) {
+  int rc = msg_local_first(s, sql_get, &stmt, err, "dt", g->id, s->queue);
+  if (rc == MSG_OK) {
     rc = read_row(s, stmt, 0, msg_clock_now_ms(), &takers, g->out, err);
     g->found = rc == MSG_OK;
   }

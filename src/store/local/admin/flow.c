@@ -43,9 +43,7 @@ int msg_local_flow_measure(msg_session *base, const char *topic, const char *sen
   if (rc == MSG_OK)
     rc = installed ? sweep_expired(s, err) : MSG_NOTFOUND;
   if (rc == MSG_OK)
-    rc = msg_local_bound(s, sql, &stmt, err, "ttt", s->queue, topic, sender);
-  if (rc == MSG_OK)
-    rc = msg_local_row(s, stmt, err);
+    rc = msg_local_first(s, sql, &stmt, err, "ttt", s->queue, topic, sender);
   if (rc == MSG_OK)
     *out = (msg_usage){sqlite3_column_int64(stmt, 0), sqlite3_column_int64(stmt, 1),
                        sqlite3_column_int64(stmt, 2)};

@@ -123,8 +123,8 @@ static int fill_broadcast(msg_local_session *s, msg_local_takers *t, msg_message
 static int fill_direct(msg_local_session *s, bool bare, msg_message *m, msg_err *err) {
   sqlite3_stmt *stmt = NULL;
   bool nomem = false;
-  int rc = msg_local_bound(s, bare ? sql_waiting : sql_recipients, &stmt, err, "i", m->seq);
-  if (rc == MSG_OK && (rc = msg_local_row(s, stmt, err)) == MSG_OK) {
+  int rc = msg_local_first(s, bare ? sql_waiting : sql_recipients, &stmt, err, "i", m->seq);
+  if (rc == MSG_OK) {
     if (!sqlite3_column_int(stmt, 0) && m->state == MSG_STATE_READY)
       m->state = MSG_STATE_PROCESSED;
     if (!bare)

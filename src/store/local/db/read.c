@@ -30,10 +30,6 @@ int msg_local_prepare(msg_local_session *s, msg_str *sql, sqlite3_stmt **out, ms
   return rc == SQLITE_OK ? MSG_OK : msg_local_fail(s, rc, s->what, err);
 }
 
-int msg_local_has_row(msg_local_session *s, const char *sql, bool *out, msg_err *err) {
-  return msg_local_any(s, sql, out, err, "");
-}
-
 /* ---- parameters ---- */
 
 static int bind_all(msg_local_session *s, sqlite3_stmt *stmt, msg_err *err, const char *types,
@@ -98,32 +94,27 @@ int msg_local_exec(msg_local_session *s, const char *sql, int64_t *changed, msg_
   return rc;
 }
 
-int msg_local_number(msg_local_session *s, const char *sql, int64_t *out, msg_err *err,
-                     const char *types, ...) {
-  sqlite3_stmt *stmt = NULL;
+int msg_local_first(msg_local_session *s, const char *sql, sqlite3_stmt **out, msg_err *err,
+                    const char *types, ...) {
   va_list args;
+  *out = NULL;
   va_start(args, types);
-  int rc = bound(s, sql, &stmt, err, types, args);
+  const int rc = bound(s, sql, out, err, types, args);
   va_end(args);
-  if (rc == MSG_OK)
-    rc = msg_local_row(s, stmt, err);
-  *out = rc == MSG_OK ? sqlite3_column_int64(stmt, 0) : 0;
-  msg_local_done(s, stmt);
-  return rc == MSG_NOTFOUND ? MSG_OK : rc;
+  return rc == MSG_OK ? msg_local_row(s, *out, err) : rc;
 }
 
-int msg_local_any(msg_local_session *s, const char *sql, bool *out, msg_err *err, const char *types,
-                  ...) {
+int msg_local_scalar(msg_local_session *s, const char *sql, bool *found, int64_t *number,
+                     msg_err *err, const char *types, ...) {
   sqlite3_stmt *stmt = NULL;
   va_list args;
-  *out = false;
   va_start(args, types);
   int rc = bound(s, sql, &stmt, err, types, args);
   va_end(args);
-  if (rc == MSG_OK)
-    rc = msg_local_step(s, stmt, out, err);
+  *found = rc == MSG_OK && (rc = msg_local_row(s, stmt, err)) == MSG_OK;
+  *number = *found ? sqlite3_column_int64(stmt, 0) : 0;
   msg_local_done(s, stmt);
-  return rc;
+  return rc == MSG_NOTFOUND ? MSG_OK : rc;
 }
 
 /* ---- one snapshot ---- */
@@ -133,11 +124,8 @@ int msg_local_any(msg_local_session *s, const char *sql, bool *out, msg_err *err
 static int read_pinned(msg_local_session *s, msg_local_work work, void *arg, bool *other,
                        msg_err *err) {
   sqlite3_stmt *pin = NULL;
-  bool row = false;
-  int rc = msg_local_stmt(s, sql_pin, &pin, err);
-  if (rc == MSG_OK)
-    rc = msg_local_step(s, pin, &row, err);
-  *other = rc == MSG_OK && (!row || sqlite3_column_int64(pin, 0) != MSG_LOCAL_VERSION);
+  int rc = msg_local_first(s, sql_pin, &pin, err, "");
+  *other = rc == MSG_OK && sqlite3_column_int64(pin, 0) != MSG_LOCAL_VERSION;
   if (rc == MSG_OK && !*other)
     rc = work(s, arg, err);
   msg_local_done(s, pin);

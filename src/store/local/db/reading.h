@@ -22,8 +22,6 @@ int msg_local_row(msg_local_session *s, sqlite3_stmt *stmt, msg_err *err);
 int msg_local_row_at(msg_local_session *s, sqlite3_stmt *stmt, int64_t seq, msg_err *err);
 /** Compiles a text that the session does not keep, and clears it. Use msg_local_done after it. */
 int msg_local_prepare(msg_local_session *s, msg_str *sql, sqlite3_stmt **out, msg_err *err);
-/** Tells whether a statement without parameters has a row. */
-int msg_local_has_row(msg_local_session *s, const char *sql, bool *out, msg_err *err);
 
 /** A statement as msg_local_stmt gives it, with its parameters 1.. bound as `types` says, one
  *  letter each: t text (NULL allowed), i int64_t, d msg_oid *. Texts are borrowed until the
@@ -36,12 +34,16 @@ int msg_local_bind(msg_local_session *s, sqlite3_stmt *stmt, msg_err *err, const
 /** The same for a statement without rows, run. *changed (may be NULL): rows it changed. */
 int msg_local_exec(msg_local_session *s, const char *sql, int64_t *changed, msg_err *err,
                    const char *types, ...);
-/** The same for a query. *out is the number in its first row, or 0. */
-int msg_local_number(msg_local_session *s, const char *sql, int64_t *out, msg_err *err,
-                     const char *types, ...);
-/** The same for a query. *out tells whether it has a row, and is false after an error. */
-int msg_local_any(msg_local_session *s, const char *sql, bool *out, msg_err *err, const char *types,
-                  ...);
+/** Does msg_local_bound and msg_local_row. Call msg_local_done also after a failure. */
+int msg_local_first(msg_local_session *s, const char *sql, sqlite3_stmt **out, msg_err *err,
+                    const char *types, ...);
+/** Tells whether a query has a row, and reads the number in its first one. Without a row, and after
+ *  an error, the results are false and 0. The macros ask for only one of the two. */
+int msg_local_scalar(msg_local_session *s, const char *sql, bool *found, int64_t *number,
+                     msg_err *err, const char *types, ...);
+#define msg_local_number(s, sql, out, ...)  msg_local_scalar(s, sql, &(bool){}, out, __VA_ARGS__)
+#define msg_local_any(s, sql, out, ...)     msg_local_scalar(s, sql, out, &(int64_t){}, __VA_ARGS__)
+#define msg_local_has_row(s, sql, out, err) msg_local_any(s, sql, out, err, "")
 
 /* ---- listeners ---- */
 /** Of one node, or (NULL) of the whole queue. *out: empty before; the caller's, also after a

@@ -153,9 +153,7 @@ static int64_t max_attempts(const struct claiming *c, const msg_message *m) {
 static int find_life(msg_local_session *s, int64_t seq, int64_t *life, msg_err *err) {
   static const char sql[] = "SELECT redriven FROM @.msg_store_message WHERE seq = ?1";
   sqlite3_stmt *stmt = NULL;
-  int rc = msg_local_bound(s, sql, &stmt, err, "i", seq);
-  if (rc == MSG_OK)
-    rc = msg_local_row(s, stmt, err);
+  int rc = msg_local_first(s, sql, &stmt, err, "i", seq);
   if (rc == MSG_OK)
     *life = sqlite3_column_int64(stmt, 0);
   msg_local_done(s, stmt);

@@ -342,9 +342,7 @@ static int find_key(msg_local_session *s, msg_put *item, int64_t now_ms, msg_err
                             " AND key = ?3 AND until > ?4";
   const msg_message *m = item->message;
   sqlite3_stmt *stmt = NULL;
-  int rc = msg_local_bound(s, sql, &stmt, err, "ttti", s->queue, m->topic, m->key, now_ms);
-  if (rc == MSG_OK)
-    rc = msg_local_row(s, stmt, err);
+  int rc = msg_local_first(s, sql, &stmt, err, "ttti", s->queue, m->topic, m->key, now_ms);
   if (rc == MSG_OK && !msg_oid_parse((const char *)sqlite3_column_text(stmt, 0), &item->id))
     rc = msg_err_set(err, MSG_CORRUPT,
                      "send: the row of key '%s' in msg_store_key holds no id: delete that row",
@@ -384,8 +382,8 @@ static int find_unfinished(msg_local_session *s, msg_put *item, int64_t now_ms, 
   int rc = msg_local_create(s, index_keys, err);
   if (rc != MSG_OK)
     return rc;
-  rc = msg_local_bound(s, sql, &stmt, err, "ttti", s->queue, m->topic, m->key, now_ms);
-  if (rc == MSG_OK && (rc = msg_local_row(s, stmt, err)) == MSG_OK) {
+  rc = msg_local_first(s, sql, &stmt, err, "ttti", s->queue, m->topic, m->key, now_ms);
+  if (rc == MSG_OK) {
     if (!msg_oid_parse((const char *)sqlite3_column_text(stmt, 0), &item->id))
       rc = msg_err_set(err, MSG_CORRUPT,
                        "send: the job of key '%s' in msg_store_message has no id: delete that row",

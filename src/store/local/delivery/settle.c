@@ -265,8 +265,8 @@ static int look_at_lease(msg_local_session *s, const struct settling *w, int64_t
                             "@.msg_store_claim WHERE seq = ?1";
   sqlite3_stmt *stmt = NULL;
   *out = (struct held){.lease = lease};
-  int rc = msg_local_bound(s, sql, &stmt, err, "it", lease, w->actor->node);
-  if (rc == MSG_OK && (rc = msg_local_row(s, stmt, err)) == MSG_OK) {
+  int rc = msg_local_first(s, sql, &stmt, err, "it", lease, w->actor->node);
+  if (rc == MSG_OK) {
     const char *token = (const char *)sqlite3_column_text(stmt, 0);
     if (token && strlen(token) < sizeof out->token)
       memcpy(out->token, token, strlen(token) + 1);

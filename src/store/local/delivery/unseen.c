@@ -245,9 +245,7 @@ static int look_since(msg_local_session *s, struct look *k, const msg_local_audi
 /* *out is 0 if the last seq is unknown. *store becomes a hash of the store id. */
 static int last_seq(msg_local_session *s, int64_t *out, int64_t *store, msg_err *err) {
   sqlite3_stmt *stmt = NULL;
-  int rc = msg_local_bound(s, sql_last, &stmt, err, "");
-  if (rc == MSG_OK)
-    rc = msg_local_row(s, stmt, err);
+  int rc = msg_local_first(s, sql_last, &stmt, err, "");
   const char *id = rc == MSG_OK ? (const char *)sqlite3_column_text(stmt, 1) : NULL;
   *out = id ? sqlite3_column_int64(stmt, 0) : 0;
   *store = id ? (int64_t)msg_hash_text(MSG_HASH_INIT, id) : 0;
@@ -298,8 +296,8 @@ static int look_for_pattern(msg_local_session *s, struct look *k, msg_err *err) 
   msg_local_listener l = {.pattern = (char *)msg_pattern_text(k->u->pattern),
                           .compiled = (msg_pattern *)k->u->pattern};
   sqlite3_stmt *stmt = NULL;
-  int rc = msg_local_bound(s, sql, &stmt, err, "ttt", s->queue, k->actor->node, l.pattern);
-  if (rc == MSG_OK && (rc = msg_local_row(s, stmt, err)) == MSG_OK) {
+  int rc = msg_local_first(s, sql, &stmt, err, "ttt", s->queue, k->actor->node, l.pattern);
+  if (rc == MSG_OK) {
     l.start = sqlite3_column_int64(stmt, 0);
     k->only_one = !sqlite3_column_int(stmt, 1);
   }

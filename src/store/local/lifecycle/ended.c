@@ -29,9 +29,7 @@ static enum msg_liveness liveness_of(const msg_local_session *s, sqlite3_stmt *r
 
 int msg_local_node_has_ended(msg_local_session *s, const char *node, bool *ended, msg_err *err) {
   sqlite3_stmt *stmt = NULL;
-  int rc = msg_local_bound(s, NODES "= ?2", &stmt, err, "tt", s->queue, node);
-  if (rc == MSG_OK)
-    rc = msg_local_row(s, stmt, err);
+  int rc = msg_local_first(s, NODES "= ?2", &stmt, err, "tt", s->queue, node);
   *ended = rc == MSG_OK && liveness_of(s, stmt) == MSG_DEAD;
   msg_local_done(s, stmt);
   return rc == MSG_NOTFOUND ? MSG_OK : rc;
@@ -126,8 +124,8 @@ static int choose_position(msg_local_session *s, msg_err *err) {
       "NOT NULL LIMIT 1 OFFSET"
       " (SELECT (random() & 0xffffff) % max(count(*), 1) FROM @.msg_store_node WHERE queue = ?1)";
   sqlite3_stmt *stmt = NULL;
-  int rc = msg_local_bound(s, sql, &stmt, err, "t", s->queue);
-  if (rc == MSG_OK && (rc = msg_local_row(s, stmt, err)) == MSG_OK) {
+  int rc = msg_local_first(s, sql, &stmt, err, "t", s->queue);
+  if (rc == MSG_OK) {
     const char *node = (const char *)sqlite3_column_text(stmt, 0);
     snprintf(s->search.position, sizeof s->search.position, "%s", node ? node : "");
   }

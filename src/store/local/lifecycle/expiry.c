@@ -15,8 +15,8 @@ static int read_job(msg_local_session *s, const msg_local_item *item, msg_messag
                        .max_attempts = item->max_attempts,
                        .deliver_at_ms = item->deliver_at_ms,
                        .delete_at_ms = item->delete_at_ms};
-  int rc = msg_local_bound(s, sql, &stmt, err, "i", item->seq);
-  if (rc == MSG_OK && (rc = msg_local_row(s, stmt, err)) == MSG_OK) {
+  int rc = msg_local_first(s, sql, &stmt, err, "i", item->seq);
+  if (rc == MSG_OK) {
     const char *id = (const char *)sqlite3_column_text(stmt, 0);
     bool nomem = !id;
     (void)(id && msg_oid_parse(id, &out->id));

@@ -45,9 +45,7 @@ static int is_wanted(msg_local_session *s, const filter *f, int64_t seq, bool *w
     return MSG_OK;
   sqlite3_stmt *stmt = NULL;
   msg_message m = MSG_MESSAGE_INIT;
-  int rc = msg_local_bound(s, sql, &stmt, err, "i", seq);
-  if (rc == MSG_OK)
-    rc = msg_local_row(s, stmt, err);
+  int rc = msg_local_first(s, sql, &stmt, err, "i", seq);
   if (rc == MSG_OK)
     rc = msg_local_read_row(stmt, 0, &m, err);
   *wanted = rc == MSG_OK && msg_match_accepts(f->matches, f->match, &m);

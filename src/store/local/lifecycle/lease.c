@@ -105,8 +105,8 @@ int msg_local_lease_max_attempts(msg_local_session *s, int64_t number, const msg
   static const char sql[] = "SELECT owner = ?2, attempts FROM @.msg_store_claim WHERE seq = ?1";
   sqlite3_stmt *stmt = NULL;
   *out = INT64_MAX;
-  int rc = msg_local_bound(s, sql, &stmt, err, "it", number, releaser ? releaser->node : NULL);
-  if (rc == MSG_OK && (rc = msg_local_row(s, stmt, err)) == MSG_OK) {
+  int rc = msg_local_first(s, sql, &stmt, err, "it", number, releaser ? releaser->node : NULL);
+  if (rc == MSG_OK) {
     if (releaser && sqlite3_column_int(stmt, 0))
       *out = releaser->settings->max_attempts;
     else if (sqlite3_column_type(stmt, 1) == SQLITE_INTEGER)
@@ -120,8 +120,8 @@ int msg_local_lease_show(msg_local_session *s, int64_t number, msg_message *m, m
   static const char sql[] = "SELECT owner, token, since FROM @.msg_store_claim WHERE seq = ?1";
   sqlite3_stmt *stmt = NULL;
   bool nomem = false;
-  int rc = msg_local_bound(s, sql, &stmt, err, "i", number);
-  if (rc == MSG_OK && (rc = msg_local_row(s, stmt, err)) == MSG_OK) {
+  int rc = msg_local_first(s, sql, &stmt, err, "i", number);
+  if (rc == MSG_OK) {
     const char *token = (const char *)sqlite3_column_text(stmt, 1);
     m->owner = msg_local_column_dup(stmt, 0, &nomem);
     if (token && strlen(token) <= MSG_OID_HEX)

@@ -244,8 +244,8 @@ static int bury_next_failed(msg_local_session *s, const changed_set *set, bool *
   char *reason = NULL;
   int64_t seq = 0;
   bool nomem = false;
-  int rc = msg_local_bound(s, sql, &stmt, err, "tt", set->queue, set->name);
-  if (rc == MSG_OK && (rc = msg_local_row(s, stmt, err)) == MSG_OK) {
+  int rc = msg_local_first(s, sql, &stmt, err, "tt", set->queue, set->name);
+  if (rc == MSG_OK) {
     seq = sqlite3_column_int64(stmt, 0);
     reason = msg_local_column_dup(stmt, 1, &nomem);
   }

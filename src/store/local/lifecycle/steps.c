@@ -173,8 +173,8 @@ int msg_local_progress_read(msg_local_session *s, const msg_oid *id, const char 
   if (rc != MSG_OK || !exists)
     return rc;
   sqlite3_stmt *stmt = NULL;
-  rc = msg_local_bound(s, sql, &stmt, err, "dt", id, token);
-  if (rc == MSG_OK && (rc = msg_local_row(s, stmt, err)) == MSG_OK)
+  rc = msg_local_first(s, sql, &stmt, err, "dt", id, token);
+  if (rc == MSG_OK)
     *out = msg_local_column_dup(stmt, 0, &nomem);
   msg_local_done(s, stmt);
   if (nomem)

@@ -263,9 +263,7 @@ static int find_last(msg_local_session *s, const struct sweep *w, int64_t *at_ms
       " WHERE delete_at IS NOT NULL AND state <> 6 AND delete_at <= ?1"
       " ORDER BY delete_at, seq LIMIT 1 OFFSET ?2";
   sqlite3_stmt *stmt = NULL;
-  int rc = msg_local_bound(s, sql, &stmt, err, "ii", w->now_ms, (int64_t)w->left - 1);
-  if (rc == MSG_OK)
-    rc = msg_local_row(s, stmt, err);
+  int rc = msg_local_first(s, sql, &stmt, err, "ii", w->now_ms, (int64_t)w->left - 1);
   *at_ms = rc == MSG_OK ? sqlite3_column_int64(stmt, 0) : w->now_ms;
   *seq = rc == MSG_OK ? sqlite3_column_int64(stmt, 1) : INT64_MAX;
   msg_local_done(s, stmt);

@@ -64,9 +64,7 @@ bool msg_local_participant_missing(msg_session *base, const char *node) {
   if (state == SQLITE_TXN_READ || (state == SQLITE_TXN_NONE && msg_local_pinned(s)))
     return false;
   sqlite3_stmt *stmt = NULL;
-  int rc = msg_local_bound(s, sql_one, &stmt, NULL, "tt", s->queue, node);
-  if (rc == MSG_OK)
-    rc = msg_local_row(s, stmt, NULL);
+  int rc = msg_local_first(s, sql_one, &stmt, NULL, "tt", s->queue, node);
   msg_local_done(s, stmt);
   bool missing = rc == MSG_NOTFOUND || s->vanished;
   s->vanished = false;
@@ -276,8 +274,8 @@ static int lane_depth(msg_local_session *s, const char *lane, int64_t *rows, int
                       msg_err *err) {
   sqlite3_stmt *stmt = NULL;
   int rc =
-      msg_local_bound(s, sql_lane_depth, &stmt, err, "tti", s->queue, lane, msg_clock_now_ms());
-  if (rc == MSG_OK && (rc = msg_local_row(s, stmt, err)) == MSG_OK) {
+      msg_local_first(s, sql_lane_depth, &stmt, err, "tti", s->queue, lane, msg_clock_now_ms());
+  if (rc == MSG_OK) {
     *rows = sqlite3_column_int64(stmt, 0);
     *waiting = sqlite3_column_int64(stmt, 1);
   }
