@@ -31,14 +31,6 @@ static int64_t number(sqlite3_value *v) {
   return v ? sqlite3_value_int64(v) : 0;
 }
 
-static inline char *copy_text(sqlite3_value *v, bool *nomem) {
-  if (is_null(v))
-    return NULL;
-  char *copy = msg_strdup((const char *)sqlite3_value_text(v));
-  *nomem |= !copy;
-  return copy;
-}
-
 /* False: not an id. NULL leaves *out zero. */
 static bool read_oid(sqlite3_value *v, msg_oid *out) {
   return is_null(v) || msg_oid_parse((const char *)sqlite3_value_text(v), out);
@@ -73,7 +65,7 @@ static void read_value(sqlite3_value *v, sqlite3_value *json, msg_value *out, bo
 
 /* One name a line; names hold no control characters. */
 static void read_recipients(sqlite3_value *v, msg_message *m, bool *nomem) {
-  char *text = copy_text(v, nomem);
+  char *text = msg_local_dup(v, nomem);
   for (char *name = text, *end; name && !*nomem; name = end) {
     end = strchr(name, '\n');
     if (end)
@@ -85,15 +77,15 @@ static void read_recipients(sqlite3_value *v, msg_message *m, bool *nomem) {
 }
 
 static void read_texts(sqlite3_value **v, msg_message *m, bool *nomem) {
-  m->topic = copy_text(v[TOPIC], nomem);
-  m->msg = copy_text(v[MSG], nomem);
-  m->map = copy_text(v[MAP], nomem);
-  m->additional = copy_text(v[ADDITIONAL], nomem);
-  m->sender = copy_text(v[SENDER], nomem);
-  m->sender_host = copy_text(v[SENDER_HOST], nomem);
-  m->key = copy_text(v[KEY], nomem);
-  m->group = copy_text(v[GRP], nomem);
-  m->reason = copy_text(v[REASON], nomem);
+  m->topic = msg_local_dup(v[TOPIC], nomem);
+  m->msg = msg_local_dup(v[MSG], nomem);
+  m->map = msg_local_dup(v[MAP], nomem);
+  m->additional = msg_local_dup(v[ADDITIONAL], nomem);
+  m->sender = msg_local_dup(v[SENDER], nomem);
+  m->sender_host = msg_local_dup(v[SENDER_HOST], nomem);
+  m->key = msg_local_dup(v[KEY], nomem);
+  m->group = msg_local_dup(v[GRP], nomem);
+  m->reason = msg_local_dup(v[REASON], nomem);
 }
 
 static void read_numbers(sqlite3_value **v, msg_message *m) {

@@ -64,8 +64,7 @@ static const char *const VERSION_1[] = {
     " WHERE " MSG_LOCAL_OTHER,
     "CREATE INDEX @.msg_store_message_answer ON msg_store_message(in_answer_to)"
     " WHERE in_answer_to IS NOT NULL",
-    "CREATE INDEX @.msg_store_message_key ON msg_store_message(queue, topic, key, state)"
-    " WHERE key IS NOT NULL",
+    "CREATE INDEX " MSG_LOCAL_KEY_INDEX,
 
     "CREATE TABLE @.msg_store_ready("
     " queue TEXT NOT NULL, topic TEXT NOT NULL, priority INTEGER NOT NULL,"

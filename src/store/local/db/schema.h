@@ -48,6 +48,10 @@ enum msg_local_state {
  * build a table at every write. */
 #define MSG_LOCAL_OTHER "state > 2 AND state <> 6 AND state <> 7 AND state <> 8"
 
+/* This follows CREATE INDEX. */
+#define MSG_LOCAL_KEY_INDEX                                                                        \
+  "@.msg_store_message_key ON msg_store_message(queue, topic, key, state) WHERE key IS NOT NULL"
+
 /* SQL: a column of the claim of message `seq`, of the message `seq`; NULL where there is none. A
  * scalar subquery, as reading.h says why. */
 #define MSG_LOCAL_CLAIM(column, seq)                                                               \

@@ -226,16 +226,6 @@ int msg_local_has_table(msg_local_session *s, const char *name, bool *out, msg_e
   return rc == SQLITE_NOMEM ? msg_err_nomem(err) : MSG_OK;
 }
 
-char *msg_local_column_dup(sqlite3_stmt *stmt, int i, bool *nomem) {
-  if (sqlite3_column_type(stmt, i) == SQLITE_NULL)
-    return NULL;
-  const unsigned char *text = sqlite3_column_text(stmt, i);
-  char *copy = text ? msg_strndup((const char *)text, (size_t)sqlite3_column_bytes(stmt, i)) : NULL;
-  if (!copy)
-    *nomem = true;
-  return copy;
-}
-
 int msg_local_schema_state(msg_local_session *s, enum msg_schema_state *out, msg_err *err) {
   sqlite3_stmt *stmt = NULL;
   bool row = false;

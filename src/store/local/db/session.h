@@ -3,6 +3,7 @@
 #ifndef MSG_LOCAL_SESSION_H
 #define MSG_LOCAL_SESSION_H
 
+#include "base/mem.h"
 #include "base/str.h"
 #include "base/thread.h"
 #include "store/local/db/audience.h"
@@ -131,7 +132,15 @@ int msg_local_bind_text(sqlite3_stmt *stmt, int i,
 int msg_local_bind_oid(sqlite3_stmt *stmt, int i, const msg_oid *id,
                        char hex[MSG_OID_HEX + 1]); /* hex: storage until reset */
 int msg_local_bind_value(sqlite3_stmt *stmt, int i, const msg_value *v);
-char *msg_local_column_dup(sqlite3_stmt *stmt, int i, bool *nomem); /* NULL for NULL */
+/** Copies a value as text. It returns NULL for SQL's NULL and for a null pointer. */
+static inline char *msg_local_dup(sqlite3_value *v, bool *nomem) {
+  if (!v || sqlite3_value_type(v) == SQLITE_NULL)
+    return NULL;
+  char *copy = msg_strdup((const char *)sqlite3_value_text(v));
+  *nomem |= !copy;
+  return copy;
+}
+#define msg_local_column_dup(stmt, i, nomem) msg_local_dup(sqlite3_column_value(stmt, i), nomem)
 /** Borrow a column's value until the next step. Errors: MSG_NOMEM. */
 int msg_local_value(sqlite3_value *column, msg_value *out, msg_err *err);
 

@@ -363,9 +363,7 @@ static int remember_key(msg_local_session *s, const msg_put *item, msg_err *err)
 
 /* A file of an earlier release may lack this index. */
 static int index_keys(msg_local_session *s, msg_err *err) {
-  static const char sql[] = "CREATE INDEX IF NOT EXISTS @.msg_store_message_key"
-                            " ON msg_store_message(queue, topic, key, state) WHERE key IS NOT NULL";
-  return msg_local_exec(s, sql, NULL, err, "");
+  return msg_local_exec(s, "CREATE INDEX IF NOT EXISTS " MSG_LOCAL_KEY_INDEX, NULL, err, "");
 }
 
 /* Sets item->id to an unfinished job of the same topic and key, or returns MSG_NOTFOUND. */

@@ -8,8 +8,6 @@
 #include "store/mongo/format/run_document.h"
 #include "store/mongo/format/search_query.h"
 
-enum { BATCH_GROWTH = 4, BATCH_MAX = 1 << 20 };
-
 typedef struct listing {
   msg_runs base;
   msg_mongo_use u;
@@ -41,8 +39,8 @@ static int listing_next(msg_runs *base, msg_run *out, msg_err *err) {
   while (rc == MSG_CORRUPT && l->cursor) {
     const bson_t *doc = l->first;
     l->first = NULL;
-    if (l->batch > 0 && l->batch < BATCH_MAX) /* The reader may stop at any run. */
-      mongoc_cursor_set_batch_size(l->cursor, l->batch += BATCH_GROWTH);
+    if (l->batch > 0 && l->batch < MSG_MONGO_BATCH_MAX) /* The reader may stop at any run. */
+      mongoc_cursor_set_batch_size(l->cursor, l->batch += MSG_MONGO_BATCH_GROWTH);
     msg_mongo_run_clear(&l->current);
     rc = doc ? MSG_OK : msg_mongo_next(&l->u, l->cursor, "runs", &doc, err);
     if (rc == MSG_OK)

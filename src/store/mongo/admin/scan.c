@@ -19,8 +19,6 @@
 
 #define SORT_KEY "sq_sort_key"
 
-/* A statement can stop at any row, so each batch is only a few times what it has read so far. */
-enum { BATCH_GROWTH = 4, BATCH_MAX = 1 << 20 };
 /* A scan lists at most so many ids before it reads the documents. Those that a search has found
  * include its sample. */
 enum { LISTED_IDS_MAX = 10000, FOUND_IDS_MAX = 50000 };
@@ -238,7 +236,7 @@ static int query_many(msg_mongo_scan *scan, const msg_filter *f, const struct qu
 }
 
 static int64_t next_batch(const msg_mongo_scan *scan) {
-  const int64_t size = MSG_MONGO_FIRST_BATCH + scan->read * BATCH_GROWTH;
+  const int64_t size = MSG_MONGO_FIRST_BATCH + scan->read * MSG_MONGO_BATCH_GROWTH;
   return scan->search ? BSON_MIN(size, MSG_MONGO_SEARCH_BATCH) : size;
 }
 
@@ -257,8 +255,8 @@ int msg_mongo_scan_query(msg_mongo_scan *scan, const msg_filter *f, const msg_mo
     "_id": Int32(direction)});
   msg_auto_bson *opts = MSG_BSON({"allowDiskUse": true});
   if (f->topic_limit > 0)
-    BSON_APPEND_INT64(opts, "batchSize", BATCH_MAX);
-  else if (expected > 0 && expected < BATCH_MAX)
+    BSON_APPEND_INT64(opts, "batchSize", MSG_MONGO_BATCH_MAX);
+  else if (expected > 0 && expected < MSG_MONGO_BATCH_MAX)
     BSON_APPEND_INT64(opts, "batchSize", expected + 1);
   else if (scan->read > 0)
     BSON_APPEND_INT64(opts, "batchSize", next_batch(scan));
@@ -316,7 +314,7 @@ int msg_mongo_scan_next(msg_mongo_scan *scan, const msg_filter *f, msg_message *
     if (rc != MSG_OK)
       return rc;
     msg_mongo_get_oid(doc, "_id", &scan->last);
-    if (++scan->read < BATCH_MAX && !f->id_count)
+    if (++scan->read < MSG_MONGO_BATCH_MAX && !f->id_count)
       mongoc_cursor_set_batch_size(scan->rows.cursor, (uint32_t)next_batch(scan));
     rc = msg_mongo_message(doc, scan->now_ms, f->bare, out, err);
     if (rc == MSG_CORRUPT) {

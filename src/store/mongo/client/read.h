@@ -26,6 +26,9 @@ int msg_mongo_any(msg_mongo_use *u, const char *collection, const char *what, co
 
 /* --- for a caller that keeps the cursor, which it destroys also after an error --------------- */
 
+/* A statement can stop at any row, so each batch is only a few times what it has read so far. */
+enum { MSG_MONGO_BATCH_GROWTH = 4, MSG_MONGO_BATCH_MAX = 1 << 20 };
+
 /** Runs the query as msg_mongo_each does, up to its first row. Returns MSG_NOTFOUND without one. */
 int msg_mongo_query(msg_mongo_use *u, const char *collection, const char *what, const bson_t *query,
                     const bson_t *opts, mongoc_cursor_t **cursor, const bson_t **first,
