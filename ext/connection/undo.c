@@ -59,17 +59,20 @@ void msg_undo_clear(msg_connection *c) {
   c->undo = (msg_undo_journal){0};
 }
 
-/* Nests the marker. The entry stands behind the list's end until xUpdate lets it in, which shows in
- * `open`; from then on it is the list's, whatever becomes of the statement. A kept statement keeps
- * its table connected, so we connect a second one, which tells when the temp tables have gone. */
+/* A kept marker keeps its table connected, which would hide that the temp tables have gone. So a
+ * second temp table must be connected first, whose disconnection releases the marker. */
+static bool prepare_to_keep_marker(msg_connection *c) {
+  return c->nested.fixed[MSG_NESTED_MARKER].stmt ||
+         msg_nested_exec(c, "SELECT 1 FROM temp.msg_lanes WHERE 0", NULL) == MSG_OK;
+}
+
 static int insert_marker(msg_connection *c, msg_err *err) {
-  sqlite3_stmt *stmt = c->nested.fixed[MSG_NESTED_MARKER].stmt;
   /* An interrupt inside the write would roll the host's whole transaction back. */
   if (msg_nested_interrupted(c))
     return msg_err_set(err, MSG_INTERRUPTED,
                        "transaction marker: call again if it is still wanted");
-  static const char second[] = "SELECT 1 FROM temp.msg_lanes WHERE 0";
-  const bool keeps = c->keeps_marker && (stmt || msg_nested_exec(c, second, NULL) == MSG_OK);
+  const bool keeps = c->keeps_marker && prepare_to_keep_marker(c);
+  sqlite3_stmt *stmt = NULL;
   int rc = msg_nested_take(c, MSG_NESTED_MARKER, &stmt, err);
   if (rc != MSG_OK)
     return rc;
@@ -78,9 +81,12 @@ static int insert_marker(msg_connection *c, msg_err *err) {
     ;
   if (step != SQLITE_DONE)
     rc = msg_sqlite_fail(c->db, step, "transaction marker", err);
-  c->keeps_marker &= keeps && rc == MSG_OK;
+  if (!keeps || rc != MSG_OK)
+    c->keeps_marker = false;
   msg_nested_give(c, stmt);
-  return keeps && rc == MSG_BUSY ? insert_marker(c, err) : rc; /* Compiling waits for a lock. */
+  /* A kept statement does not wait for a lock on the schema. It has been dropped now, so a second
+   * and last attempt compiles a new one, which waits. */
+  return keeps && rc == MSG_BUSY ? insert_marker(c, err) : rc;
 }
 
 int msg_undo_enter(msg_connection *c, msg_opened *o, msg_undo_fn undone, const msg_oid *ids,
@@ -96,6 +102,7 @@ int msg_undo_enter(msg_connection *c, msg_opened *o, msg_undo_fn undone, const m
     memcpy(entry.ids, ids, n * sizeof *entry.ids);
   }
   msg_registry_ref(entry.store);
+  /* The journal owns the entry once xUpdate has cleared `open`, even if the INSERT then fails. */
   journal->at[journal->n] = entry;
   journal->open = true;
   int rc = insert_marker(c, err);

@@ -215,61 +215,83 @@ static int next_run(void *source, void *out, msg_err *err) {
   return rc;
 }
 
+static size_t length_of(const char *text) {
+  return text ? strlen(text) : 0;
+}
+
+/* Copies the texts and blobs of a run into one allocation, with a NUL after each. */
 static size_t keep_run(void *out) {
   row *r = out;
   msg_run *run = &r->run;
-  const char **texts[] = {(const char **)&run->value.p,
-                          (const char **)&run->result.p,
-                          &run->key,
-                          &run->topic,
-                          &run->node,
-                          &run->error,
-                          &run->detail};
-  enum { COUNT = sizeof texts / sizeof *texts };
-  size_t sizes[COUNT] = {run->value.n, run->result.n}, total = 0;
-  for (int i = 0; i < COUNT; i++)
-    total += (sizes[i] = i >= 2 && *texts[i] ? strlen(*texts[i]) : sizes[i]) + 1;
-  char *at = r->texts = msg_zalloc(total);
-  for (int i = 0; at && i < COUNT; at += sizes[i++] + 1)
-    *texts[i] = *texts[i] ? memcpy(at, *texts[i], sizes[i]) : NULL;
-  return at ? sizeof *r + total : 0;
+  const struct part {
+    const char **bytes;
+    size_t size;
+  } parts[] = {{(const char **)&run->value.p, run->value.n},
+               {(const char **)&run->result.p, run->result.n},
+               {&run->key, length_of(run->key)},
+               {&run->topic, length_of(run->topic)},
+               {&run->node, length_of(run->node)},
+               {&run->error, length_of(run->error)},
+               {&run->detail, length_of(run->detail)}};
+  const struct part *end = parts + sizeof parts / sizeof *parts;
+  size_t total = 0;
+  for (const struct part *p = parts; p < end; p++)
+    total += p->size + 1;
+  char *next = r->texts = msg_zalloc(total);
+  if (!next)
+    return 0;
+  for (const struct part *p = parts; p < end; p++) {
+    if (*p->bytes)
+      *p->bytes = memcpy(next, *p->bytes, p->size);
+    next += p->size + 1;
+  }
+  return sizeof *r + total;
 }
 
 static void clear_run(void *r) {
   msg_free(((row *)r)->texts);
 }
 
+static int read_condition(listing *l, unsigned plan, enum condition condition, sqlite3_value *arg,
+                          sqlite3_value *copy, msg_err *err) {
+  if (condition == BY_OUTCOME)
+    return read_outcomes(arg, plan & OUTCOME_LIST, &l->outcomes, err);
+  /* Only the topic is borrowed. In SQLite 3.53.4, sqlite3_value_numeric_type crashes on a copy. */
+  return narrow(&l->filter, &l->id, condition, condition == BY_TOPIC ? copy : arg, err);
+}
+
+/* The arguments come in the order of runs_best_index: conditions, searches, the cache's keys, and
+ * then the words and times that are only checked. A null pointer stands for any value. */
 static int read_filter(listing *l, const msg_scan_request *r, sqlite3_value **argv, msg_err *err) {
   const unsigned plan = (unsigned)r->number;
-  msg_run_filter *filter = &l->filter;
-  filter->newest_first = plan & NEWEST_FIRST;
-  filter->unused = ~plan >> USED_SHIFT;
+  l->filter.newest_first = plan & NEWEST_FIRST;
+  l->filter.unused = ~plan >> USED_SHIFT;
   /* The listings of later outcomes need the arguments after xFilter has returned. */
   for (int i = 0; i < r->argc; i++)
     if (argv[i] && !(l->arguments[i] = sqlite3_value_dup(argv[i])))
       return msg_err_nomem(err);
-  int rc = MSG_OK, used = 0;
+  int rc = MSG_OK, at = 0;
   for (enum condition condition = BY_ID; rc == MSG_OK && condition < CONDITIONS; condition++) {
-    /* In SQLite 3.53.4, sqlite3_value_numeric_type crashes on a copied text. */
-    sqlite3_value *arg =
-        plan & 1U << condition ? (condition == BY_TOPIC ? l->arguments : argv)[used++] : NULL;
-    if (arg)
-      rc = condition == BY_OUTCOME ? read_outcomes(arg, plan & OUTCOME_LIST, &l->outcomes, err)
-                                   : narrow(filter, &l->id, condition, arg, err);
+    if (!(plan & 1U << condition))
+      continue;
+    if (argv[at])
+      rc = read_condition(l, plan, condition, argv[at], l->arguments[at], err);
+    at++;
   }
-  for (const char *word = r->plan; rc == MSG_OK && (word = strstr(word, MSG_SEARCH_WORD)); word++)
-    if (argv[used++])
-      rc = msg_search_add(l->table->c, &filter->search, word, l->arguments[used - 1], err);
-  for (const char *word = r->plan; (word = strstr(word, MSG_SCAN_KEY)); word++)
-    used++;
-  sqlite3_value **rest = argv + used;
+  for (const char *w = r->plan; rc == MSG_OK && (w = strstr(w, MSG_SEARCH_WORD)); w++, at++)
+    if (argv[at])
+      rc = msg_search_add(l->table->c, &l->filter.search, w, l->arguments[at], err);
+  for (const char *w = r->plan; (w = strstr(w, MSG_SCAN_KEY)); w++)
+    at++;
+  sqlite3_value **checked = argv + at;
   if (rc == MSG_OK)
-    rc = msg_words_check_plan(&msg_outcome_words, r->plan, &rest, err);
-  for (; rc == MSG_OK && rest < argv + r->argc; rest++)
-    rc = msg_time_bounds_check(rest, *rest != NULL, err);
-  if (r->id_count == 1 && !filter->id) {
+    rc = msg_words_check_plan(&msg_outcome_words, r->plan, &checked, err);
+  for (; rc == MSG_OK && checked < argv + r->argc; checked++)
+    if (*checked)
+      rc = msg_time_bounds_check(checked, 1, err);
+  if (r->id_count == 1 && !l->filter.id) { /* The cache has found the only id that can match. */
     l->id = *r->ids;
-    filter->id = &l->id;
+    l->filter.id = &l->id;
   }
   return rc;
 }

@@ -48,7 +48,7 @@ static const struct arm {
     {BIT(READY), "delayed", "m.state = 4 AND m.due <= ?2 AND " ALIVE, NULL},
     {BIT(DELAYED), "other",
      OTHER "m.state BETWEEN 4 AND 4 AND m.due > ?2 AND NOT " AWAITS_SET " AND " ALIVE, NULL},
-    /* Two uses of HELD can differ about a new claim, and the job would then be in neither arm. */
+    /* MSG_LOCAL_HELD says why this arm must not use it. */
     {BIT(CLAIMED), NULL, "m.state IN (1, 6) AND " MSG_LOCAL_CLAIM("lease", "m.seq") " IS NOT NULL",
      &CLAIM_TABLE},
     {BIT(BLOCKED), "other", OTHER "m.state BETWEEN 5 AND 5 AND " ALIVE, NULL},
