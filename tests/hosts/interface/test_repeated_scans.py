@@ -2,8 +2,10 @@
 # test-labels: one-layout
 
 import contextlib
+import ctypes
+import ctypes.util
 import json
-import math
+import threading
 from collections.abc import Iterator
 
 import support
@@ -15,13 +17,47 @@ HAS_JOB = "SELECT 1 FROM msg_jobs j WHERE j.value ->> 'order' = o.id"
 MISSING = f"SELECT id FROM orders o WHERE NOT EXISTS ({HAS_JOB})"
 ENQUEUE = "INSERT INTO msg_jobs(topic, key, value) SELECT 'bill', value, json_object('order', value) FROM json_each(?)"
 
+# Python's sqlite3 cannot trace rows, so these tests call the library.
+SQLITE = ctypes.CDLL(ctypes.util.find_library("sqlite3"))
+SQLITE.sqlite3_sql.restype = ctypes.c_char_p
+SQLITE_TRACE_ROW = 4
+handles: list[ctypes.c_void_p] = []
+
+
+@ctypes.CFUNCTYPE(ctypes.c_int, ctypes.c_void_p, ctypes.c_void_p, ctypes.c_void_p)
+def note_handle(db: int, _error: int, _api: int) -> int:
+    if threading.current_thread() is threading.main_thread():
+        handles.append(ctypes.c_void_p(db))
+    return 0
+
+
+@contextlib.contextmanager
+def statements_of_rows(handle: ctypes.c_void_p) -> Iterator[list[str]]:
+    """Lists the statement of each row that the connection produces, also for the extension."""
+    statements: list[str] = []
+
+    @ctypes.CFUNCTYPE(ctypes.c_int, ctypes.c_uint, ctypes.c_void_p, ctypes.c_void_p, ctypes.c_void_p)
+    def note_row(_event: int, _context: int, statement: int, _detail: int) -> int:
+        statements.append((SQLITE.sqlite3_sql(ctypes.c_void_p(statement)) or b"").decode())
+        return 0
+
+    SQLITE.sqlite3_trace_v2(handle, SQLITE_TRACE_ROW, note_row, None)
+    try:
+        yield statements
+    finally:
+        SQLITE.sqlite3_trace_v2(handle, 0, None, None)
+
 
 class RepeatedScans(support.Case):
     def setUp(self) -> None:
         super().setUp()
         self.database = support.database_of(self.path)
         self.admin = self.class_admin() if support.MONGODB else None
+        handles.clear()
+        SQLITE.sqlite3_auto_extension(note_handle)
         self.node = self.db("me", {"use_change_stream": False})
+        SQLITE.sqlite3_cancel_auto_extension(note_handle)
+        self.handle = handles[0]
         self.node.rows("PRAGMA journal_mode = wal")
         self.node.rows("CREATE TABLE orders(id INTEGER PRIMARY KEY, note)")
         self.node.rows("INSERT INTO orders(id) SELECT value FROM json_each(?)", json.dumps(ORDERS))
@@ -34,21 +70,20 @@ class RepeatedScans(support.Case):
         return sum(read.get("nreturned", 0) for read in self.admin.find(self.database, "system.profile", reads))
 
     @contextlib.contextmanager
-    def reads_at_most(self, scans: int, jobs: int = JOBS) -> Iterator[None]:
-        """Counts the documents that the server returns, or the scans of the file."""
+    def reads_at_most(self, scans: int, rows: int | None = None) -> Iterator[None]:
+        """Counts the documents that the server returns, or the scans of the file and the messages that they read."""
         if support.MONGODB:
             before = self.downloaded()
             self.admin.run(self.database, {"profile": 2})
             yield
             self.admin.run(self.database, {"profile": 0})
-            count = math.ceil((self.downloaded() - before) / jobs)
+            count = self.downloaded() - before
         else:
-            statements: list[str] = []
-            self.node.con.set_trace_callback(statements.append)
-            yield
-            self.node.con.set_trace_callback(None)
-            count = sum("SELECT coalesce(max(seq), 0)" in sql for sql in statements)
-        self.assertIn(count, range(1, scans + 1))
+            with statements_of_rows(self.handle) as statements:
+                yield
+            self.assertIn(sum("SELECT coalesce(max(seq), 0)" in sql for sql in statements), range(1, scans + 1))
+            count = sum(sql.startswith("SELECT seq") and "msg_store_message" in sql for sql in statements)
+        self.assertIn(count, range(1, (rows or scans * JOBS) + 1))
 
     @support.fresh_database
     def test_joins_and_subqueries_read_the_queue_twice(self) -> None:
@@ -78,7 +113,7 @@ class RepeatedScans(support.Case):
     def test_many_indexed_lookups_end_in_one_scan(self) -> None:
         keys = json.dumps([str(n) for n in range(1, 10 * JOBS)])
         sql = "SELECT count(j.id) FROM json_each(?) o LEFT JOIN msg_jobs j ON j.topic = 'bill' AND j.key = o.value"
-        with self.reads_at_most(2 if support.MONGODB else 260):
+        with self.reads_at_most(260, rows=2 * JOBS):
             self.assertEqual(self.node.one(sql, keys), JOBS)
 
     @support.fresh_database
@@ -121,7 +156,7 @@ class RepeatedScans(support.Case):
 
     @support.fresh_database
     def test_scans_that_stop_early_leave_the_rest_unread(self) -> None:
-        with self.reads_at_most(2, jobs=101):  # This is the size of MongoDB's first batch.
+        with self.reads_at_most(2, rows=2 * 101):  # This is the size of MongoDB's first batch.
             self.assertEqual(self.node.column(f"{MISSING} AND id < 100"), [])
 
     @support.fresh_database
