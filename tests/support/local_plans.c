@@ -144,13 +144,13 @@ static const struct allowed {
     {"msg_store_undecided AS u LIMIT 1", "SCAN u"},
     {"SELECT 1 FROM main.msg_store_undecided", "SCAN main.msg_store_undecided"},
     {"SELECT name, sum(unfinished)", "USE TEMP B-TREE FOR GROUP BY"},
-    /* The runs of one job are sorted. The oldest run is the first row. */
+    /* The runs of one job are sorted, and all runs are scanned. The oldest run is the first row. */
     {"INDEXED BY sqlite_autoindex_msg_store_run_1 WHERE queue", "USE TEMP B-TREE FOR ORDER BY"},
+    {"FROM \"main\".msg_store_run NOT INDEXED WHERE queue", "SCAN main.msg_store_run"},
     {"min(seq)", "SEARCH main.msg_store_run"},
-    /* The question whether many jobs are ready stops at an eighth of the messages. */
+    /* The question whether many jobs are ready stops at an eighth of the messages, and the last
+     * claim is the last row. A plan cannot show either, so test_local_read.c counts their steps. */
     {"msg_store_ready LIMIT 1 OFFSET", "SCAN main.msg_store_ready"},
-    {"msg_store_ready LIMIT 1 OFFSET", "SEARCH main.msg_store_message"},
-    /* The last claim is the last row. */
     {"m.seq <= (SELECT max(seq) FROM ", "SEARCH main.msg_store_claim"},
     /* The steps of one job are sorted, and a SELECT without an id scans all steps. */
     {"msg_store_step_1 WHERE id = +?1 ORDER BY seq", "USE TEMP B-TREE FOR ORDER BY"},

@@ -1,5 +1,5 @@
 /* Every statement of the store, whatever statistics there are. The statements are read out of
- * msg.so, so that none is forgotten; those that find.c builds: test_local_read.c. */
+ * msg.so, so that none is forgotten; test_local_read.c checks those built at run time. */
 #include <ctype.h>
 #include <stdio.h>
 #include <stdlib.h>
@@ -51,7 +51,7 @@ static void check_rest(const char *text) {
       "CREATE ", "DROP TRIGGER ", "EXPLAIN ", "INSERT INTO @.msg_store(version",
       "UPDATE @.msg_store SET version = %d",
       " UNION ALL SELECT seq, writer", /* This adds an alias to a scan of the outbox. */
-      /* parts of find.c's */
+      /* parts of those of find.c and history.c */
       "m.state ", " FROM @.msg_store_message AS w", " FROM @.msg_store_message AS m",
       " AND m.seq IN (", " AND r.topic IN (", "coalesce(iif($state ", "(SELECT l.",
       "(((SELECT h.lease ", " FROM @.msg_store_run ", ", CASE WHEN m.state = 6 ",

@@ -8,6 +8,8 @@
 #include "base/mem.h"
 #include "base/thread.h"
 #include "store/local/db/reading.h"
+#include "store/local/lifecycle/move.h"
+#include "store/local/tables.h"
 #include "support/cmocka_compat.h"
 #include "support/local_plans.h"
 #include "support/local_rig.h"
@@ -272,6 +274,176 @@ static void every_plan_goes_by_an_index(void **state) {
   msg_filter_init(&f);
   find(&a, &f);
   local_check_plans(&a);
+}
+
+/* ---- statements that are built at run time ---- */
+
+static const char *watched; /* The statements that contain this text are noted. */
+static int watched_steps, watched_scanned;
+
+static int note_watched(unsigned, void *, void *stmt, void *) {
+  const char *sql = sqlite3_sql(stmt);
+  if (!sql || !strstr(sql, watched))
+    return 0;
+  snprintf(seen_sql[0], sizeof seen_sql[0], "%s", sql);
+  watched_steps += sqlite3_stmt_status(stmt, SQLITE_STMTSTATUS_VM_STEP, true);
+  watched_scanned += sqlite3_stmt_status(stmt, SQLITE_STMTSTATUS_FULLSCAN_STEP, true);
+  return 0;
+}
+
+static void watch(const char *text) {
+  watched = text;
+  watched_steps = watched_scanned = 0;
+  sqlite3_trace_v2(a.db, SQLITE_TRACE_PROFILE, note_watched, NULL);
+}
+
+static void check_watched_plan(void) {
+  sqlite3_trace_v2(a.db, 0, NULL, NULL);
+  if (watched_steps == 0)
+    fail_msg("no statement contains: %s", watched);
+  local_plans_check(seen_sql[0]);
+}
+
+static void listed_messages_are_read_by_seq_or_by_id(void **) {
+  msg_filter f;
+  msg_find *found = NULL;
+  msg_message m;
+  send(&a, "t", "x", NULL);
+  msg_filter_init(&f);
+  assert_int_equal(msg_filter_add_topic(&f, "t"), MSG_OK);
+  watch(" AS m WHERE m.seq = +?1");
+  assert_int_equal(find(&a, &f), 1);
+  check_watched_plan();
+
+  msg_local_scan *scans = NULL;
+  int64_t seq;
+  a.host.scans = &scans;
+  assert_int_equal(a.session->ops->admin.find(a.session, &f, &found, &a.err), MSG_OK);
+  assert_int_equal(msg_local_next_seq((msg_local_session *)a.session, &seq, &a.err), MSG_OK);
+  watch(" AS m WHERE m.id = +?1");
+  assert_int_equal(found->ops->find_next(found, &m, &a.err), MSG_OK);
+  found->ops->find_close(found);
+  check_watched_plan();
+  assert_null(scans);
+  a.host.scans = NULL;
+  msg_message_clear(&m);
+  msg_filter_clear(&f);
+  local_plans_close();
+}
+
+/* Each column has another value, so that a wrong order of the columns shows. */
+static void assert_lists_the_run(const msg_run_filter *f) {
+  msg_runs *runs = NULL;
+  msg_run r;
+  char text[200], hex[MSG_OID_HEX + 1];
+  assert_int_equal(a.session->ops->history.find(a.session, f, &runs, &a.err), MSG_OK);
+  assert_int_equal(runs->ops->next(runs, &r, &a.err), MSG_OK);
+  msg_oid_hex(&r.id, hex);
+  snprintf(text, sizeof text, "%s %s %s %d %d %lld %lld %lld %s %s %s %s", hex, r.topic, r.node,
+           (int)r.outcome, (int)r.attempt, (long long)r.sent_ms, (long long)r.started_ms,
+           (long long)r.finished_ms, r.error, r.detail, r.result.p, r.value.p);
+  assert_string_equal(text, "0123456789abcdef01234567 t node 2 3 4 5 6 error detail result 7");
+  assert_true(r.value.json && !r.result.json);
+  runs->ops->close(runs);
+}
+
+static void each_listing_of_runs_has_its_plan_and_its_columns(void **) {
+  const char *const *names;
+  sqlite3_stmt *table = NULL;
+  assert_int_equal(msg_local_create_tables(a.session, &names, &a.err), MSG_OK);
+  local_sql(&a, "INSERT INTO msg_store_run(seq, id, queue, topic, node, outcome, attempt, sent_at,"
+                " started_at, finished_at, error, detail, result, value, json) VALUES (1 << 62,"
+                " '0123456789abcdef01234567', 'msg', 't', 'node', 2, 3, 4, 5, 6, 'error', 'detail',"
+                " 'result', '7', 1)");
+  sqlite3_prepare_v2(a.db, "SELECT sql FROM sqlite_schema WHERE name = 'msg_store_run'", -1, &table,
+                     NULL);
+  assert_int_equal(sqlite3_step(table), SQLITE_ROW);
+  local_plans_close();
+  local_plans_add_table((const char *)sqlite3_column_text(table, 0));
+  sqlite3_finalize(table);
+
+  msg_run_filter f = MSG_RUN_FILTER_INIT;
+  watch("msg_store_run NOT INDEXED");
+  assert_lists_the_run(&f);
+  check_watched_plan();
+  f.topic = "t";
+  watch("msg_store_run WHERE seq = +?1");
+  assert_lists_the_run(&f);
+  check_watched_plan();
+  msg_oid id;
+  assert_true(msg_oid_parse("0123456789abcdef01234567", &id));
+  f.id = &id;
+  assert_lists_the_run(&f);
+  local_plans_close();
+}
+
+static void read_stored(const char *sql, msg_list *brief, msg_message *out) {
+  static char topic[] = "t";
+  msg_local_session *s = (msg_local_session *)a.session;
+  sqlite3_stmt *stmt = NULL;
+  assert_int_equal(msg_local_first(s, sql, &stmt, &a.err, ""), MSG_OK);
+  assert_int_equal(brief ? msg_local_read_brief(stmt, topic, brief, out, &a.err)
+                         : msg_local_read_row(stmt, 0, out, &a.err),
+                   MSG_OK);
+  msg_local_done(s, stmt);
+}
+
+/* The brief columns are listed apart from MSG_LOCAL_ROW, but must have its order. */
+static void brief_columns_are_in_the_order_of_a_row(void **) {
+  msg_list list = MSG_LIST_INIT;
+  msg_message m[2];
+  local_send(&a, "t", "value");
+  local_sql(&a, "UPDATE msg_store_message SET priority = 2, deliver_at = 3, attempts = 4,"
+                " grp = 'group', timestamp = 5, ttl = 6, timing_out = 0, delete_after = 7,"
+                " msg = 'msg', json = 1, key = 'key', redriven = 8 << 32");
+  read_stored("SELECT " MSG_LOCAL_BRIEF_COLUMNS " FROM @.msg_store_message", &list, &m[0]);
+  read_stored("SELECT " MSG_LOCAL_FREE_COLUMNS " FROM @.msg_store_message", NULL, &m[1]);
+  assert_memory_equal(&m[0].id, &m[1].id, sizeof m->id);
+  for (msg_message *at = m; at < m + 2; at++) {
+    char text[200];
+    snprintf(text, sizeof text, "%d %lld %d %s %lld %lld %d %d %s %s %d %s %d %s", at->priority,
+             (long long)at->deliver_at_ms, at->attempts, at->group, (long long)at->timestamp_ms,
+             (long long)at->ttl_ms, at->timing_out, at->delete_after_processing_ms, at->msg,
+             at->value.p, at->value.json, at->key, at->max_attempts, at->sender);
+    assert_string_equal(text, "2 3 4 group 5 6 0 7 msg value 1 key 8 sender");
+    msg_message_clear(at);
+  }
+  msg_list_clear(&list);
+}
+
+static int steps_to_get(const msg_oid *id) {
+  msg_message m;
+  watch("(SELECT max(seq) FROM \"main\".msg_store_claim)");
+  assert_int_equal(msg_local_get(a.session, id, &m, &a.err), MSG_OK);
+  msg_message_clear(&m);
+  assert_true(watched_steps > 0);
+  return watched_steps;
+}
+
+/* This proves what local_plans.c says about the lines that it allows for these statements. */
+static void the_last_claim_and_many_ready_jobs_are_found_without_reading_all(void **) {
+  enum { JOBS = 2400, LOOKED_AT = 1000 + JOBS / 8 };
+  msg_list few = MSG_LIST_INIT, many = MSG_LIST_INIT;
+  msg_oid last = {};
+  local_sql(&a, "BEGIN");
+  for (int i = 0; i < JOBS; i++)
+    last = local_send(&a, "t", "x");
+  local_sql(&a, "COMMIT");
+
+  msg_filter f;
+  msg_filter_init(&f);
+  f.states = 1U << MSG_STATE_READY;
+  watch("msg_store_ready LIMIT 1 OFFSET");
+  assert_int_equal(find(&a, &f), JOBS);
+  assert_in_range(watched_scanned, 1000, LOOKED_AT);
+  assert_in_range(watched_steps, 1, 3 * LOOKED_AT);
+
+  local_claim(&a, "t", 1, &few);
+  const int steps = steps_to_get(&last);
+  local_claim(&a, "t", 200, &many);
+  assert_int_equal(steps_to_get(&last), steps);
+  msg_list_clear(&few);
+  msg_list_clear(&many);
 }
 
 /* ---- marks and floors ---- */
@@ -550,6 +722,10 @@ int main(void) {
   static const struct CMUnitTest tests[] = {
       TEST(finds_go_by_their_indexes),
       TEST(every_plan_goes_by_an_index),
+      TEST(listed_messages_are_read_by_seq_or_by_id),
+      TEST(each_listing_of_runs_has_its_plan_and_its_columns),
+      TEST(brief_columns_are_in_the_order_of_a_row),
+      TEST(the_last_claim_and_many_ready_jobs_are_found_without_reading_all),
       TEST(marks_stay_few),
       TEST(an_unread_topic_holds_up_no_other),
       TEST(floors_of_topics_without_messages_go),
