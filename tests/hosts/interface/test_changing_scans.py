@@ -36,7 +36,8 @@ CHANGES = [
     "SELECT msg_reject(:claimed, 'bad')",
     "SELECT msg_ack(:claimed)",
 ]
-BROADCAST_TERMS = ["1", "topic = 'a'", "topic IN ('a', 'b')", "seq > 0", "state IN ('ready', 'delayed')", "priority > 0"]
+BROADCAST_TERMS = ["1", "topic = 'a'", "topic IN ('a', 'b')", "seq > 0", "priority > 0"]
+BROADCAST_TERMS += ["state IN ('ready', 'delayed')"]
 # On the file, each of these gives broadcasts a new seq. The last one does so by its sweep.
 BROADCAST_CHANGES = [
     "UPDATE msg_messages SET priority = priority + 1 WHERE id = :id",
