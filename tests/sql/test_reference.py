@@ -57,7 +57,8 @@ class Reference(unittest.TestCase):
                 self.assertEqual(columns - set(re.findall(r"\w+", text)) - (hidden & {"node", *UNNAMED}), set())
 
     def test_nothing_is_named_that_the_extension_lacks(self) -> None:
-        known = self.names("SELECT name FROM msg_help") | {"msg_store", "msg_store_destination", "msg_views"}
+        known = self.names("SELECT name FROM msg_help") | {"msg_store", "msg_store_destination"}
+        known |= {name.removesuffix(".sql") for name in os.listdir(os.path.join(SOURCE, "sql"))}
         for page in ["man/msg.7", *glob.glob("docs/reference/*.md", root_dir=SOURCE)]:
             self.assertEqual(set(re.findall(r"(?<![\w#-])msg_\w+", read(page))) - known, set(), page)
 

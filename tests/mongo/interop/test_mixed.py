@@ -191,6 +191,7 @@ class Advice(Mixed):
             return f"{done.returncode} {done.stdout}{done.stderr}"
 
         target = support.target_of(self.path)
+        open(self.path, "a").close()
         misspelt = target.replace(self.database, self.database + "x")
         self.assertEqual(check(misspelt, "{}"), "1 empty database: 1\n")
         self.node("multi").enqueue("mail", 1)

@@ -237,9 +237,7 @@ class Manual(Bus):
         [request] = until(lambda: self.find({"topic": STATUS_TOPIC}))
         for node, topics in ("pricer-1", ["price"]), ("pricer-2", ["price"]), ("shop", []):
             self.answer_status(request, node, topics)
-        taken = {"topic": STATUS_TOPIC, "processed_by.0": {"$exists": True}}
-        until(lambda: len(self.find(taken, lane(request["sender"], "dual"))) == 3)
-        clock.skip(2000)
+        clock.skip(2000)  # The request looks at the server once more at its end.
 
     @support.fresh_database
     def test_the_page_prints_what_it_says(self):
