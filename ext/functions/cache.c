@@ -14,25 +14,19 @@
 static int append_id(void *list, const char *key, const msg_value *id, bool is_bool, msg_err *err) {
   msg_str *ids = list;
   (void)key;
-  msg_str_append(ids, ids->n ? ",\"" : "[\"");
+  msg_str_append(ids, ids->n ? "," : "[");
   if (id->type == MSG_INT && !is_bool) {
-    msg_str_appendf(ids, "%lld", (long long)id->i);
+    msg_str_appendf(ids, "\"%lld\"", (long long)id->i);
   } else if (id->type == MSG_REAL && id->r > -0x1p53 && id->r < 0x1p53 &&
              id->r == (double)(int64_t)id->r) {
-    msg_str_appendf(ids, "%lld", (long long)id->r);
+    msg_str_appendf(ids, "\"%lld\"", (long long)id->r);
   } else if (id->type == MSG_TEXT && !id->json && msg_utf8_valid(id->p, id->n)) {
-    for (const char *p = id->p; *p; p++) {
-      if ((unsigned char)*p < ' ' || *p == '"' || *p == '\\')
-        msg_str_appendf(ids, "\\u%04x", (unsigned)*p);
-      else
-        msg_str_appendn(ids, p, 1);
-    }
+    msg_str_append_json(ids, id->p);
   } else {
     return msg_err_set(err, MSG_INVALID,
                        "msg_cache_invalidate: an id must be an integer or UTF-8 text without NUL: "
                        "give one id, a JSON array of ids, or none for the whole type");
   }
-  msg_str_append(ids, "\"");
   return MSG_OK;
 }
 

@@ -117,13 +117,12 @@ int msg_run_call(msg_invocation *in, msg_err *err) {
 
 static int reply(struct sending *s, const msg_oid *id, const msg_value *value, msg_oid *answer,
                  msg_err *err) {
-  char hex[MSG_OID_HEX + 1];
   int rc = msg_node_reply(s->o->node, &s->call, id, value, &s->options, answer, err);
   if (rc != MSG_NOTFOUND)
     return rc;
-  msg_oid_hex(id, hex);
   return msg_err_set(err, MSG_NOTFOUND,
-                     "msg_reply: no message '%s': it is gone, and this node did not take it", hex);
+                     "msg_reply: no message '%s': it is gone, and this node did not take it",
+                     msg_oid_text(id).s);
 }
 
 int msg_run_reply(msg_invocation *in, msg_err *err) {

@@ -50,11 +50,9 @@ static int add_dead_letter(void *arg, const msg_message *m) {
   msg_rows *rows = arg;
   msg_value *row = m->state == MSG_STATE_DEAD ? msg_rows_add(rows) : NULL;
   if (row) {
-    char id[MSG_OID_HEX + 1];
     msg_value start = m->value; /* Only the start of a payload is shown. */
     start.n = start.n < 2 * MSG_HTML_TEXT_MAX ? start.n : 2 * MSG_HTML_TEXT_MAX;
-    msg_oid_hex(&m->id, id);
-    msg_rows_text(rows, &row[0], id);
+    msg_rows_text(rows, &row[0], msg_oid_text(&m->id).s);
     msg_rows_text(rows, &row[1], m->topic);
     row[2] = msg_value_int(m->timestamp_ms);
     row[3] = msg_value_int(m->attempts);

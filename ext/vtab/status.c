@@ -107,12 +107,10 @@ static int load_topics(msg_table *t, msg_rows *rows, msg_err *err) {
 enum { TOKEN_COLUMN = 3 };
 
 static int add_lock(void *rows, const msg_message *m) {
-  char hex[MSG_OID_HEX + 1];
   msg_value *row = msg_rows_add(rows);
   if (!row)
     return MSG_NOMEM;
-  msg_oid_hex(&m->id, hex);
-  msg_rows_text(rows, &row[0], hex);
+  msg_rows_text(rows, &row[0], msg_oid_text(&m->id).s);
   msg_rows_text(rows, &row[1], m->topic);
   msg_rows_text(rows, &row[2], m->owner);
   msg_rows_text(rows, &row[TOKEN_COLUMN], m->token[0] ? m->token : NULL);

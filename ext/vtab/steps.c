@@ -15,12 +15,10 @@ enum column { ID, TOKEN, NAME, RESULT, RECORDED_AT, RESULT_TYPE, COLUMNS };
 
 static int add_row(void *arg, const msg_step *step, msg_err *err) {
   msg_rows *rows = arg;
-  char id[MSG_OID_HEX + 1];
   msg_value *row = msg_rows_add(rows);
   if (!row || msg_value_copy(&row[RESULT], &step->result) != MSG_OK)
     return msg_err_nomem(err);
-  msg_oid_hex(&step->id, id);
-  msg_rows_text(rows, &row[ID], id);
+  msg_rows_text(rows, &row[ID], msg_oid_text(&step->id).s);
   msg_rows_text(rows, &row[TOKEN], step->token);
   msg_rows_text(rows, &row[NAME], step->name);
   row[RECORDED_AT] = msg_value_int(step->recorded_ms);
@@ -32,12 +30,10 @@ enum { SIGNAL_ID, SIGNAL_NAME, VALUE, SENT_AT, VALUE_TYPE, SIGNAL_COLUMNS };
 
 static int add_signal_row(void *arg, const msg_step *signal, msg_err *err) {
   msg_rows *rows = arg;
-  char id[MSG_OID_HEX + 1];
   msg_value *row = msg_rows_add(rows);
   if (!row || msg_value_copy(&row[VALUE], &signal->result) != MSG_OK)
     return msg_err_nomem(err);
-  msg_oid_hex(&signal->id, id);
-  msg_rows_text(rows, &row[SIGNAL_ID], id);
+  msg_rows_text(rows, &row[SIGNAL_ID], msg_oid_text(&signal->id).s);
   msg_rows_text(rows, &row[SIGNAL_NAME], signal->name);
   row[SENT_AT] = msg_value_int(signal->recorded_ms);
   row[VALUE_TYPE] = msg_value_text(msg_value_type_name(&signal->result));

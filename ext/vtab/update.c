@@ -129,12 +129,10 @@ static int read_content(change *w, int column, sqlite3_value *v, msg_err *err) {
   w->update.content_fields |= 1U << column;
   w->update.content = &w->options.m;
   if (refusal) {
-    char id[MSG_OID_HEX + 1];
-    msg_oid_hex(&w->row->id, id);
     return msg_err_set(err, MSG_INVALID,
                        "column %s of a message cannot be changed if %s: leave out %s, or send a "
                        "new message instead",
-                       msg_column_name(column), refusal, id);
+                       msg_column_name(column), refusal, msg_oid_text(&w->row->id).s);
   }
   if (w->row->state == MSG_STATE_CLAIMED || w->row->state == MSG_STATE_PROCESSED)
     return msg_content_refuse_claimed(&w->row->id, err);

@@ -24,9 +24,8 @@ int msg_job_fail(const msg_worker *w, msg_job *j, const char *text, msg_err *err
     return msg_err_nomem(err);
   /* The text may quote a blob or be cut inside a character, and MongoDB stores only UTF-8. */
   msg_utf8_repair(error);
-  char id[MSG_OID_HEX + 1];
-  msg_oid_hex(&j->m->id, id);
-  sqlite3_log(SQLITE_WARNING, "msg: %s: message %s failed: %s", w->function, id, error);
+  sqlite3_log(SQLITE_WARNING, "msg: %s: message %s failed: %s", w->function,
+              msg_oid_text(&j->m->id).s, error);
   j->error = error;
   return MSG_OK;
 }

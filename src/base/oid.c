@@ -42,6 +42,12 @@ int64_t msg_oid_seconds(const msg_oid *id) {
   return (int64_t)id->b[0] << 24 | id->b[1] << 16 | id->b[2] << 8 | id->b[3];
 }
 
+struct msg_oid_text msg_oid_text(const msg_oid *id) {
+  struct msg_oid_text text;
+  msg_oid_hex(id, text.s);
+  return text;
+}
+
 void msg_oid_hex(const msg_oid *id, char out[MSG_OID_HEX + 1]) {
   static const char DIGITS[] = "0123456789abcdef";
   for (size_t i = 0; i < sizeof id->b; i++) {

@@ -21,6 +21,10 @@ int64_t msg_oid_seconds(const msg_oid *id);
 int64_t msg_oid_seq(const msg_oid *id);
 /** Lower-case hex, NUL-terminated, into out[25]. */
 void msg_oid_hex(const msg_oid *id, char out[MSG_OID_HEX + 1]);
+/** Returns the same text by value. Use it as `msg_oid_text(id).s` within one expression. */
+struct msg_oid_text {
+  char s[MSG_OID_HEX + 1];
+} msg_oid_text(const msg_oid *id);
 /** False unless s is exactly 24 hex digits (either case). */
 bool msg_oid_parse(const char *s, msg_oid *out);
 int msg_oid_cmp(const msg_oid *a, const msg_oid *b);

@@ -39,10 +39,8 @@ const char *msg_content_refusal(const msg_message *m, enum msg_field field) {
 }
 
 int msg_content_refuse_claimed(const msg_oid *id, msg_err *err) {
-  char hex[MSG_OID_HEX + 1];
-  msg_oid_hex(id, hex);
   return msg_err_set(err, MSG_MISUSE,
                      "update: a worker has taken job %s, so its value, map and topic cannot "
                      "change: wait for the attempt to end, or add AND state <> 'claimed'",
-                     hex);
+                     msg_oid_text(id).s);
 }

@@ -11,10 +11,8 @@ enum msg_decision msg_dependency_decide(bool has_unfinished, bool has_dead, bool
 }
 
 char *msg_dependency_reason(const char *set, const msg_oid *member, bool is_removed) {
-  char hex[MSG_OID_HEX + 1];
   msg_str reason = MSG_STR_INIT;
-  msg_oid_hex(member, hex);
-  msg_str_appendf(&reason, "job %s of the set '%s' %s", hex, set,
+  msg_str_appendf(&reason, "job %s of the set '%s' %s", msg_oid_text(member).s, set,
                   is_removed ? "was cancelled" : "is dead");
   return msg_str_take(&reason);
 }

@@ -31,20 +31,17 @@ int msg_step_check_name(const char *kind, const char *name, int max_bytes, msg_e
 }
 
 int msg_step_exists(void *unused, const msg_step *step, msg_err *err) {
-  char id[MSG_OID_HEX + 1];
   (void)unused;
-  msg_oid_hex(&step->id, id);
   return msg_err_set(err, MSG_EXISTS,
                      "job '%s' already has the step '%s': roll back, and read its result from "
                      "msg_steps",
-                     id, msg_show(step->name).s);
+                     msg_oid_text(&step->id).s, msg_show(step->name).s);
 }
 
 int msg_step_refuse_removal(const msg_step *step, msg_err *err) {
-  char id[MSG_OID_HEX + 1];
-  msg_oid_hex(&step->id, id);
   return msg_err_set(err, MSG_MISUSE,
                      "job '%s' is not a dead letter and may rely on its %s '%s', so nothing was "
                      "deleted: limit the DELETE to the ids of dead letters",
-                     id, step->is_signal ? "signal" : "step", msg_show(step->name).s);
+                     msg_oid_text(&step->id).s, step->is_signal ? "signal" : "step",
+                     msg_show(step->name).s);
 }

@@ -103,11 +103,10 @@ enum msg_regex_result msg_matches_search(const msg_matches *set, const msg_messa
 void msg_matches_warn_undecided(const msg_message *m, void (*warn)(const char *text)) {
   if (!warn)
     return;
-  char id[MSG_OID_HEX + 1], text[256];
-  msg_oid_hex(&m->id, id);
+  char text[256];
   snprintf(text, sizeof text,
            "message %s exceeds the match limit and is delivered: simplify the match for topic '%s'",
-           id, msg_show(m->topic).s);
+           msg_oid_text(&m->id).s, msg_show(m->topic).s);
   warn(text);
 }
 

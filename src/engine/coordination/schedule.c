@@ -98,12 +98,11 @@ int msg_schedule_encode(const msg_schedule *schedule, char **body, msg_err *err)
   if (!bytes)
     return msg_err_nomem(err);
   msg_record_encode(&record, bytes);
-  char series[MSG_OID_HEX + 1];
-  msg_oid_hex(&schedule->series, series);
   msg_str text = MSG_STR_INIT;
   msg_str_appendf(&text, "%lld %lld%s\n%s\n%s\n", (long long)schedule->next_ms,
                   schedule->next_ms < YEAR_2286_MS ? (long long)schedule->planned_ms / 1000 : 0,
-                  schedule->paused ? PAUSED : "", series, schedule->expression);
+                  schedule->paused ? PAUSED : "", msg_oid_text(&schedule->series).s,
+                  schedule->expression);
   for (size_t i = 0; i < size; i++)
     msg_str_appendn(&text, (char[]){HEX[bytes[i] / 16], HEX[bytes[i] % 16]}, 2);
   msg_str_appendf(&text, "\n%s", schedule->options);

@@ -69,10 +69,8 @@ static msg_shown drain_time(const msg_evidence *e, double per_s) {
 }
 
 static void append_first_of_group(const msg_message *job, msg_str *text) {
-  char id[MSG_OID_HEX + 1];
-  msg_oid_hex(&job->id, id);
   msg_str_appendf(text, "; the group '%s' is behind the job %s, which ", msg_show(job->group).s,
-                  id);
+                  msg_oid_text(&job->id).s);
   if (job->signal)
     msg_str_appendf(text, "waits for the signal '%s'", msg_show(job->signal).s);
   else if (job->waiting)
@@ -265,11 +263,10 @@ static const char *stale_claim(const msg_evidence *e, finding *f) {
                   msg_show(e->stale.owner).s);
   if (e->stale.left_ms < MSG_DURATION_MAX_MS)
     msg_str_appendf(&f->text, " for another %s", duration((double)e->stale.left_ms / 1000).s);
-  char id[MSG_OID_HEX + 1];
-  msg_oid_hex(&e->stale.id, id);
   msg_str_append(&f->advice, OWNERS[e->stale.state].advice);
   append_sql(&f->advice, ", run DELETE FROM msg_locks WHERE owner = ", e->stale.owner, " AND ");
-  append_sql(&f->advice, is_alive ? "id = " : "topic = ", is_alive ? id : e->count.name, ";");
+  append_sql(&f->advice, is_alive ? "id = " : "topic = ",
+             is_alive ? msg_oid_text(&e->stale.id).s : e->count.name, ";");
   f->stalled = true;
   return "stale_claim";
 }

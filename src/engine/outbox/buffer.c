@@ -17,9 +17,7 @@ static msg_write **key_bucket(const msg_buffer *b, const char *scope, const char
 }
 
 static msg_write **step_bucket(const msg_buffer *b, const msg_oid *id, const char *name) {
-  char hex[MSG_OID_HEX + 1];
-  msg_oid_hex(id, hex);
-  return key_bucket(b, hex, name);
+  return key_bucket(b, msg_oid_text(id).s, name);
 }
 
 static msg_write **set_bucket(const msg_buffer *b, const char *set) {

@@ -264,12 +264,10 @@ int msg_channel_edit(const msg_call *call, const msg_actor *actor, const msg_edi
 /* --- the check at COMMIT --------------------------------------------------------------------- */
 
 int msg_edit_refuse_late(const msg_edit *edit, msg_err *err) {
-  char hex[MSG_OID_HEX + 1];
-  msg_oid_hex(&edit->id, hex);
   return msg_err_set(err, MSG_LOCKED,
                      "commit: job %s has ended or changed since this transaction %s it, so "
                      "nothing was written: repeat the transaction",
-                     hex, edit->removes ? "cancelled" : "updated");
+                     msg_oid_text(&edit->id).s, edit->removes ? "cancelled" : "updated");
 }
 
 static bool can_be_made(const msg_update *u, const msg_message *m) {

@@ -5,10 +5,8 @@
 
 /* The caller frees the name, which is NULL when memory is out. */
 static char *hold_name(const msg_oid *writer, int64_t batch) {
-  char hex[MSG_OID_HEX + 1];
   msg_str name = MSG_STR_INIT;
-  msg_oid_hex(writer, hex);
-  msg_str_appendf(&name, "%s:%lld", hex, (long long)batch);
+  msg_str_appendf(&name, "%s:%lld", msg_oid_text(writer).s, (long long)batch);
   return msg_str_take(&name);
 }
 

@@ -283,12 +283,10 @@ int msg_channel_write(msg_channel *channel, const msg_actor *actor, msg_unit *un
 }
 
 static int lease_ended(const msg_oid *id, msg_err *err) {
-  char hex[MSG_OID_HEX + 1];
-  msg_oid_hex(id, hex);
   return msg_err_set(err, MSG_LOCKED,
                      "commit: claims such as that of message %s have ended since this transaction "
                      "used them: claim again, with a longer lease",
-                     hex);
+                     msg_oid_text(id).s);
 }
 
 static int check_settle(msg_channel *channel, const struct msg_unit_settle *settle,

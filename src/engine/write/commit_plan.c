@@ -34,12 +34,10 @@ int msg_commit_make_plans(const msg_buffer *buffer, msg_commit_plan *plans, size
     if (w->discard_file || w->is_obsolete || w->applied)
       continue;
     if (w->repeats_id) {
-      char hex[MSG_OID_HEX + 1];
-      msg_oid_hex(&w->record.message.id, hex);
       return msg_err_set(err, MSG_EXISTS,
                          "commit: id '%s' is taken by another message of this transaction: give "
                          "each its own id, or none",
-                         hex);
+                         msg_oid_text(&w->record.message.id).s);
     }
     msg_commit_plan *p = plans;
     while (p < plans + *n && p->channel->store != w->store)

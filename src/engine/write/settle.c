@@ -269,12 +269,10 @@ int msg_settle_require_done(const msg_settle_item *items, size_t n, msg_err *err
   for (size_t i = 0; i < n; i++) {
     if (items[i].done)
       continue;
-    char id[MSG_OID_HEX + 1];
-    msg_oid_hex(&items[i].id, id);
     return msg_err_set(err, MSG_LOCKED,
                        "the lease on message '%s' has ended or is not yours: roll back, because "
                        "another worker may do this job",
-                       id);
+                       msg_oid_text(&items[i].id).s);
   }
   return MSG_OK;
 }

@@ -187,14 +187,12 @@ static int check_in_store(msg_use *u, const msg_call *call, msg_step *step, msg_
 }
 
 static int add_step(msg_use *u, const msg_call *call, msg_step *step, msg_err *err) {
-  char id[MSG_OID_HEX + 1];
-  msg_oid_hex(&step->id, id);
   int rc = check_in_store(u, call, step, err);
   if (rc == MSG_NOTFOUND)
     return msg_err_set(err, MSG_LOCKED,
                        "the lease on message '%s' has ended or is not yours, so its step '%s' was "
                        "not recorded: roll back, because another worker may do this job",
-                       id, msg_show(step->name).s);
+                       msg_oid_text(&step->id).s, msg_show(step->name).s);
   if (rc != MSG_OK)
     return rc;
   return msg_route_write(u, call, call->session, &(msg_unit){.steps = step, .step_count = 1}, err);

@@ -33,10 +33,8 @@ void msg_local_lifetimes_note(msg_local_session *s, const msg_message *m, bool i
     return;
   msg_local_lifetimes *l = current(s);
   if (is_fixed || s->owns_transaction) {
-    char id[MSG_OID_HEX + 1];
-    msg_oid_hex(&m->id, id);
     if (l->first_seq && m->timestamp_ms >= l->first_sent_ms)
-      msg_str_appendf(&l->fixed_ids, "%s\"%s\"", l->fixed_ids.n ? "," : "", id);
+      msg_str_appendf(&l->fixed_ids, "%s\"%s\"", l->fixed_ids.n ? "," : "", msg_oid_text(&m->id).s);
     return;
   }
   if (!l->first_seq)

@@ -39,11 +39,10 @@ int msg_mongo_target_read(void *arg, const bson_t *doc, msg_err *err) {
   const unsigned expected = msg_content_hashed(w->given->expect.content);
   w->unchanged = w->there ? msg_mongo_content_guard(doc, expected) : NULL;
   w->types = w->there ? msg_mongo_content_types(doc, w->given->content_fields) : NULL;
-  char mark[MSG_OID_HEX + 1];
   const char *marks = msg_mongo_get_text(doc, "sq.edit");
-  msg_oid_hex(&w->given->mark, mark);
   snprintf(w->marks, sizeof w->marks, "%s", marks ? marks : "");
-  w->is_written = !msg_oid_is_zero(&w->given->mark) && strstr(w->marks, mark);
+  w->is_written =
+      !msg_oid_is_zero(&w->given->mark) && strstr(w->marks, msg_oid_text(&w->given->mark).s);
   return rc;
 }
 
@@ -135,13 +134,11 @@ static int check_expiry(const msg_mongo_target *w, msg_err *err) {
       msg_update_result(&w->update, m, msg_mongo_now_ms(w->s->store)).delete_at_ms <=
           m->delete_at_ms)
     return MSG_OK;
-  char id[MSG_OID_HEX + 1];
-  msg_oid_hex(&m->id, id);
   return msg_err_set(
       err, MSG_MISUSE,
       "update: job '%s' cannot outlive its expiry, because a Java node may have sent "
       "it and would delete it then: enqueue it anew, and delete this job",
-      id);
+      msg_oid_text(&m->id).s);
 }
 
 int msg_mongo_target_prepare(msg_mongo_target *w, msg_err *err) {

@@ -243,11 +243,10 @@ static int report_items(msg_mongo_session *s, msg_mongo_use *u, batch *b, msg_er
 /* --- the claims of a unit that have ended ---------------------------------------------------- */
 
 static int refuse_ended(const batch *b, msg_err *err) {
-  char hex[MSG_OID_HEX + 1], which[128] = "";
-  msg_oid_hex(b->jobs.at, hex);
+  char which[128] = "";
   if (b->count == 1) /* The reply to a bulk write does not say which statement has not matched. */
     bson_snprintf(which, sizeof which, " of token '%s', such as message %s,", b->claims->token,
-                  hex);
+                  msg_oid_text(b->jobs.at).s);
   return msg_err_set(err, MSG_LOCKED,
                      "commit: %zu of %zu claims%s have ended since they were settled in this "
                      "transaction: claim again, with a longer lease",

@@ -6,9 +6,7 @@
 #include "store/mongo/format/document.h"
 
 void msg_mongo_append_run_id(bson_t *doc, const char *name, const msg_oid *id, const char *key) {
-  char hex[MSG_OID_HEX + 1];
-  msg_oid_hex(id, hex);
-  char *text = bson_strdup_printf("%s/%s", hex, key);
+  char *text = bson_strdup_printf("%s/%s", msg_oid_text(id).s, key);
   BSON_APPEND_UTF8(doc, name, text);
   bson_free(text);
 }

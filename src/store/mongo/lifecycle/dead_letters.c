@@ -58,13 +58,11 @@ struct copying {
 
 static int copy_record(void *arg, const bson_t *doc, msg_err *err) {
   struct copying *c = arg;
-  char hex[MSG_OID_HEX + 1];
   const char *key = msg_mongo_get_text(doc, "_id");
   (void)err;
   if (!key)
     return MSG_OK;
-  msg_oid_hex(&c->move->moved, hex);
-  char *new_key = bson_strdup_printf("%s%s", hex, key + MSG_OID_HEX);
+  char *new_key = bson_strdup_printf("%s%s", msg_oid_text(&c->move->moved).s, key + MSG_OID_HEX);
   msg_auto_bson *filter = MSG_BSON({"_id": Text(new_key)}), *fields = bson_new();
   bson_free(new_key);
   bson_copy_to_excluding_noinit(doc, fields, "_id", NULL);

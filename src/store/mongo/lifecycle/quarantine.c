@@ -21,9 +21,8 @@ static void trim_to_utf8(char *text) {
 
 static void report_document(msg_mongo_store *store, const msg_mongo_place *place, const msg_oid *id,
                             const char *outcome, const char *cause) {
-  char hex[MSG_OID_HEX + 1], text[MSG_MONGO_WARNING_MAX];
-  msg_oid_hex(id, hex);
-  bson_snprintf(text, sizeof text, "document %s in collection '%s' %s: %s", hex,
+  char text[MSG_MONGO_WARNING_MAX];
+  bson_snprintf(text, sizeof text, "document %s in collection '%s' %s: %s", msg_oid_text(id).s,
                 msg_show(place->at.messages).s, outcome, cause);
   trim_to_utf8(text);
   msg_mongo_warn(store, MSG_MONGO_WARN_DOCUMENT, text);

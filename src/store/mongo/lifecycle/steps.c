@@ -32,9 +32,8 @@ static char separator(bool is_signal) {
 
 /* The caller frees the key with bson_free. */
 static char *key_of(const msg_oid *id, int64_t sent_ms, const char *name, bool is_signal) {
-  char hex[MSG_OID_HEX + 1];
-  msg_oid_hex(id, hex);
-  return bson_strdup_printf("%s%c%lld/%s", hex, separator(is_signal), (long long)sent_ms, name);
+  return bson_strdup_printf("%s%c%lld/%s", msg_oid_text(id).s, separator(is_signal),
+                            (long long)sent_ms, name);
 }
 
 static bson_t *filter_of(const msg_oid *id, int64_t sent_ms, const char *name, bool is_signal) {
@@ -105,9 +104,9 @@ int msg_mongo_steps_list(msg_session *base, const msg_step_filter *filter, msg_s
                              ? filter_of(filter->id, filter->sent_ms, filter->name, filter->signals)
                              : bson_new();
   if (filter->id && !filter->name) {
-    char hex[MSG_OID_HEX + 1], first[MSG_OID_HEX + 2], end[MSG_OID_HEX + 3];
-    msg_oid_hex(filter->id, hex);
-    (void)snprintf(first, sizeof first, "%s%c", hex, separator(filter->signals));
+    char first[MSG_OID_HEX + 2], end[MSG_OID_HEX + 3];
+    (void)snprintf(first, sizeof first, "%s%c", msg_oid_text(filter->id).s,
+                   separator(filter->signals));
     (void)snprintf(end, sizeof end, "%s~", first);
     MSG_BSON_APPEND(query, {"_id": {"$gt": Text(first), "$lt": Text(end)}});
   }

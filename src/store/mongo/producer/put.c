@@ -181,9 +181,7 @@ static int refused(struct putting *w, const bson_error_t *error, int rc, msg_err
     return rc;
   }
   for (size_t i = w->next; i-- > 0;) {
-    char hex[MSG_OID_HEX + 1];
-    msg_oid_hex(&w->route->items[i]->id, hex);
-    if (!w->route->items[i]->existed && strstr(message, hex))
+    if (!w->route->items[i]->existed && strstr(message, msg_oid_text(&w->route->items[i]->id).s))
       return id_is_taken(w, i, err);
   }
   return rc;

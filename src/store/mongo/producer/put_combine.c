@@ -38,12 +38,10 @@ struct msg_mongo_waiting {
 typedef struct msg_mongo_waiting waiting;
 
 int msg_mongo_taken(const msg_oid *id, msg_err *err) {
-  char hex[MSG_OID_HEX + 1];
-  msg_oid_hex(id, hex);
   return msg_err_set(err, MSG_EXISTS,
                      "send: a message with id %s exists already: leave the id out, or choose "
                      "another",
-                     hex);
+                     msg_oid_text(id).s);
 }
 
 /* ---- one batch ---- */

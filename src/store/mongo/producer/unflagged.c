@@ -210,10 +210,9 @@ static int describe_oldest(const msg_list *events, msg_describe_fn fn, void *arg
     if (events->at[i].timestamp_ms < oldest->timestamp_ms)
       oldest = &events->at[i];
   const int64_t age_ms = msg_clock_now_ms() - BSON_MAX(oldest->timestamp_ms, oldest->deliver_at_ms);
-  char id[MSG_OID_HEX + 1], text[512];
-  msg_oid_hex(&oldest->id, id);
-  snprintf(text, sizeof text, "the oldest event without its jobs is %s on the topic '%s'", id,
-           msg_show(oldest->topic).s);
+  char text[512];
+  snprintf(text, sizeof text, "the oldest event without its jobs is %s on the topic '%s'",
+           msg_oid_text(&oldest->id).s, msg_show(oldest->topic).s);
   if (age_ms < BLOCKED_MS)
     return fn(arg, "events without jobs", text, NULL);
   return fn(arg, "blocked copy of events", text,

@@ -21,22 +21,9 @@
 
 /* --- the answer's map ---------------------------------------------------------------------- */
 
-static void append_json_text(msg_str *s, const char *text) {
-  msg_str_append(s, "\"");
-  for (const unsigned char *p = (const unsigned char *)text; *p; p++) {
-    if (*p == '"' || *p == '\\')
-      msg_str_appendf(s, "\\%c", *p);
-    else if (*p < 0x20)
-      msg_str_appendf(s, "\\u%04x", *p);
-    else
-      msg_str_appendn(s, p, 1);
-  }
-  msg_str_append(s, "\"");
-}
-
 static void append_listener(msg_str *s, const char *pattern) {
   msg_str_append(s, ",");
-  append_json_text(s, pattern);
+  msg_str_append_json(s, pattern);
   msg_str_append(s, ":[\"" MSG_MONGO_STATUS_CLASS "\"]");
 }
 
