@@ -60,7 +60,9 @@ class Views(support.Case):
             events += [event("sent", at, str(at), "news", "shop", "broadcast") for at in (0, 10_000)]
             expected["news"] = ("news", 2, 0, None, None, None, None, 0.2, *[None] * 5)
             with self.subTest(seed=seed):
-                self.assertEqual(sorted(self.read(events).rows("SELECT * FROM msg_traffic_topics")), [*expected.values()])
+                self.assertEqual(
+                    sorted(self.read(events).rows("SELECT * FROM msg_traffic_topics")), [*expected.values()]
+                )
 
     def test_requests_and_their_answers(self):
         asked = [event("sent", 100 * n, f"q{n}", "price", "shop", "broadcast") for n in range(4)]
@@ -76,7 +78,9 @@ class Views(support.Case):
             ]
         )
         requests = [("price", "shop", "quick", 2, 10, 30), ("price", "shop", "slow", 2, 900, 900)]
-        self.assertEqual(db.rows("SELECT * FROM msg_traffic_requests"), [*requests, ("stock", "till", "store", 1, None, None)])
+        self.assertEqual(
+            db.rows("SELECT * FROM msg_traffic_requests"), [*requests, ("stock", "till", "store", 1, None, None)]
+        )
         unanswered = [("price", "q2", "shop", 800), ("price", "q3", "shop", 700)]
         self.assertEqual(db.rows("SELECT * FROM msg_traffic_unanswered"), unanswered)
         nodes = [("shop", 5, 0), ("quick", 0, 2), ("slow", 0, 2), ("store", 0, 1)]

@@ -105,7 +105,8 @@ class Span(Case):
 
         watcher.con.create_function("drive", 1, drive)
         pinging = Background(until, lambda: shop.send("t", 0) and begun.wait(0.1))
-        watcher.rows("CREATE TEMP TABLE capture AS SELECT drive(value) AS n FROM msg_watch('*') WHERE duration_ms = '1h'")
+        span = "SELECT drive(value) AS n FROM msg_watch('*') WHERE duration_ms = '1h'"
+        watcher.rows(f"CREATE TEMP TABLE capture AS {span}")
         return watcher.column("SELECT n FROM capture WHERE n > 0")
 
     @support.stores_differ

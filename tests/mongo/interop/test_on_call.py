@@ -57,7 +57,9 @@ class Bus(Case):
 
     def lock(self, job, node):
         end = mongod.plain(job["timestamp"]) + 7 * DAY_MS - MINUTE_MS
-        self.insert({"_id": job["_id"], "lock_id": node, "delete_at": date(end)}, collection=locks(job["topic"], self.layout))
+        self.insert(
+            {"_id": job["_id"], "lock_id": node, "delete_at": date(end)}, collection=locks(job["topic"], self.layout)
+        )
 
     def backlog(self, topic, done, waiting, worker="renderer", holds=True):
         """Both lists have the ages of jobs in minutes, oldest first."""
@@ -76,7 +78,9 @@ class Standard(Bus):
     def verdicts(self, db):
         """Returns the stalled topics, after checking that all three places agree about them."""
         rows = db.rows("SELECT topic, explanation, advice FROM msg_backlogs WHERE cause = 'stale_claim'")
-        doctor = db.rows("SELECT value || '.', advice FROM msg_doctor WHERE item = 'stalled topic' AND value LIKE '%stale%'")
+        doctor = db.rows(
+            "SELECT value || '.', advice FROM msg_doctor WHERE item = 'stalled topic' AND value LIKE '%stale%'"
+        )
         self.assertEqual(doctor, [(f"{topic}: {text}", advice) for topic, text, advice in rows])
         check = db.rows("""SELECT found, "what to do" FROM msg_check WHERE trouble = 'backlog: stale_claim'""")
         self.assertEqual(check, [(len(rows), f"{topic}: {advice}") for topic, _, advice in rows[:1]])
@@ -126,7 +130,10 @@ class Standard(Bus):
         db = self.operator(read_only=True)
         rows = {topic: row for topic, *row in db.rows("SELECT topic, cause, explanation, advice FROM msg_backlogs")}
         causes = {"growing": "growing", "between": "growing", "draining": "draining", "fresh": "unknown"}
-        self.assertEqual({topic: row[0] for topic, row in rows.items()}, causes | dict.fromkeys(["left", "skipped", "idle"], "no_worker"))
+        self.assertEqual(
+            {topic: row[0] for topic, row in rows.items()},
+            causes | dict.fromkeys(["left", "skipped", "idle"], "no_worker"),
+        )
         self.assertIn("(0.0019/s in, at least 0.00037/s out)", rows["growing"][1])
         self.assertRegex(rows["draining"][1], r"\(0/s in, at least 0.001[67]/s out\), so it drains in 20m")
         for topic in causes:
@@ -157,7 +164,9 @@ class Standard(Bus):
         db.close()  # A node that may write would remove the expired job.
         id = self.job("old", 5000, done_by="renderer", **expired)["_id"]["$oid"]
         rows = self.operator(read_only=True).rows(status, id)
-        self.assertTrue(rows == [("done", "renderer")] or not self.find({"topic": "old"}, home("old", self.layout)), rows)
+        self.assertTrue(
+            rows == [("done", "renderer")] or not self.find({"topic": "old"}, home("old", self.layout)), rows
+        )
 
     def test_a_paused_topic_says_that_java_goes_on(self):
         self.node("renderer")
@@ -230,7 +239,9 @@ class Manual(Bus):
             self.insert(request)
             fields = {"sender": f"pricer-{responder}", "recipients": ["shop"], "timestamp": long(sent + latency_ms)}
             if responder:
-                self.insert(java_message("price", in_answer_to=request["_id"], **fields), collection=lane("shop", "dual"))
+                self.insert(
+                    java_message("price", in_answer_to=request["_id"], **fields), collection=lane("shop", "dual")
+                )
         clock.skip(10_000)
 
     def statuses(self):

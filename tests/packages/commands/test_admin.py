@@ -10,12 +10,16 @@ import unittest
 import uuid
 from contextlib import closing
 from unittest import mock
+from urllib.parse import urlsplit
 
 import sqlite_msg
 from installed import MONGODB, Case, column, needs, until
 from proxy import Proxy
 from sqlite_msg import _admin as admin
 from sqlite_msg._admin import AdminError, Filter, actions, filters, listings, scanning
+
+# isort: split
+import mongod  # The module `installed` puts its folder on the path.
 
 POLICIES = "SELECT *, keep_ms, fair_groups FROM msg_policies ORDER BY topic"
 
@@ -312,6 +316,19 @@ class MongoDB(Local):
         with admin.Database(proxy.target, None, {"queue": self.settings["queue"]}, write=True) as db:
             proxy.countdown = [b"commitTransaction"]
             self.assertRaisesRegex(AdminError, "may have taken effect", admin.pause, db, "t")
+
+    def test_beside_a_java_node_a_rate_of_zero_is_unknown(self):
+        self.add("a", 1)
+        self.sql("SELECT msg_sample()")
+        self.add("a", 1)
+        until(lambda: self.sql("SELECT msg_sample()") and admin.topics(self.open())[0]["sent_per_s"])
+        self.assertEqual(admin.topics(self.open())[0]["acked_per_s"], 0)
+        with mongod.Admin(self.target) as server:
+            database, queue = urlsplit(self.target).path[1:], self.settings["queue"]
+            node = {"_id": "java", "implementation": "StandardMessaging", "last_seen": admin.now_ms() + 3_600_000}
+            server.insert(database, f"mmsg_{queue}_participants", node)
+        [topic] = admin.topics(self.open())
+        self.assertEqual((topic["acked_per_s"], topic["listeners"], topic["sent_per_s"] > 0), (None, None, True))
 
     def test_a_target_can_take_the_place_of_the_file_and_is_never_shown(self):
         self.add("a", 1)
