@@ -29,12 +29,13 @@ CREATE TEMP VIEW IF NOT EXISTS msg_traffic_topics AS
   WITH counts AS (
     SELECT topic, sum(event = 'sent') AS messages,
            sum(length(CAST(coalesce(value, '') AS BLOB)) + length(CAST(coalesce(msg, '') AS BLOB))
-               + length(CAST(coalesce(map, '') AS BLOB))) AS bytes,
+               + length(CAST(coalesce(map, '') AS BLOB))) FILTER (WHERE event = 'sent') AS bytes,
            sum(event = 'sent' AND kind <> 'answer') AS arrived,
            sum(event = 'done') FILTER (WHERE kind = 'job') AS done,
            sum(event = 'released') FILTER (WHERE kind = 'job') AS released,
            sum(event = 'dead') FILTER (WHERE kind = 'job') AS dead,
-           sum(event = 'removed') FILTER (WHERE kind = 'job') AS removed
+           sum(event = 'removed' AND value IS NULL) FILTER (WHERE kind = 'job') AS removed,
+           sum(event = 'removed' AND value IS 'expired') FILTER (WHERE kind = 'job') AS expired
     FROM temp.capture WHERE event <> 'missed' GROUP BY topic
   ), steps AS (
     SELECT topic, event, max(0, at - coalesce(since, lag(at) OVER (PARTITION BY id ORDER BY number))) AS ms
@@ -50,12 +51,12 @@ CREATE TEMP VIEW IF NOT EXISTS msg_traffic_topics AS
            min(ms) FILTER (WHERE NOT waits AND share >= 0.99) AS work_p99_ms
     FROM ranked GROUP BY topic
   )
-  SELECT topic, messages, bytes, done, released, dead, removed,
+  SELECT topic, messages, coalesce(bytes, 0) AS bytes, done, released, dead, removed, expired,
          round(arrived / seconds, 2) AS in_per_s, round((done + dead + removed) / seconds, 2) AS out_per_s,
          wait_p50_ms, wait_p99_ms, work_p50_ms, work_p99_ms
   FROM msg_traffic_span CROSS JOIN counts LEFT JOIN times USING (topic)
   UNION ALL
-  SELECT missed, NULL, NULL, NULL, NULL, NULL, NULL, NULL, NULL, NULL, NULL, NULL, NULL
+  SELECT missed, NULL, NULL, NULL, NULL, NULL, NULL, NULL, NULL, NULL, NULL, NULL, NULL, NULL
   FROM msg_traffic_span WHERE missed IS NOT NULL
   ORDER BY messages DESC NULLS FIRST, topic;
 
@@ -78,11 +79,13 @@ CREATE TEMP VIEW IF NOT EXISTS msg_traffic_requests AS
   SELECT missed, NULL, NULL, NULL, NULL, NULL FROM msg_traffic_span WHERE missed IS NOT NULL
   ORDER BY answers DESC NULLS FIRST, topic, asker, responder;
 
--- The age counts until the end of the capture, so a young request may still have got its answer.
+-- Only a call says that it expects an answer. The age counts until the end of the capture, so a young request may still
+-- have got one. After a gap, any request may have.
 CREATE TEMP VIEW IF NOT EXISTS msg_traffic_unanswered AS
   SELECT topic, id, actor AS sender, ended_at - at AS age_ms
   FROM msg_traffic_span CROSS JOIN temp.capture
-  WHERE event = 'sent' AND kind <> 'answer' AND topic IN (SELECT topic FROM msg_traffic_answers)
+  WHERE missed IS NULL AND event = 'sent' AND kind <> 'answer'
+    AND (topic IN (SELECT topic FROM msg_traffic_answers) OR map ->> '_call' IS 1)
     AND id NOT IN (SELECT in_answer_to FROM temp.capture WHERE kind = 'answer')
   UNION ALL
   SELECT missed, NULL, NULL, NULL FROM msg_traffic_span WHERE missed IS NOT NULL

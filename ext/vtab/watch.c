@@ -30,6 +30,7 @@ typedef struct watch_table {
 typedef struct watch_cursor {
   sqlite3_vtab_cursor base;
   msg_opened *opened; /* Its `readers` keep it open. This is NULL until there was a call. */
+  msg_call call; /* A span plans it once, because a changed schema would abort CREATE TABLE AS. */
   char *pattern;
   msg_traffic *own;    /* A span has this watch if the node had none with its pattern. */
   int64_t duration_ms; /* This is -1 unless the call covers a span. */
@@ -90,6 +91,7 @@ static int choose_session(msg_connection *c, msg_opened *o, msg_call *call, msg_
   const int rc = o->all_rights ? msg_aside_open(o, err) : MSG_OK;
   if (rc != MSG_OK)
     return rc;
+  call->session = o->session;
   sqlite3 *db = msg_connection_db(c);
   call->blind = sqlite3_txn_state(db, o->schema) == SQLITE_TXN_WRITE;
   if (o->all_rights && o->aside)
@@ -103,17 +105,6 @@ static int choose_session(msg_connection *c, msg_opened *o, msg_call *call, msg_
   return check_read_lock(c, o->schema, call, err);
 }
 
-static int begin_call(const watch_cursor *c, msg_call *call, msg_err *err) {
-  const watch_table *t = (const watch_table *)c->base.pVtab;
-  msg_connection *connection = t->base.table.c;
-  int rc;
-  if ((rc = msg_connection_check_fork(connection, err)) != MSG_OK ||
-      (rc = msg_connection_call(connection, c->opened, MSG_CALL_READ, call, err)) != MSG_OK ||
-      (c->opened->schema && (rc = choose_session(connection, c->opened, call, err)) != MSG_OK))
-    return rc;
-  return t->in_temp ? MSG_OK : check_read_lock(connection, "main", call, err);
-}
-
 /* Returns NULL if another cursor has replaced the node's watch by one with another pattern. */
 static msg_traffic *watch_of(const watch_cursor *c) {
   if (msg_traffic_has_pattern(c->own, c->pattern))
@@ -122,18 +113,23 @@ static msg_traffic *watch_of(const watch_cursor *c) {
 }
 
 static int start(watch_cursor *c, const char *pattern, int64_t timeout_ms, msg_err *err) {
-  msg_call call;
+  const watch_table *t = (const watch_table *)c->base.pVtab;
+  msg_connection *connection = t->base.table.c;
   msg_free(c->pattern);
   if (!(c->pattern = msg_strdup(pattern)))
     return msg_err_nomem(err);
-  int rc = begin_call(c, &call, err);
+  int rc = msg_connection_call(connection, c->opened, MSG_CALL_READ, &c->call, err);
+  if (rc == MSG_OK && c->opened->schema)
+    rc = choose_session(connection, c->opened, &c->call, err);
+  if (rc == MSG_OK && !t->in_temp)
+    rc = check_read_lock(connection, "main", &c->call, err);
   if (rc == MSG_OK && !watch_of(c)) {
     msg_traffic **place = c->duration_ms >= 0 ? &c->own : &c->opened->traffic, *old = *place;
     if ((rc = msg_traffic_new(pattern, place, err)) == MSG_OK)
       msg_traffic_free(old);
   }
   if (rc == MSG_OK)
-    rc = msg_traffic_wait(watch_of(c), c->opened->node, &call, timeout_ms, err);
+    rc = msg_traffic_wait(watch_of(c), c->opened->node, &c->call, timeout_ms, err);
   c->span = (msg_traffic_span){msg_clock_mono_ms() + c->duration_ms, .is_over = c->duration_ms < 0};
   return rc;
 }
@@ -146,8 +142,8 @@ static int check_further_run(const watch_cursor *c, msg_err *err) {
     return rc;
   return msg_err_set(
       err, MSG_MISUSE,
-      "msg_watch gives each event once, so this join could miss some: name it "
-      "first, as in FROM msg_watch(...) CROSS JOIN ..., or keep its rows in a table");
+      "msg_watch gives each event once, so this join could miss some: write FROM msg_watch(...) "
+      "CROSS JOIN ..., or keep its rows in a table first");
 }
 
 static int read_time(sqlite3_value *given, const char *what, int64_t *ms, msg_err *err) {
@@ -173,11 +169,11 @@ static int run(watch_cursor *c, int plan, sqlite3_value **argv, msg_err *err) {
     return msg_err_set(err, MSG_INVALID,
                        "msg_watch has both timeout_ms and duration_ms: leave out the timeout, as "
                        "in msg_watch('*') WHERE duration_ms = '30s'");
-  if (c->opened)
-    rc = check_further_run(c, err);
-  else if ((rc = msg_connection_node(((msg_table *)c->base.pVtab)->c, NULL, &c->opened, err)) ==
-           MSG_OK)
+  msg_connection *connection = ((msg_table *)c->base.pVtab)->c;
+  if (!c->opened && (rc = msg_connection_node(connection, NULL, &c->opened, err)) == MSG_OK)
     c->opened->readers++;
+  else if (rc == MSG_OK && (rc = msg_connection_check_fork(connection, err)) == MSG_OK)
+    rc = check_further_run(c, err);
   return rc == MSG_OK ? start(c, pattern, c->duration_ms >= 0 ? 0 : timeout_ms, err) : rc;
 }
 
@@ -218,7 +214,6 @@ static int watch_best_index(sqlite3_vtab *table, sqlite3_index_info *info) {
 
 static int step(watch_cursor *c, msg_err *err) {
   msg_traffic *watch = watch_of(c);
-  msg_call call;
   msg_message_clear(&c->row.message);
   c->row.event = NULL;
   c->rowid++;
@@ -228,9 +223,12 @@ static int step(watch_cursor *c, msg_err *err) {
     return msg_err_set(err, MSG_MISUSE,
                        "msg_watch: a call with another pattern has ended the watch during its "
                        "span: use another connection for that call");
-  int rc = begin_call(c, &call, err);
+  msg_connection *connection = ((msg_table *)c->base.pVtab)->c;
+  int rc = msg_connection_check_fork(connection, err);
+  if (rc == MSG_OK && c->opened->schema) /* The host may have begun to write since the last row. */
+    rc = choose_session(connection, c->opened, &c->call, err);
   if (rc == MSG_OK &&
-      (rc = msg_traffic_follow(watch, c->opened->node, &call, &c->span, err)) == MSG_OK)
+      (rc = msg_traffic_follow(watch, c->opened->node, &c->call, &c->span, err)) == MSG_OK)
     msg_traffic_take(watch, &c->row);
   return rc;
 }

@@ -180,6 +180,18 @@ static const char *no_recipient(const msg_evidence *e, finding *f) {
   return NO_RECIPIENT;
 }
 
+/* A Java sender deletes its job even while it runs, so a slow node may leave no lock or mark. */
+static const char *expiring(const msg_evidence *e, finding *f) {
+  if (!e->java.takes_part || !e->expires_unrun)
+    return NULL;
+  msg_str_append(
+      &f->text,
+      "Its jobs reach the end of their lifetime before a node takes them, and are lost then");
+  msg_str_append(&f->advice, "start or add workers, and send the jobs with a longer lifetime");
+  f->stalled = true;
+  return "expiring";
+}
+
 static const char *failing(const msg_evidence *e, finding *f) {
   long long waiting = e->failed, runs = e->runs.all, lost = e->runs.lost;
   if (e->mostly_failed)
@@ -327,8 +339,9 @@ static const char *slow(const msg_evidence *e, finding *f) {
   if (e->failed > 0)
     msg_str_appendf(&f->text, "; at least %lld failed and will be retried", (long long)e->failed);
   if (e->java.is_working)
-    msg_str_append(&f->advice, "Java nodes leave no times, so capture its traffic with the script "
-                               "msg_traffic.sql, and add workers if it has more in than out");
+    msg_str_append(&f->advice,
+                   "capture its traffic with the script msg_traffic.sql: if no job ends, a handler "
+                   "hangs, and if more come in than go out, add workers");
   else if (e->samples.span_ms == 0 && !e->lacks_records)
     msg_str_append(&f->advice, "to measure the rates, run this twice, some seconds apart: "
                                "SELECT msg_sample();");
@@ -347,8 +360,8 @@ static int diagnose(void *arg, const msg_evidence *e) {
   finding f = {0};
   const char *cause;
   if (!(cause = stale_claim(e, &f)) && !(cause = paused(e, &f)) && !(cause = unknown_task(e, &f)) &&
-      !(cause = no_recipient(e, &f)) && !(cause = unclaimed(e, &f)) && !(cause = failing(e, &f)) &&
-      !(cause = limited(e, &f)))
+      !(cause = no_recipient(e, &f)) && !(cause = expiring(e, &f)) && !(cause = unclaimed(e, &f)) &&
+      !(cause = failing(e, &f)) && !(cause = limited(e, &f)))
     cause = slow(e, &f);
   if (e->first.group)
     append_first_of_group(&e->first, &f.text);

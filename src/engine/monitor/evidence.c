@@ -236,6 +236,7 @@ static void note_absent(msg_evidence *e, const msg_message *job, int64_t age_ms)
 
 static int note_ready(msg_subject *t, const msg_message *job) {
   int64_t age_ms = due_for_ms(t->survey, job);
+  t->e.expires_unrun |= age_ms >= OVERDUE_MS && job->delete_at_ms - t->survey->now_ms < age_ms / 4;
   if (age_ms >= OVERDUE_MS && lacks_recipient(t->survey, job))
     note_absent(&t->e, job, age_ms);
   else if (age_ms >= OVERDUE_MS)

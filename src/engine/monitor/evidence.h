@@ -25,6 +25,7 @@ typedef struct msg_evidence {
   msg_message first;  /* This job leads that group. Its id is zero if it was not found. */
   int64_t failed;     /* At least this many jobs have failed and wait for a retry. */
   bool mostly_failed;
+  bool expires_unrun; /* An overdue job has waited for four fifths of its lifetime. */
   struct {
     int64_t jobs;          /* At least this many are postponed by workers that lack their task. */
     int64_t oldest_age_ms; /* The first of these was sent so long ago. */

@@ -55,6 +55,10 @@ static void add_gap(msg_traffic *t, const char *text) {
   add_row(t, "missed", NULL, msg_clock_now_ms(), &m);
 }
 
+static bool has_expired(const entry *e, int64_t at_ms) {
+  return e->expires_ms > 0 && at_ms >= e->expires_ms;
+}
+
 static void add_job_row(msg_traffic *t, entry *e, const char *event, int64_t at_ms) {
   msg_message m = MSG_MESSAGE_INIT;
   m.id = e->job.id;
@@ -62,6 +66,8 @@ static void add_job_row(msg_traffic *t, entry *e, const char *event, int64_t at_
   e->changed_ms = at_ms;
   set_text(t, &m.topic, e->topic);
   set_text(t, &m.sender, e->owner);
+  if (strcmp(event, "removed") == 0 && has_expired(e, at_ms))
+    m.value = msg_value_text("expired");
   add_row(t, event, "job", at_ms, &m);
 }
 
@@ -95,6 +101,7 @@ static entry *remember(msg_traffic *t, msg_feed_job job, const msg_message *m) {
     return NULL;
   e->is_job = is_job;
   e->sent_ms = m->timestamp_ms;
+  e->expires_ms = m->delete_at_ms;
   e->changed_ms = m->deliver_at_ms > m->timestamp_ms ? m->deliver_at_ms : m->timestamp_ms;
   e->deletes_when_done = m->delete_after_processing;
   set_text(t, &e->topic, is_job ? m->topic : NULL);
@@ -155,7 +162,8 @@ static void claim(msg_traffic *t, entry *e, const msg_feed_change *c) {
 /* A Java node may delete a job instead of marking it, before it gives up its lock. If a Java sender
  * deletes a job that our worker runs, the worker may store it again, which is no second send. */
 static void note_deleted(msg_traffic *t, entry *e, const msg_feed_change *c) {
-  const bool is_done = e->is_locked && (e->is_marked || e->deletes_when_done);
+  const bool is_done =
+      e->is_locked && (e->is_marked || e->deletes_when_done) && !has_expired(e, c->at_ms);
   if (e->job.state == MSG_FEED_CLAIMED && !e->is_locked) {
     e->job.since_ms = 0;
     enter(t, e, MSG_FEED_DONE, "removed", c->at_ms);
@@ -206,9 +214,9 @@ static void change_job(msg_traffic *t, entry *e, const msg_feed_change *c) {
     if (e->job.state == MSG_FEED_WAITING)
       claim(t, e, c);
     break;
-  case MSG_FEED_UNLOCKED:
+  case MSG_FEED_UNLOCKED: /* A node may mark a job before it runs it, and its lock expires too. */
     if (e->is_marked)
-      enter(t, e, MSG_FEED_DONE, "done", c->at_ms);
+      enter(t, e, MSG_FEED_DONE, has_expired(e, c->at_ms) ? "removed" : "done", c->at_ms);
     else if (e->is_locked)
       release(t, e, c->at_ms);
     break;

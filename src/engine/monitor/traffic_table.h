@@ -10,7 +10,7 @@ enum { MSG_TRAFFIC_JOBS_MAX = 10000, MSG_TRAFFIC_BUCKETS = 1 << 14 };
 typedef struct msg_traffic_entry {
   msg_feed_job job;
   char *topic, *owner; /* The entry owns these. */
-  int64_t sent_ms;
+  int64_t sent_ms, expires_ms;
   int64_t changed_ms; /* The job became due or had its last row then. This is 0 if unknown. */
   bool is_job, deletes_when_done;
   bool is_locked; /* The claim is a Java node's lock. */

@@ -245,7 +245,7 @@ static int look_at_store(msg_use *u, msg_session *session, bool durable, search 
   if (rc != MSG_OK && rc != MSG_NOTFOUND)
     return rc;
   bool live = false;
-  if (job.java_worker && job.state != MSG_STATE_CLAIMED) { /* A Java node leaves no run. */
+  if (job.java_worker && job.state == MSG_STATE_PROCESSED) { /* A Java node leaves no run. */
     const msg_run run = {.topic = job.topic,
                          .node = job.java_worker,
                          .attempt = job.attempts + 1,

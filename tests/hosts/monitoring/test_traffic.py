@@ -54,11 +54,11 @@ class Views(support.Case):
                         events.append(event("claimed", at + waits[-1], id, topic, "worker"))
                         at += waits[-1] + works[-1]
                         events.append(event(ending, at, id, topic, "worker"))
-                counts = [endings.count(name) for name in ("done", "released", "dead", "removed")]
+                counts = [endings.count(name) for name in ("done", "released", "dead", "removed", "expired")]
                 rates = [count / 10] * 2
                 expected[topic] = (topic, count, 2 * count, *counts, *rates, *percentiles(waits), *percentiles(works))
             events += [event("sent", at, str(at), "news", "shop", "broadcast") for at in (0, 10_000)]
-            expected["news"] = ("news", 2, 0, None, None, None, None, 0.2, *[None] * 5)
+            expected["news"] = ("news", 2, 0, *[None] * 5, 0.2, *[None] * 5)
             with self.subTest(seed=seed):
                 self.assertEqual(
                     sorted(self.read(events).rows("SELECT * FROM msg_traffic_topics")), [*expected.values()]
@@ -85,6 +85,17 @@ class Views(support.Case):
         self.assertEqual(db.rows("SELECT * FROM msg_traffic_unanswered"), unanswered)
         nodes = [("shop", 5, 0), ("quick", 0, 2), ("slow", 0, 2), ("store", 0, 1)]
         self.assertEqual(db.rows("SELECT node, sent, answered FROM msg_traffic_nodes"), nodes)
+
+    def test_an_expired_job_is_not_out(self):
+        events = [event("removed", 0, "a", "t", None, value="expired"), event("removed", 2000, "b", "t", None)]
+        rows = self.read(events).rows("SELECT bytes, removed, expired, out_per_s FROM msg_traffic_topics")
+        self.assertEqual(rows, [(0, 1, 1, 0.5)])
+
+    def test_a_call_is_unanswered_even_if_all_are_but_not_after_a_gap(self):
+        events = [event("sent", 0, "a", "t", "shop", map='{"_call": true}'), event("sent", 9, "b", "u", "shop")]
+        self.assertEqual(self.read(events).rows("SELECT * FROM msg_traffic_unanswered"), [("t", "a", "shop", 9)])
+        events.append({"event": "missed", "at": 5, "value": "a gap"})
+        self.assertEqual(self.read(events).column("SELECT * FROM msg_traffic_unanswered"), ["(missed: a gap)"])
 
     def test_every_view_shows_a_gap(self):
         gap = {"event": "missed", "at": 5, "value": "the oplog has moved on"}

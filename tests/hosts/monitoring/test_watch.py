@@ -135,6 +135,27 @@ class Span(Case):
         watcher.con.load_extension(support.MSG_SO)
         self.assertEqual(self.capture(watcher, shop, lambda: None), [1, 2, 3])
 
+    @support.local_only("Only the local store creates tables at its first message.")
+    def test_the_first_message_of_a_file_may_come_during_a_capture(self):
+        self.plain().executescript("PRAGMA journal_mode = wal; CREATE TABLE orders(item)")
+        watcher, begun = self.db("watcher", {"read_only": True}), threading.Event()
+        watcher.rows("SELECT * FROM msg_watch('*', 0)")
+
+        def drive(value):
+            if value < 3:
+                self.db("shop").send("t", value + 1)
+            else:
+                clock.skip(HOUR_MS)
+            return value
+
+        watcher.con.create_function("drive", 1, drive)
+        watcher.con.create_function("begin_span", 0, lambda: begun.set() or "1h")
+        span = "SELECT drive(value) AS n FROM msg_watch('*') WHERE duration_ms = begin_span()"
+        sending = Background(lambda: begun.wait() and self.db("shop").send("t", 1))
+        watcher.rows(f"CREATE TEMP TABLE capture AS {span}")
+        sending.result()
+        self.assertEqual(watcher.column("SELECT n FROM capture"), [1, 2, 3])
+
     def test_an_interrupt_ends_the_span(self):
         self.db("shop").send("t")
         watcher = self.db("watcher", {"read_only": True})

@@ -1,7 +1,7 @@
 """msg_watch on MongoDB: the locks of Java nodes, and a change stream that is lost."""
 
 from atlas import Atlas
-from harness import HOUR_MS, Case, clock, home, java_message, lane, locks, main, until
+from harness import HOUR_MS, Case, clock, date, home, java_message, lane, locks, main, now_ms, until
 
 CURSOR_NOT_FOUND = {"errmsg": "cursor not found", "code": 43}
 HISTORY_LOST = {"errmsg": "the resume point may no longer be in the oplog", "code": 286}
@@ -75,6 +75,19 @@ class Standard(Watching):
             self.delete(home("t", self.layout), id)
             self.unlock(id)
             self.assertEqual(self.events(), ["sent java", "claimed node", event])
+
+    def test_a_job_that_expires_under_its_lock_is_not_done(self):
+        self.start()
+        sql, rows = "SELECT event, value FROM msg_watch('*', 100) WHERE event IN ('done', 'removed')", []
+        for lock_goes_first in False, True:
+            id = self.java_job(delete_at=date(now_ms() - 1000))
+            self.lock(id)
+            self.change(id, {"$addToSet": {"processed_by": "node"}})
+            if lock_goes_first:
+                self.unlock(id)
+            self.delete(home("t", self.layout), id)
+        until(lambda: rows.extend(self.watcher.rows(sql)) or len(rows) == 2)
+        self.assertEqual(rows, [("removed", "expired")] * 2)
 
     def test_a_sent_row_has_the_fields_of_a_subclass(self):
         self.start()

@@ -151,22 +151,24 @@ class Standard(Bus):
         db.rows("SELECT msg_sample()")
         self.assertRegex(db.one("SELECT explanation FROM msg_backlogs"), r"\(0\.0\d+/s in, 0\.0\d+/s out\)")
 
-    def test_a_processed_job_is_done_while_its_document_exists(self):
+    def test_a_processed_job_is_done_until_it_expires(self):
         db = self.operator()
         status = "SELECT s ->> 'state', s ->> 'node' FROM (SELECT msg_status(?) AS s)"
-        expired = {"ttl_ms": 1000, "delete_at": date(now_ms() - 1000)}
         for how, expected in [
             ({"done_by": "renderer"}, ("done", "renderer")),
             ({"done_by": "renderer", "locked_by": "renderer"}, ("claimed", "renderer")),
             ({}, ("ready", None)),
         ]:
             self.assertEqual(db.rows(status, self.job("render", 5000, **how)["_id"]["$oid"]), [expected])
-        db.close()  # A node that may write would remove the expired job.
-        id = self.job("old", 5000, done_by="renderer", **expired)["_id"]["$oid"]
-        rows = self.operator(read_only=True).rows(status, id)
-        self.assertTrue(
-            rows == [("done", "renderer")] or not self.find({"topic": "old"}, home("old", self.layout)), rows
-        )
+        running = self.job("old", 5000, done_by="renderer", ttl_ms=1000, delete_at=date(now_ms() - 1000))
+        self.assertEqual(db.rows(status, running["_id"]["$oid"]), [(None, None)])  # Its lock has expired with it.
+
+    def test_jobs_that_are_about_to_expire_are_a_warning(self):
+        self.node("renderer")
+        for topic, minutes in ("early", 10), ("late", 55):
+            self.job(topic, minutes * MINUTE_MS, ttl_ms=HOUR_MS, delete_at=date(now_ms() + (60 - minutes) * MINUTE_MS))
+        rows = self.operator(read_only=True).rows("SELECT topic, cause, stalled FROM msg_backlogs")
+        self.assertEqual(rows, [("early", "no_worker", 1), ("late", "expiring", 1)])
 
     def test_a_paused_topic_says_that_java_goes_on(self):
         self.node("renderer")
@@ -195,6 +197,13 @@ class Standard(Bus):
 
 class Multi(Standard):
     layout = "multi"
+
+    def test_the_lane_of_an_unlisted_node_is_no_orphan_once_it_has_answered(self):
+        self.insert(java_message("note", recipients=["ghost"], ttl_ms=HOUR_MS), collection=lane("ghost", "multi"))
+        db, sql = self.operator(read_only=True), "SELECT orphan FROM msg_lanes WHERE owner = 'ghost'"
+        self.assertEqual(db.column(sql), [1])
+        self.answer_status(java_message(STATUS_TOPIC, sender="asker"), "ghost", [])
+        self.assertEqual(db.column(sql), [0])
 
 
 class Setup(Bus):

@@ -272,7 +272,7 @@ class Local(CommandCase):
         count = span["events"]
         self.assertEqual((span["seconds"], span["missed"]), (0.5, None))
         self.assertEqual([topic[name] for name in ("messages", "bytes", "in_per_s")], [count, 3 * count, 2 * count])
-        self.assertRegex(self.traffic(), r"(?s)\ATopics:\nTOPIC +MESSAGES .*\nRequests:\nThere are none.*\nNodes:\n")
+        self.assertRegex(self.traffic(), r"(?s)\ATopics:\nTOPIC +MESSAGES .*\nRequests:\nNo answer was.*\nNodes:\n")
         self.assertRegex(self.traffic("m*", "--graph"), r'(?s)\Adigraph .* -> "topic mail" .*\n}\n\Z')
         self.assertEqual(self.call("traffic", "other", "--for", "10ms"), "Nothing has happened in 0.01 s.\n")
         self.assertIn("not between", self.call("traffic", "--for", "2d", status=2))

@@ -13,6 +13,12 @@ from .._work.signals import STOP_SIGNALS
 from . import open_queue, output, seconds, whole_number
 
 _WAIT_MS = 250  # Python notices Ctrl-C only between two waits.
+_TRAFFIC_TABLES = {
+    "topics": ("Topics", "There are none."),
+    "requests": ("Requests", "No answer was sent."),
+    "unanswered": ("Unanswered", "No call lacks an answer, and no request of a topic that has had answers."),
+    "nodes": ("Nodes", "There are none."),
+}
 _WATCHED_BROADCASTS = """SELECT id, topic, value, actor AS sender, at AS sent_at FROM msg_watch(?, ?)
     WHERE kind = 'broadcast'"""
 _STORED_BROADCASTS = """SELECT id, topic, value, sender, timestamp AS sent_at FROM msg_messages
@@ -53,8 +59,6 @@ def traffic(arguments: argparse.Namespace) -> int:
     with open_queue(arguments) as db:
         views = admin.traffic(db, arguments.pattern, round(1000 * arguments.span))
     [span] = views["span"]
-    if span["missed"]:
-        output.note(f"The counts are partial {span['missed']}.")
     if arguments.json:
         print(output.as_json({"graph": views["graph"]} if arguments.graph else views))
     elif arguments.graph:
@@ -63,9 +67,10 @@ def traffic(arguments: argparse.Namespace) -> int:
     elif not span["events"]:
         print(f"Nothing has happened in {arguments.span:g} s.")
     else:
-        for name in "topics", "requests", "unanswered", "nodes":
-            print(f"{name.capitalize()}:")
-            output.print_table(views[name], "There are none.")
+        for name, (title, empty) in _TRAFFIC_TABLES.items():
+            print(admin.format_value(f"{title} {span['missed']}:" if span["missed"] else f"{title}:"))
+            rows = views[name][1:] if span["missed"] else views[name]  # The title has replaced the first row.
+            output.print_table(rows, "They are not known." if span["missed"] else empty)
             print()
     return 0
 

@@ -180,6 +180,8 @@ static int load(struct lanes *l, msg_mongo_use *u, msg_err *err) {
   msg_mongo_people people;
   msg_mongo_places places = {0};
   int rc = msg_mongo_people_load(l->s, u, &people, err);
+  if (rc == MSG_OK)
+    rc = msg_mongo_people_add_answering(l->s, u, &people, err);
   for (size_t i = 0; rc == MSG_OK && i < people.n; i++) /* first: they know their names */
     rc = lanes_add_of(l, people.at[i].node) ? MSG_OK : msg_err_nomem(err);
   if (rc == MSG_OK)
