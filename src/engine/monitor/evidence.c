@@ -391,7 +391,7 @@ static int64_t all_if_java(const msg_subject *t) {
  * work, unless that is long ago or the node has passed over an older job. */
 static int note_processed(msg_subject *t, const msg_message *job) {
   if (!job->java_worker)
-    return MSG_NOTFOUND;
+    return MSG_OK;
   const int64_t age_ms = due_for_ms(t->survey, job);
   const msg_participant *node = find_node(t->survey, job->java_worker);
   if (t->counted++ == 0 && node && node->alive && age_ms < STALE_LOCK_MS &&
@@ -403,7 +403,8 @@ static int note_processed(msg_subject *t, const msg_message *job) {
   return MSG_OK;
 }
 
-/* Only the younger half of the wait counts, so that an earlier burst is not taken for a rate. */
+/* Only the younger half of the wait counts, so that an earlier burst is not taken for a rate. If
+ * the question ends within that half, the span ends at its last job. */
 static int note_arrival(msg_subject *t, const msg_message *job) {
   const int64_t age_ms = due_for_ms(t->survey, job), half_ms = t->e.oldest_age_ms / 2;
   if (age_ms < half_ms && half_ms > 0)
@@ -417,6 +418,7 @@ static int read_java_rates(const survey *s, msg_err *err) {
   q.filter.states |= 1U << (unsigned)MSG_STATE_CLAIMED | 1U << (unsigned)MSG_STATE_BLOCKED;
   q.filter.order = MSG_ORDER_SEQ;
   q.filter.descending = true;
+  q.filter.limit = q.most;
   for (size_t i = 0; i < s->topics.n; i++)
     s->topics.at[i].e.java.takes_part = s->has_java_node || s->topics.at[i].e.count.locked > 0;
   const int rc = ask(s, q, err);
@@ -424,7 +426,7 @@ static int read_java_rates(const survey *s, msg_err *err) {
     s->topics.at[i].counted = 0;
   q.filter.states = 1U << (unsigned)MSG_STATE_PROCESSED;
   q.filter.jobs = false;
-  q.most = MSG_SUBJECT_SHARED_MAX;
+  q.filter.limit = q.most = MSG_SUBJECT_SHARED_MAX;
   q.note = note_processed;
   return rc == MSG_OK ? ask(s, q, err) : rc;
 }

@@ -10,8 +10,9 @@ typedef struct msg_traffic msg_traffic;
 typedef struct msg_traffic_row {
   const char *event, *kind; /* These are static. A gap has no kind. */
   int64_t at_ms;
-  /* The sender is the row's actor. Only `sent` has more than that, an id, a topic and since_ms, which
-   * is when the state began that the event ends. The value of `missed` is its explanation. */
+  /* The sender is the row's actor, and since_ms is when the state began that the event ends. Only
+   * `sent` has more than these, an id and a topic. The value of `missed` is its explanation, and
+   * that of `removed` may be "expired". */
   msg_message message;
 } msg_traffic_row;
 
