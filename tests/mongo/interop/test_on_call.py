@@ -1,6 +1,7 @@
 """What an operator learns about a bus of Java nodes, and the manual's page about that."""
 
 import os
+import re
 import sys
 from unittest import mock
 
@@ -29,6 +30,11 @@ sys.path.insert(1, os.path.join(support.SOURCE, "tests", "sql"))
 import test_readme  # noqa: E402
 
 MINUTE_MS, DAY_MS = 60_000, 24 * HOUR_MS
+
+
+def timeless(text):
+    """Hides the durations, which go on between two queries."""
+    return re.sub(r"\b\d+[dhms]( \d+[hms])?\b", "DURATION", text)
 
 
 class Bus(Case):
@@ -81,7 +87,8 @@ class Standard(Bus):
         doctor = db.rows(
             "SELECT value || '.', advice FROM msg_doctor WHERE item = 'stalled topic' AND value LIKE '%stale%'"
         )
-        self.assertEqual(doctor, [(f"{topic}: {text}", advice) for topic, text, advice in rows])
+        expected = [(timeless(f"{topic}: {text}"), advice) for topic, text, advice in rows]
+        self.assertEqual([(timeless(text), advice) for text, advice in doctor], expected)
         check = db.rows("""SELECT found, "what to do" FROM msg_check WHERE trouble = 'backlog: stale_claim'""")
         self.assertEqual(check, [(len(rows), f"{topic}: {advice}") for topic, _, advice in rows[:1]])
         return {topic: (text, advice) for topic, text, advice in rows}
