@@ -1,9 +1,9 @@
 """A statement that repeats a scan of the queue reads it at most twice, and still gives the right rows."""
 # test-labels: one-layout
 
+import _sqlite3
 import contextlib
 import ctypes
-import ctypes.util
 import json
 import threading
 from collections.abc import Iterator
@@ -17,8 +17,8 @@ HAS_JOB = "SELECT 1 FROM msg_jobs j WHERE j.value ->> 'order' = o.id"
 MISSING = f"SELECT id FROM orders o WHERE NOT EXISTS ({HAS_JOB})"
 ENQUEUE = "INSERT INTO msg_jobs(topic, key, value) SELECT 'bill', value, json_object('order', value) FROM json_each(?)"
 
-# Python's sqlite3 cannot trace rows, so these tests call the library.
-SQLITE = ctypes.CDLL(ctypes.util.find_library("sqlite3"))
+# Python's sqlite3 cannot trace rows, so these tests call the library that this module has loaded.
+SQLITE = ctypes.CDLL(_sqlite3.__file__)
 SQLITE.sqlite3_sql.restype = ctypes.c_char_p
 SQLITE_TRACE_ROW = 4
 handles: list[ctypes.c_void_p] = []
