@@ -11,7 +11,7 @@ from login_support import root_of_new_server
 from sqlite_msg._cli.command import _COMMANDS
 from web_support import PAGES, printed_address, sign_in
 
-READING = ["status", "top", "jobs", "runs", "dead", "show", "schedules", "subscriptions", "workers", "doctor"]
+READING = "status top jobs runs dead show schedules subscriptions workers doctor traffic".split()
 
 
 class Commands(Case):
@@ -60,7 +60,7 @@ class Users(Commands):
         db = self.connect(isolation_level=None)
         job = sqlite_msg.enqueue(db, "mail", "welcome")
         (self.folder / "jobs.csv").write_text("topic,value\nmail,imported\n")
-        arguments = {"show": [job], "top": ["--count=1"]}
+        arguments = {"show": [job], "top": ["--count=1"], "traffic": ["--for=10ms"]}
         writing = {
             "enqueue": ["mail", "1"],
             "send": ["mail", "1"],
