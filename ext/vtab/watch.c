@@ -239,9 +239,17 @@ static int watch_filter(sqlite3_vtab_cursor *cursor, int plan, const char *, int
   msg_frame frame = msg_frame_enter(t->base.table.c);
   msg_err err = MSG_ERR_INIT;
   bool restarts = false;
-  int rc = ((watch_cursor *)cursor)->opened ? MSG_OK : move_to_temp(t, &restarts, &err);
-  if (rc == MSG_OK && !restarts && (rc = run((watch_cursor *)cursor, plan, argv, &err)) == MSG_OK)
-    rc = step((watch_cursor *)cursor, &err);
+  watch_cursor *c = (watch_cursor *)cursor;
+  sqlite3 *db = msg_connection_db(t->base.table.c);
+  const bool is_capture =
+      !c->opened && sqlite3_get_autocommit(db) && sqlite3_txn_state(db, "temp") == SQLITE_TXN_WRITE;
+  int rc = c->opened ? MSG_OK : move_to_temp(t, &restarts, &err);
+  if (rc == MSG_OK && !restarts)
+    rc = run(c, plan, argv, &err);
+  /* A changed schema ruins CREATE TEMP TABLE, even if the call has tolerated the resulting BUSY. */
+  restarts |= is_capture && err.rc == MSG_BUSY;
+  if (rc == MSG_OK && !restarts)
+    rc = step(c, &err);
   const int code = msg_table_leave(cursor->pVtab, &frame, rc, &err);
   return restarts ? SQLITE_SCHEMA : code;
 }

@@ -156,6 +156,15 @@ class Span(Case):
         sending.result()
         self.assertEqual(watcher.column("SELECT n FROM capture"), [1, 2, 3])
 
+    @support.local_only("Only the local store creates tables at its first message.")
+    def test_the_first_message_of_a_file_may_come_just_before_a_capture(self):
+        self.plain().executescript("PRAGMA journal_mode = wal; CREATE TABLE orders(item)")
+        watcher = self.db("watcher", {"read_only": True})
+        watcher.rows("SELECT * FROM msg_watch('*', 0)")
+        self.db("shop").send("t", 1)
+        watcher.rows("CREATE TEMP TABLE capture AS SELECT value FROM msg_watch('*') WHERE duration_ms = 0")
+        self.assertEqual(watcher.column("SELECT value FROM capture"), [1])
+
     def test_an_interrupt_ends_the_span(self):
         self.db("shop").send("t")
         watcher = self.db("watcher", {"read_only": True})
