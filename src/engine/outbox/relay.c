@@ -93,7 +93,8 @@ static int deliver(msg_relay *r, msg_session *session, msg_batches *d, bool left
   enum msg_verdict verdict =
       msg_backoff_judge(&r->retry, err, receipt->last != receipt->first,
                         receipt->retry ? MSG_REFUSED_BEFORE : MSG_REFUSED_KEPT);
-  if (verdict == MSG_VERDICT_SPLIT)
+  /* A rejected batch stays alone, because a later one would restart the count of its rejections. */
+  if (verdict == MSG_VERDICT_SPLIT || r->retry.rejections > 0)
     r->single_until = d->last_serial;
   if (verdict != MSG_VERDICT_REFUSE)
     return err->rc;

@@ -188,6 +188,25 @@ class Refusals(Holds):
         commit(self.node, WAITER)
         self.assert_held()
 
+    def test_a_commit_between_two_rejections_does_not_put_off_the_hold(self):
+        attempts, arrived, committed = [], threading.Event(), threading.Event()
+
+        def pause_second_attempt():
+            attempts.append(True)
+            if len(attempts) == 2:
+                arrived.set()
+                committed.wait(support.PATIENCE_S)
+
+        self.node.close()
+        with intercepted(self, "value", "late", pause_second_attempt):
+            node, self.other = self.db(), self.db(path=self.path + ".third")
+        commit(node, LATE_MEMBER)
+        self.assertTrue(arrived.wait(support.PATIENCE_S))
+        commit(node, "SELECT msg_enqueue('later', 1)")
+        committed.set()
+        self.assert_held()
+        self.assertEqual(len(attempts), 3)  # After five failures, calls no longer wait for the relay.
+
     def test_a_refused_first_batch_holds_its_set(self):
         commit(self.node, LATE_MEMBER, FULL_BATCH, WAITER)
         self.assert_held()
