@@ -233,21 +233,27 @@ static int step(watch_cursor *c, msg_err *err) {
   return rc;
 }
 
+/* The statement starts again if the table moves to temp, or if the file's schema has changed. Such
+ * a change ruins CREATE TEMP TABLE, even if the call has tolerated the error and has succeeded. */
+static int run_first(watch_cursor *c, int plan, sqlite3_value **argv, bool *restarts,
+                     msg_err *err) {
+  watch_table *t = (watch_table *)c->base.pVtab;
+  int rc = move_to_temp(t, restarts, err);
+  if (rc != MSG_OK || *restarts)
+    return rc;
+  rc = run(c, plan, argv, err);
+  const bool has_schema_changed = err->rc == MSG_BUSY && err->native == SQLITE_SCHEMA;
+  *restarts = has_schema_changed && sqlite3_get_autocommit(msg_connection_db(t->base.table.c));
+  return rc;
+}
+
 static int watch_filter(sqlite3_vtab_cursor *cursor, int plan, const char *, int,
                         sqlite3_value **argv) {
-  watch_table *t = (watch_table *)cursor->pVtab;
-  msg_frame frame = msg_frame_enter(t->base.table.c);
+  watch_cursor *c = (watch_cursor *)cursor;
+  msg_frame frame = msg_frame_enter(((msg_table *)cursor->pVtab)->c);
   msg_err err = MSG_ERR_INIT;
   bool restarts = false;
-  watch_cursor *c = (watch_cursor *)cursor;
-  sqlite3 *db = msg_connection_db(t->base.table.c);
-  const bool is_capture =
-      !c->opened && sqlite3_get_autocommit(db) && sqlite3_txn_state(db, "temp") == SQLITE_TXN_WRITE;
-  int rc = c->opened ? MSG_OK : move_to_temp(t, &restarts, &err);
-  if (rc == MSG_OK && !restarts)
-    rc = run(c, plan, argv, &err);
-  /* A changed schema ruins CREATE TEMP TABLE, even if the call has tolerated the resulting BUSY. */
-  restarts |= is_capture && err.rc == MSG_BUSY;
+  int rc = c->opened ? run(c, plan, argv, &err) : run_first(c, plan, argv, &restarts, &err);
   if (rc == MSG_OK && !restarts)
     rc = step(c, &err);
   const int code = msg_table_leave(cursor->pVtab, &frame, rc, &err);

@@ -165,6 +165,19 @@ class Span(Case):
         watcher.rows("CREATE TEMP TABLE capture AS SELECT value FROM msg_watch('*') WHERE duration_ms = 0")
         self.assertEqual(watcher.column("SELECT value FROM capture"), [1])
 
+    @support.local_only("Only the local store reads the file.")
+    def test_a_capture_waits_for_a_locked_file_only_once(self):
+        self.db("shop").send("t", 1)
+        watcher, starts = self.db("watcher", {"read_only": True, "busy_timeout_ms": 10}), []
+        watcher.rows("PRAGMA busy_timeout = 10")
+        watcher.rows("SELECT * FROM msg_watch('*', 0)")
+        watcher.con.create_function("begin_span", 0, lambda: starts.append(True) or 0)
+        writer = self.plain()
+        writer.execute("BEGIN EXCLUSIVE")
+        capture = "CREATE TEMP TABLE capture AS SELECT value FROM msg_watch('*') WHERE duration_ms = begin_span()"
+        self.assertFails("msg: BUSY", watcher.rows, capture)
+        self.assertEqual(len(starts), 1)
+
     def test_an_interrupt_ends_the_span(self):
         self.db("shop").send("t")
         watcher = self.db("watcher", {"read_only": True})

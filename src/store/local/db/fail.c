@@ -84,7 +84,7 @@ int msg_local_error(sqlite3 *db, const char *schema, const char *place, int sqli
    * TABLE has left a row without a name. */
   if (code == SQLITE_CORRUPT && sqlite3_txn_state(db, "temp") == SQLITE_TXN_WRITE &&
       strcmp(sqlite3_errmsg(db), "malformed database schema (?)") == 0)
-    return msg_err_native(err, MSG_BUSY, MSG_DOMAIN_SQLITE, SQLITE_BUSY,
+    return msg_err_native(err, MSG_BUSY, MSG_DOMAIN_SQLITE, SQLITE_SCHEMA,
                           "%s: another connection has changed %s, which SQLite cannot load during "
                           "CREATE TEMP TABLE: run the statement again",
                           what, place);
