@@ -179,9 +179,7 @@ static void note_owners(struct lanes *l, const msg_mongo_people *people) {
 static int load(struct lanes *l, msg_mongo_use *u, msg_err *err) {
   msg_mongo_people people;
   msg_mongo_places places = {0};
-  int rc = msg_mongo_people_load(l->s, u, &people, err);
-  if (rc == MSG_OK)
-    rc = msg_mongo_people_add_answering(l->s, u, &people, err);
+  int rc = msg_mongo_people_load_all(l->s, u, &people, err);
   for (size_t i = 0; rc == MSG_OK && i < people.n; i++) /* first: they know their names */
     rc = lanes_add_of(l, people.at[i].node) ? MSG_OK : msg_err_nomem(err);
   if (rc == MSG_OK)
@@ -283,9 +281,7 @@ int msg_mongo_lanes_sweep(msg_mongo_session *s, msg_mongo_use *u, msg_err *err) 
   msg_mongo_people people;
   msg_mongo_places places = {0};
   const char *owner;
-  int rc = msg_mongo_people_load(s, u, &people, err);
-  if (rc == MSG_OK)
-    rc = msg_mongo_people_add_answering(s, u, &people, err);
+  int rc = msg_mongo_people_load_all(s, u, &people, err);
   if (rc == MSG_OK)
     rc = msg_mongo_places_all(s, u, &places, err);
   for (size_t i = 0; rc == MSG_OK && i < places.n; i++) {

@@ -36,9 +36,7 @@ int msg_mongo_presence_list(msg_session *base, msg_participant_fn fn, void *arg,
   int rc = msg_mongo_take_for_call(s, "participants", &u, err);
   if (rc != MSG_OK)
     return rc;
-  rc = msg_mongo_people_load(s, &u, &people, err);
-  if (rc == MSG_OK)
-    rc = msg_mongo_people_add_answering(s, &u, &people, err);
+  rc = msg_mongo_people_load_all(s, &u, &people, err);
   msg_mongo_give(&u);
   for (size_t i = 0; rc == MSG_OK && i < people.n; i++)
     rc = fn(arg, &people.at[i]);

@@ -97,10 +97,11 @@ static int note_answer(void *arg, const msg_mongo_answer *a, msg_err *err) {
   return nomem ? msg_err_nomem(err) : MSG_OK;
 }
 
-int msg_mongo_people_add_answering(msg_mongo_session *s, msg_mongo_use *u, msg_mongo_people *people,
-                                   msg_err *err) {
-  struct loading l = {s, people};
-  return msg_mongo_answers(s, u, NULL, NULL, note_answer, &l, err);
+int msg_mongo_people_load_all(msg_mongo_session *s, msg_mongo_use *u, msg_mongo_people *out,
+                              msg_err *err) {
+  struct loading l = {s, out};
+  const int rc = msg_mongo_people_load(s, u, out, err);
+  return rc == MSG_OK ? msg_mongo_answers(s, u, NULL, NULL, note_answer, &l, err) : rc;
 }
 
 void msg_mongo_people_clear(msg_mongo_people *p) {

@@ -9,12 +9,12 @@ typedef struct msg_mongo_people {
   size_t n, cap;
 } msg_mongo_people;
 
-/** All participants of the queue; the caller's (msg_mongo_people_clear), also on failure. */
+/** Loads the nodes that have announced themselves. The caller clears *out, also on failure. */
 int msg_mongo_people_load(msg_mongo_session *s, msg_mongo_use *u, msg_mongo_people *out,
                           msg_err *err);
-/** And those that answered a status request lately, announced or not. */
-int msg_mongo_people_add_answering(msg_mongo_session *s, msg_mongo_use *u, msg_mongo_people *people,
-                                   msg_err *err);
+/** Does the same, and adds the nodes that have recently answered a status request. */
+int msg_mongo_people_load_all(msg_mongo_session *s, msg_mongo_use *u, msg_mongo_people *out,
+                              msg_err *err);
 void msg_mongo_people_clear(msg_mongo_people *p);
 /** Is it the lane of one of them that lives? */
 bool msg_mongo_people_own_lane(const msg_mongo_session *s, const msg_mongo_people *p,

@@ -73,9 +73,7 @@ static int look_for_silent(msg_mongo_session *s, const msg_actor *actor, const m
   int rc = msg_mongo_take_bounded(s, "send", &u, err);
   if (rc != MSG_OK)
     return rc;
-  rc = msg_mongo_people_load(s, &u, &people, err);
-  if (rc == MSG_OK)
-    rc = msg_mongo_people_add_answering(s, &u, &people, err);
+  rc = msg_mongo_people_load_all(s, &u, &people, err);
   if (rc == MSG_OK)
     rc = msg_mongo_answers(s, &u, actor->node, id, note_answer, &answered, err);
   msg_mongo_give(&u);
