@@ -36,8 +36,7 @@ $L/admin        $S $L/db $L/lifecycle $L/membership $L/delivery
 $L/watch        $S $L/db $L/lifecycle
 $L              $S $L/*
 $M/format       $S
-$M/eval         $S $M/format
-$M/client       $S $M/format $M/eval
+$M/client       $S $M/format
 $M/catalog      $S $M/format $M/client
 $M/lifecycle    $S $CORE
 $M/membership   $S $CORE

@@ -22,8 +22,8 @@ static void setup(void **place, msg_store **store) {
   msg_err err = MSG_ERR_INIT;
   mongod_database(database_name, NULL, uri, sizeof uri);
   contract_ok(mongo_open_connected(uri, store, &err), &err, __FILE__, __LINE__);
-#ifdef PLAIN
-  ((msg_mongo_store *)*store)->plain = true;
+#ifdef POPPYDB
+  ((msg_mongo_store *)*store)->poppydb = true;
   ((msg_mongo_store *)*store)->replicated = false;
 #endif
   *place = NULL;

@@ -16,8 +16,8 @@
 int msg_signal_check(const msg_call *call, const char *name, msg_err *err) {
   if (!msg_store_has(call->session->store, MSG_CAP_WHOLE))
     return msg_err_set(err, MSG_UNSUPPORTED,
-                       "signals need a server with transactions: use a replica set, which may have "
-                       "a single member");
+                       "signals need a server with transactions: use a MongoDB replica set, which "
+                       "may have a single member");
   return msg_step_check_name("signal", name, MSG_SIGNAL_NAME_MAX, err);
 }
 

@@ -249,8 +249,8 @@ int msg_step_removal_add(msg_step_removal *removal, msg_node *node, const msg_ca
                          msg_step step, msg_err *err) {
   if (!msg_store_has(call->session->store, MSG_CAP_WHOLE))
     return msg_err_set(err, MSG_UNSUPPORTED,
-                       "deleting a step needs a server with transactions: use a replica set, which "
-                       "may have a single member");
+                       "deleting a step needs a server with transactions: use a MongoDB replica "
+                       "set, which may have a single member");
   msg_use u;
   int rc = msg_use_begin(&u, node, err);
   if (rc != MSG_OK)

@@ -44,7 +44,7 @@ static unsigned caps(const msg_store *base) {
   return MSG_CAP_OWN | MSG_CAP_WATCH | MSG_CAP_TEND | MSG_CAP_SERVER | MSG_CAP_SEEN_SOON |
          MSG_CAP_ASK_LISTENERS | (store->replicated ? MSG_CAP_WHOLE | MSG_CAP_FAILOVER : 0u) |
          (store->replicated && !store->sharded ? MSG_CAP_PUSH : 0u) |
-         (store->plain || store->sharded ? 0u : MSG_CAP_JOINS_STEPS);
+         (store->sharded ? 0u : MSG_CAP_JOINS_STEPS);
 }
 
 static const char *place(const msg_store *base) {

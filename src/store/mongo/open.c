@@ -169,13 +169,9 @@ static int meet(msg_mongo_store *s, const char *key, const mongoc_uri_t *uri, bo
   if (rc != MSG_OK)
     return rc;
   rc = msg_mongo_server_meet(s, uri, is_optional, err);
-  if (rc == MSG_OK && s->plain == s->cluster->poppydb)
-    return MSG_OK;
-  msg_mongo_cluster_retire(s->cluster);
   if (rc != MSG_OK)
-    return rc;
-  msg_mongo_cluster_release(s->cluster, 0);
-  return msg_mongo_cluster_acquire(s, key, uri, err);
+    msg_mongo_cluster_retire(s->cluster);
+  return rc;
 }
 
 /* Connects a scratch store, so that no lock is held while the network is waited for. The first
@@ -191,8 +187,7 @@ int msg_mongo_connect(msg_store *base, bool is_optional, msg_err *err) {
   msg_mutex_lock(s->mtx);
   if (rc == MSG_OK && !s->cluster) {
     s->sharded = trial.sharded;
-    s->plain = trial.plain;
-    s->journal = trial.journal;
+    s->poppydb = trial.poppydb;
     s->replicated = trial.replicated;
     s->cluster = atomic_exchange(&trial.cluster, NULL);
   }

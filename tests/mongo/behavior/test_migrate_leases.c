@@ -51,7 +51,7 @@ static void migrate(bool is_plain) {
   assert_int_equal(store->ops->session_open(store, NULL, "msg", &settings, &session, NULL), MSG_OK);
   msg_mongo_session *s = (msg_mongo_session *)session;
   if (is_plain) {
-    s->store->plain = true;
+    s->store->poppydb = true;
     s->store->replicated = false;
   }
   client = mongoc_client_new(uri);

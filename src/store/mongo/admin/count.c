@@ -57,13 +57,12 @@ bson_t *msg_mongo_state_expr(void) {
 
 /* This stage replaces "st" for the jobs that msg_mongo_locks_apply shows as claimed. Such a job is
  * "marked" if it would otherwise count as finished, and else "locked". */
-static bson_t *lock_stage(const msg_mongo_session *s, const msg_mongo_locks *locks) {
+static bson_t *lock_stage(const msg_mongo_locks *locks) {
   msg_auto_bson *ids = msg_mongo_lock_ids(locks);
   /* MongoDB hashes the list for $indexOfArray, but would search it for $in. */
   return MSG_BSON({"$addFields": {"st": {"$cond": [
     {"$and": ["$exclusive",
-              If(s->store->plain) {"$in": ["$_id", [...Doc(ids)]]},
-              If(!s->store->plain) {"$gte": [{"$indexOfArray": [[...Doc(ids)], "$_id"]}, 0]},
+              {"$gte": [{"$indexOfArray": [[...Doc(ids)], "$_id"]}, 0]},
               {"$ne": ["$st", "claimed"]},
               {"$ne": ["$st", "dead"]}]},
     {"$cond": [{"$in": ["$st", ["processed", "expired"]]}, "marked", "locked"]},
@@ -109,7 +108,7 @@ int msg_mongo_count_by(msg_mongo_session *s, msg_mongo_use *u, const msg_mongo_p
     return rc;
   msg_auto_bson *match = MSG_BSON({...Doc(filter)});
   msg_mongo_append_there(match);
-  msg_auto_bson *apply_locks = locks && locks->n > 0 ? lock_stage(s, locks) : NULL;
+  msg_auto_bson *apply_locks = locks && locks->n > 0 ? lock_stage(locks) : NULL;
   msg_auto_bson *stages = MSG_BSON([
     {"$addFields": {"st": Take(msg_mongo_state_expr())}},
     If(apply_locks) Doc(apply_locks),

@@ -78,11 +78,12 @@ static int tell_server(const struct telling *t) {
   bson_t reply;
   const char *version =
       command(t, "buildInfo", &reply, NULL) ? msg_mongo_get_text(&reply, "version") : NULL;
-  snprintf(text, sizeof text, "%s%s", s->plain ? "PoppyDB " : "", version ? version : "unknown");
+  snprintf(text, sizeof text, "%s%s", s->poppydb ? "PoppyDB " : "", version ? version : "unknown");
   bson_destroy(&reply);
-  return report(
-      t, "server", text,
-      s->plain ? "it has messages in memory: what came after its last dump is lost with it" : NULL);
+  return report(t, "server", text,
+                s->poppydb
+                    ? "it has messages in memory: what came after its last dump is lost with it"
+                    : NULL);
 }
 
 static void append_hosts(msg_str *s, const bson_t *hello) {
@@ -147,8 +148,9 @@ static int tell_topology(const struct telling *t) {
     msg_str_append(&s, "sharded cluster");
   } else {
     msg_str_append(&s, "standalone");
-    advice = t->s->store->plain
-                 ? "no transactions: of several messages sent at once, some may stay if others fail"
+    advice = t->s->store->poppydb
+                 ? "no transactions are used: of several messages sent at once, some may stay if "
+                   "others fail"
                  : "only read_only nodes can use this server: " MSG_MONGO_REPLICA_SET_STEPS;
   }
   int rc = ok ? report(t, "topology", s.s ? s.s : "", advice)

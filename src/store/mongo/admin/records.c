@@ -109,17 +109,9 @@ static bson_t *set_body(const char *body, int64_t version) {
 
 /* Updates one record, or deletes it if `change` is NULL. A compare-and-set must not simply be sent
  * again. findAndModify is the only such command that both carries a maxTimeMS and is retried by the
- * driver without being applied twice. PoppyDB has no retryable writes. */
+ * driver without being applied twice. */
 static int change_record(msg_mongo_use *u, const char *collection, const char *what,
                          msg_mongo_statement one, bool *matched, msg_err *err) {
-  if (u->store->plain) {
-    msg_mongo_bulk bulk = msg_mongo_bulk_begin(u, collection, what);
-    bulk.once = true;
-    msg_mongo_bulk_add(&bulk, one.filter, one.change, one.kind);
-    const int rc = msg_mongo_bulk_finish(&bulk, err);
-    *matched = bulk.matched > 0;
-    return rc;
-  }
   msg_auto_bson *command = MSG_BSON({
     "findAndModify": Name(collection), "query": Doc(one.filter), "fields": {"_id": 1},
     If(one.change) ...{"update": Doc(one.change), "upsert": Bool(one.kind == MSG_MONGO_UPSERT)},
@@ -143,11 +135,10 @@ static int write_record(msg_mongo_session *s, const msg_named_record *r, int64_t
   msg_auto_bson *doc = record_filter(r->kind, r->name, inserts ? version : r->version);
   bool written;
   if (inserts) {
-    bson_error_t cause;
     BSON_APPEND_UTF8(doc, "body", r->body);
-    rc = msg_mongo_insert(&u, s->queue->records, r->kind, &(const bson_t *){doc}, 1, &cause, err);
+    rc = msg_mongo_insert(&u, s->queue->records, r->kind, &(const bson_t *){doc}, 1, NULL, err);
     written = rc == MSG_OK;
-    rc = msg_mongo_is_duplicate(&cause) ? MSG_OK : rc;
+    rc = rc == MSG_EXISTS ? MSG_OK : rc;
   } else {
     msg_auto_bson *change = r->body ? set_body(r->body, version) : NULL;
     msg_mongo_statement one = {doc, change, upserts ? MSG_MONGO_UPSERT : MSG_MONGO_WRITE_ONE, NULL};

@@ -89,10 +89,9 @@ static int remove_batch(msg_mongo_session *s, msg_mongo_use *u, void *arg, msg_e
   b->bytes = b->deleted = 0;
   msg_auto_bson *opts = MSG_BSON({
     "batchSize": Int32(INT32_MAX),
-    If(!s->store->plain) ...{
-      "hint": "_id_",
-      "projection": {"topic": 1, "exclusive": 1, "processed_by": 1, "timestamp": 1, "sq": 1,
-                     If(ending.policies || ending.keep_ms) "sq_bytes": {"$bsonSize": "$$ROOT"}}}});
+    "hint": "_id_",
+    "projection": {"topic": 1, "exclusive": 1, "processed_by": 1, "timestamp": 1, "sq": 1,
+                   If(ending.policies || ending.keep_ms) "sq_bytes": {"$bsonSize": "$$ROOT"}}});
   int rc = msg_mongo_each(u, s->names.messages, ending.what, ending.filter, opts, add_job, b, err);
   if (rc != MSG_OK || b->ids.n == 0 ||
       (rc = msg_mongo_removal_write(s, u, ending.what, &b->removal, err)) != MSG_OK)

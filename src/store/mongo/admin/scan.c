@@ -70,7 +70,7 @@ static bool reads_lock_last(const msg_filter *f) {
 
 /* Such a query brings the lock with it. Older servers cannot join a sharded collection. */
 static bool joins_lock(const msg_mongo_scan *scan, const msg_filter *f) {
-  return reads_lock_last(f) && !scan->s->store->plain && !scan->s->store->sharded;
+  return reads_lock_last(f) && !scan->s->store->sharded;
 }
 
 static int apply_lock(msg_mongo_scan *scan, const msg_filter *f, const bson_t *doc, msg_message *m,
@@ -106,7 +106,7 @@ static int find_due(msg_mongo_scan *scan, bool *found, msg_err *err) {
 int msg_mongo_scan_begin(msg_mongo_scan *scan, msg_mongo_session *s, const msg_filter *f,
                          msg_err *err) {
   *scan = (msg_mongo_scan){.s = s, .now_ms = msg_mongo_now_ms(s->store)};
-  if (!s->store->plain && f->id_count != 1)
+  if (f->id_count != 1)
     scan->search = msg_mongo_search_query(&f->search, "sq.type");
   if (f->descending)
     memset(&scan->last, 0xFF, sizeof scan->last);
@@ -158,7 +158,7 @@ int msg_mongo_scan_whole(msg_mongo_scan *scan, const msg_filter *f, msg_mongo_pa
                          msg_err *err) {
   bool has_due = false;
   *out = (msg_mongo_part){.may_wait = scan->s->queue->uses_sets};
-  if (scan->s->store->plain || f->id_count || f->part_of || f->wait_for)
+  if (f->id_count || f->part_of || f->wait_for)
     return MSG_OK;
   int rc = f->states == 1U << MSG_STATE_READY ? find_due(scan, &has_due, err) : MSG_OK;
   if (rc == MSG_OK && !has_due)
@@ -179,15 +179,13 @@ void msg_mongo_scan_end(msg_mongo_scan *scan) {
 /* ---- queries ---- */
 
 /* A document's timestamp is its time of delivery, unless the job waits for a set. */
-static bson_t *computed_key(const msg_mongo_scan *scan, const msg_filter *f, bool may_wait) {
+static bson_t *computed_key(const msg_filter *f, bool may_wait) {
   if (f->order < MSG_ORDER_TIMESTAMP || (f->order == MSG_ORDER_DELIVERY && !may_wait))
     return NULL;
   const char *override = f->order == MSG_ORDER_TIMESTAMP ? "$sq.sent" : "$sq.deliver_at";
   bson_t *stored = MSG_BSON({"$ifNull": [
     If(f->order == MSG_ORDER_ATTEMPTS) ...["$sq.attempts", 0],
     If(f->order != MSG_ORDER_ATTEMPTS) ...[Name(override), "$timestamp"]]});
-  if (scan->s->store->plain)
-    return stored;
   return MSG_BSON({"$convert": {"input": Take(stored), "to": "long", "onError": 0, "onNull": 0}});
 }
 
@@ -242,13 +240,13 @@ static int64_t next_batch(const msg_mongo_scan *scan) {
 
 int msg_mongo_scan_query(msg_mongo_scan *scan, const msg_filter *f, const msg_mongo_part *part,
                          int64_t most, msg_err *err) {
-  const bool plain = scan->s->store->plain, limits_topics = f->topic_limit > 0 && !plain;
+  const bool limits_topics = f->topic_limit > 0;
   const int direction = f->descending ? -1 : 1;
   const int64_t expected = most < INT64_MAX ? most : f->limit;
   msg_auto_bson *filter = msg_mongo_join("$and", query_of(scan, f, part),
                                          scan->search ? bson_copy(scan->search) : NULL);
-  msg_auto_bson *projection = plain ? NULL : msg_mongo_browse_projection(f);
-  msg_auto_bson *key = computed_key(scan, f, part->may_wait);
+  msg_auto_bson *projection = msg_mongo_browse_projection(f);
+  msg_auto_bson *key = computed_key(f, part->may_wait);
   msg_auto_bson *sort = MSG_BSON({
     If(f->order == MSG_ORDER_DELIVERY) "priority": Int32(direction),
     If(f->order >= MSG_ORDER_TIMESTAMP) Name(key ? SORT_KEY : "timestamp"): Int32(direction),
@@ -281,8 +279,7 @@ bool msg_mongo_scan_may_read_all(const msg_mongo_scan *scan, const msg_filter *f
                                  const msg_mongo_part *part) {
   const bool has_index = part->query || (f->topics && !f->ids && !f->part_of && !f->wait_for);
   return has_index && f->order <= MSG_ORDER_SEQ && scan->places.n == 1 && !f->without_step &&
-         !f->topic_limit && !scan->s->store->plain &&
-         (f->limit < 0 || f->limit > MSG_MONGO_FIRST_BATCH);
+         !f->topic_limit && (f->limit < 0 || f->limit > MSG_MONGO_FIRST_BATCH);
 }
 
 /* A query without an order gets the best index, so one lists the ids first. If they are too many

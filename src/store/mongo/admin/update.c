@@ -450,8 +450,7 @@ static int remove_at(msg_mongo_session *s, msg_mongo_use *u, void *arg, msg_err 
   int rc = MSG_NOTFOUND;
   w.read.s = s;
   w.read.u = u;
-  if ((w.expect.is_job || !msg_expect_admits(w.expect, MSG_STATE_READY)) && !s->store->sharded &&
-      !s->store->plain)
+  if ((w.expect.is_job || !msg_expect_admits(w.expect, MSG_STATE_READY)) && !s->store->sharded)
     rc = msg_mongo_write_atomically(s, u, "delete", remove_unread_work, &w, err);
   /* Only a read tells a job that is gone from one that has a Java node's lock. */
   bool again = rc == MSG_NOTFOUND;

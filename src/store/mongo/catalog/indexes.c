@@ -298,10 +298,8 @@ static int ensure_once(msg_mongo_session *s, msg_mongo_use *u, const char *colle
   int rc = look(u, collection, "look at indexes", want, n, &found, err);
   if (rc == MSG_OK && !found.exists && if_absent == SKIP)
     return MSG_NOTFOUND;
-  /* The other collections have few indexes, and a lane is usually made by its owner alone.
-   * The repeated builds are known only from MongoDB, so PoppyDB gets no extra command. */
-  if (rc == MSG_OK && !found.exists && want == of_messages && s->place->kind != MSG_MONGO_LANES &&
-      !u->store->plain)
+  /* The other collections have few indexes, and a lane is usually made by its owner alone. */
+  if (rc == MSG_OK && !found.exists && want == of_messages && s->place->kind != MSG_MONGO_LANES)
     rc = create_collection(u, collection, err);
   uint64_t there = found.there;
   bool is_new = want == of_messages && s->place->kind != MSG_MONGO_LANES;
@@ -419,7 +417,7 @@ void msg_mongo_forget_indexes(msg_mongo_session *s) {
 static bool is_trusted(msg_mongo_session *s) {
   msg_mutex_lock(s->store->mtx);
   bool is = s->place->indexed &&
-            (!s->store->plain || msg_clock_mono_ms() < s->place->indexed_at_ms + TRUST_MS);
+            (!s->store->poppydb || msg_clock_mono_ms() < s->place->indexed_at_ms + TRUST_MS);
   msg_mutex_unlock(s->store->mtx);
   return is;
 }

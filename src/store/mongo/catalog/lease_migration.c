@@ -92,8 +92,7 @@ int msg_mongo_each_with_lease_check(const msg_mongo_session *s, msg_mongo_use *u
                                     const char *collection, const char *what,
                                     const bson_t *pipeline, msg_mongo_row_fn row, void *arg,
                                     msg_err *err) {
-  /* On PoppyDB, each collection of a pipeline takes a command of its own. */
-  if (s->read_only || s->queue->leases_migrated || s->store->plain)
+  if (s->read_only || s->queue->leases_migrated)
     return msg_mongo_each(u, collection, what, pipeline, NULL, row, arg, err);
   msg_auto_bson *both = MSG_BSON([
     ...Doc(pipeline),

@@ -150,25 +150,9 @@ static int note_place(void *arg, const bson_t *doc, msg_err *err) {
   return p ? msg_mongo_places_add(a->out, p, err) : MSG_OK;
 }
 
-/* PoppyDB would send every matching document for a pipeline. */
-static int match_one_by_one(msg_mongo_use *u, const char *what, const msg_mongo_places *l,
-                            const bson_t *const *matches, size_t n, msg_mongo_places *out,
-                            msg_err *err) {
-  int rc = MSG_OK;
-  for (size_t i = 0; rc == MSG_OK && i < l->n * n; i++) {
-    bool any = false;
-    rc = msg_mongo_any(u, l->at[i / n]->at.messages, what, matches[i % n], NULL, &any, err);
-    if (any)
-      rc = msg_mongo_places_add(out, l->at[i / n], err);
-  }
-  return rc;
-}
-
 int msg_mongo_places_matching_any(msg_mongo_use *u, const char *what, const msg_mongo_places *l,
                                   const bson_t *const *matches, size_t n, msg_mongo_places *out,
                                   msg_err *err) {
-  if (u->store->plain && n > 1)
-    return match_one_by_one(u, what, l, matches, n, out, err);
   msg_auto_bson *only_id = MSG_BSON({"_id": 1}), *others = bson_new();
   msg_mongo_pipe pipe = {l, .one = true, .project = only_id};
   for (size_t i = 1; i < n; i++) {

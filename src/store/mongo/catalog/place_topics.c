@@ -199,8 +199,8 @@ int msg_mongo_topics_within(msg_mongo_session *s, msg_mongo_use *u, const msg_te
   if (s->place->kind == MSG_MONGO_TOPIC) /* A topic that was never met there may be on its way. */
     return msg_mongo_place_topics(s, u, s->place, out, err);
   struct found found = {.topics = out};
-  /* For PoppyDB the client evaluates pipelines, and a shard may read every document to $group. */
-  bool reads_all = s->store->plain || s->store->sharded || msg_texts_have(cover, "*");
+  /* A shard may read every document to $group. */
+  bool reads_all = s->store->sharded || msg_texts_have(cover, "*");
   /* A distinct costs the server much less than a pipeline, but it can skip to only one range. */
   msg_auto_bson *range = reads_all ? NULL : range_of(cover);
   int rc = reads_all || range ? gather_from(s, u, "topic", range, &found, err)

@@ -4,6 +4,8 @@
 
 #include "base/clock.h"
 #include "store/mongo/client/cluster.h"
+#include "store/mongo/format/document.h"
+#include "store/mongo/format/template.h"
 
 #define INTERVAL_MS 5000
 #define SAMPLES     3
@@ -33,6 +35,12 @@ int64_t msg_mongo_clock_offset_ms(const msg_mongo_store *store) {
 
 int64_t msg_mongo_now_ms(const msg_mongo_store *store) {
   return msg_clock_now_ms() + msg_mongo_clock_offset_ms(store);
+}
+
+bson_t *msg_mongo_bind_now(const msg_mongo_store *store, const bson_t *doc) {
+  if (!store->poppydb || !doc)
+    return NULL;
+  return msg_mongo_template_at(doc, msg_clock_mono_ms() + store->cluster->clock.least_epoch_ms);
 }
 
 /* A machine that wakes from suspension also sees a step, but there the monotonic clock is the one
@@ -83,6 +91,7 @@ void msg_mongo_clock_update(msg_mongo_store *store, mongoc_client_t *client, con
   msg_mongo_clock_sample best, next;
   if (!read_sample(hello, &best))
     return;
+  clock->least_epoch_ms = msg_mongo_get_int(hello, "localTime", 0) - msg_clock_mono_ms();
   int64_t offset_ms = msg_mongo_clock_offset_ms(store);
   const int64_t error_ms = llabs(best.offset_ms - offset_ms);
   /* One quick reply is enough to confirm that the clocks agree. */

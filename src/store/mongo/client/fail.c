@@ -18,12 +18,7 @@ static bool has_label(const bson_t *reply, const char *label) {
 }
 
 bool msg_mongo_is_duplicate(const bson_error_t *error) {
-  return error->code == DUPLICATE_KEY || error->code == 11001 || error->code == 12582;
-}
-
-bool msg_mongo_is_duplicate_id(const bson_error_t *error) {
-  return msg_mongo_is_duplicate(error) &&
-         (strstr(error->message, "index: _id_") || strstr(error->message, "_id_ dup key"));
+  return error->code == DUPLICATE_KEY;
 }
 
 static bool is_of_server(const bson_error_t *error) {

@@ -63,8 +63,6 @@ static inline bool msg_mongo_lacks_right(int rc, const msg_err *err) {
   return rc == MSG_AUTH && err &&
          (err->native == MSG_MONGO_UNAUTHORIZED || err->native == MSG_MONGO_ATLAS_ERROR);
 }
-/** Returns whether the error is a duplicate `_id`, rather than a key of another unique index. */
-bool msg_mongo_is_duplicate_id(const bson_error_t *error);
 /** Is it a duplicate key (11000)? */
 bool msg_mongo_is_duplicate(const bson_error_t *error);
 /** Returns whether the server sheds load. `reply` may be NULL. */

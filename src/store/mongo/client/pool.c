@@ -97,7 +97,7 @@ static int borrow(const msg_mongo_store *store, mongoc_client_pool_t *pool, cons
     return MSG_UNAVAILABLE;
   }
   msg_mongo_boundable_client(client);
-  set_write_concern(client, write_timeout_ms, store->journal);
+  set_write_concern(client, write_timeout_ms, !store->poppydb);
   *out = client;
   return MSG_OK;
 }
@@ -128,20 +128,6 @@ static int take(msg_mongo_store *store, enum purpose purpose, const char *what,
   return MSG_OK;
 }
 
-/* PoppyDB closes idle connections, and no write to it is tried again by libmongoc. A ping takes the
- * failure instead, and the next command connects anew. This fails if no server is there. */
-static int probe(msg_mongo_use *u, const char *what, msg_err *err) {
-  bson_error_t error;
-  bson_t *ping = BCON_NEW("ping", BCON_INT32(1)), reply;
-  int rc = MSG_OK;
-  if (!mongoc_client_command_simple(u->client, "admin", ping, NULL, &reply, &error) &&
-      error.domain == MONGOC_ERROR_SERVER_SELECTION)
-    rc = msg_mongo_fail(u->store, what, &error, &reply, err);
-  bson_destroy(&reply);
-  bson_destroy(ping);
-  return rc;
-}
-
 /* A failed measurement fails the call only if it used up the call's time, or waited for a server in
  * vain. */
 static int update_clock(msg_mongo_use *u, const char *what, msg_err *err) {
@@ -157,10 +143,12 @@ static int update_clock(msg_mongo_use *u, const char *what, msg_err *err) {
   return rc;
 }
 
+/* PoppyDB closes idle connections, and libmongoc repeats no write to a single server. There, the
+ * measurement takes the failure instead, and the next command connects anew. */
 static int begin(msg_mongo_use *u, const char *what, msg_err *err) {
   note(u);
-  int rc = u->store->plain ? probe(u, what, err) : MSG_OK;
-  if (rc == MSG_OK && msg_mongo_clock_is_stale(u->store))
+  int rc = MSG_OK;
+  if (u->store->poppydb || msg_mongo_clock_is_stale(u->store))
     rc = update_clock(u, what, err);
   if (rc != MSG_OK)
     msg_mongo_give(u);
@@ -189,12 +177,12 @@ static bool knows_server(const msg_mongo_use *u) {
 }
 
 /* The driver's own search for a server has one time limit for the whole pool, so an optional call
- * runs no command until the driver's monitors know a server. For PoppyDB they do not run. */
+ * runs no command until the driver's monitors know a server. */
 static int make_optional(msg_mongo_use *u, const char *what, msg_err *err) {
   u->is_optional = u->timeout.limits_silence = true;
   u->timeout.ms = BSON_MIN(u->timeout.ms, MSG_SILENCE_MS);
   const int64_t deadline_ms = msg_clock_mono_ms() + MSG_SILENCE_MS;
-  while (!u->store->cluster->poppydb && !knows_server(u)) {
+  while (!knows_server(u)) {
     if (msg_clock_mono_ms() < deadline_ms) {
       msg_clock_sleep_ms(1);
       continue;

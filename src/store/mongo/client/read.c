@@ -1,7 +1,7 @@
 #include "store/mongo/client/read.h"
 
+#include "store/mongo/client/clock.h"
 #include "store/mongo/client/fail.h"
-#include "store/mongo/client/plain.h"
 #include "store/mongo/format/query.h"
 
 void msg_mongo_append_majority(const msg_mongo_store *store, bson_t *opts) {
@@ -23,9 +23,10 @@ void msg_mongo_append_limit(bson_t *opts, int64_t limit) {
 mongoc_cursor_t *msg_mongo_cursor(msg_mongo_use *u, const char *collection, const bson_t *query,
                                   const bson_t *opts) {
   const bool aggregates = msg_mongo_is_pipeline(query);
-  if (u->store->plain)
-    return aggregates ? msg_mongo_plain_aggregate(u, collection, query)
-                      : msg_mongo_plain_find(u, collection, query, opts);
+  msg_auto_bson *bound_query = msg_mongo_bind_now(u->store, query);
+  msg_auto_bson *bound_opts = msg_mongo_bind_now(u->store, opts);
+  query = bound_query ? bound_query : query;
+  opts = bound_opts ? bound_opts : opts;
   opts = u->attempt.session ? msg_mongo_session_opts(u, opts) : opts;
   mongoc_collection_t *c = msg_mongo_collection(u, collection);
   mongoc_cursor_t *cursor =

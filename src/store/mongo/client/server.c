@@ -1,6 +1,7 @@
 #include "store/mongo/client/server.h"
 
 #include <stdio.h>
+#include <stdlib.h>
 #include <string.h>
 
 #include "base/clock.h"
@@ -9,6 +10,7 @@
 #include "store/mongo/client/fail.h"
 #include "store/mongo/client/pool.h"
 #include "store/mongo/format/document.h"
+#include "store/mongo/format/template.h"
 
 #define OLDEST      "5.0" /* Morphium's oldest, too */
 #define OLDEST_WIRE 13
@@ -72,12 +74,29 @@ static void diagnose(const mongoc_uri_t *uri, msg_err *err) {
 
 /* --- meeting ------------------------------------------------------------------------------- */
 
-/* Morphium's own server. It takes no update by pipeline, which marks, claims and settling are, and
- * leaves out what it cannot compute. Its transactions are of the thread that serves a connection,
- * and so of others', too: it counts as a standalone. */
+/* Old versions have only the second name. */
 static bool is_poppydb(const bson_t *hello) {
-  bson_iter_t it;
-  return bson_iter_init_find(&it, hello, "poppyDB") && bson_iter_as_bool(&it);
+  return msg_mongo_get_int(hello, "poppyDB", 0) || msg_mongo_get_int(hello, "morphiumServer", 0);
+}
+
+/* An older PoppyDB silently leaves out the parts of a query that it cannot compute. Its wire version
+ * is that of a MongoDB, and does not tell. */
+static int check_poppydb(const msg_mongo_use *u, msg_err *err) {
+  constexpr long OLDEST_MAJOR = 7;
+  msg_auto_bson *command = MSG_BSON({"buildInfo": 1});
+  bson_t reply;
+  bson_error_t error;
+  int rc = MSG_OK;
+  if (!mongoc_client_command_simple(u->client, "admin", command, nullptr, &reply, &error))
+    rc = msg_mongo_fail(u->store, "open", &error, &reply, err);
+  const char *version = msg_mongo_get_text(&reply, "version");
+  if (rc == MSG_OK && (!version || strtol(version, nullptr, 10) < OLDEST_MAJOR))
+    rc = msg_err_set(err, MSG_UNSUPPORTED,
+                     "open: the server at %s is PoppyDB %s: upgrade it to PoppyDB %ld.0.0 or later",
+                     u->store->hosts, msg_show(version ? version : "of an unknown version").s,
+                     OLDEST_MAJOR);
+  bson_destroy(&reply);
+  return rc;
 }
 
 static int too_old(const msg_mongo_store *s, msg_err *err) {
@@ -115,7 +134,9 @@ static int ask_kind(msg_mongo_store *s, bool is_optional, enum msg_mongo_server_
   }
   if (ok && msg_mongo_get_int(&reply, "maxWireVersion", 0) >= OLDEST_WIRE) {
     msg_mongo_clock_update(s, u.client, &reply);
-    s->cluster->kind = *kind = kind_of(&reply);
+    *kind = kind_of(&reply);
+    if (*kind != MSG_MONGO_POPPYDB || (rc = check_poppydb(&u, err)) == MSG_OK)
+      s->cluster->kind = *kind;
   } else if (ok || error.code == NO_COMMAND) {
     rc = too_old(s, err);
   } else {
@@ -135,8 +156,7 @@ int msg_mongo_server_meet(msg_mongo_store *s, const mongoc_uri_t *uri, bool is_o
     diagnose(uri, err);
   if (rc != MSG_OK)
     return rc;
-  s->plain = kind == MSG_MONGO_POPPYDB;
-  s->journal = !s->plain;
+  s->poppydb = kind == MSG_MONGO_POPPYDB;
   s->sharded = kind == MSG_MONGO_SHARDED;
   s->replicated = s->sharded || kind == MSG_MONGO_REPLICA_SET;
   return MSG_OK;
@@ -144,7 +164,7 @@ int msg_mongo_server_meet(msg_mongo_store *s, const mongoc_uri_t *uri, bool is_o
 
 int msg_mongo_server_check(const msg_mongo_session *s, msg_err *err) {
   const msg_mongo_store *store = s->store;
-  if (s->read_only || store->replicated || store->plain)
+  if (s->read_only || store->replicated || store->poppydb)
     return MSG_OK;
   return msg_err_set(
       err, MSG_UNSUPPORTED,

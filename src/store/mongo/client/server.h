@@ -4,7 +4,11 @@
 
 #include "store/mongo/client/store.h"
 
-/** Meet the first server: sets replicated, sharded, plain and journal of the store. This asks
+/* PoppyDB is Morphium's own server. It runs the same queries as MongoDB, apart from $$NOW (clock.h),
+ * and has change streams but no journal. Each of its transactions copies all its data, so we use
+ * none, and `replicated` is false even if it has several members. */
+
+/** Meet the first server: sets replicated, sharded and poppydb of the store. This asks
  *  nothing if the pools have had an answer in the last seconds.
  *  Errors: MSG_UNAVAILABLE, MSG_AUTH: the text names hosts and cause; MSG_UNSUPPORTED too old. */
 int msg_mongo_server_meet(msg_mongo_store *store, const mongoc_uri_t *uri, bool is_optional,

@@ -1,5 +1,6 @@
 #include "store/mongo/client/statement.h"
 
+#include "store/mongo/client/clock.h"
 #include "store/mongo/client/fail.h"
 #include "store/mongo/format/query.h"
 
@@ -46,6 +47,18 @@ bool msg_mongo_next_write_error(bson_iter_t *errors, int64_t *index, bson_error_
   return true;
 }
 
+enum msg_mongo_duplicate msg_mongo_duplicate_of(const bson_iter_t *errors) {
+  bson_iter_t error, pattern;
+  if (!bson_iter_recurse(errors, &error) || !bson_iter_find(&error, "keyPattern") ||
+      !bson_iter_recurse(&error, &pattern))
+    return MSG_MONGO_DUPLICATE_UNKNOWN;
+  bson_iter_t field = pattern;
+  if (bson_iter_find(&field, "_id"))
+    return MSG_MONGO_DUPLICATE_ID;
+  return bson_iter_find(&pattern, "sq.group") ? MSG_MONGO_DUPLICATE_HEAD
+                                              : MSG_MONGO_DUPLICATE_OTHER;
+}
+
 /* The server reports the errors of single statements in a successful reply. */
 static bool find_write_error(const bson_t *reply, bson_error_t *error) {
   bson_iter_t errors;
@@ -61,6 +74,13 @@ static bool find_write_error(const bson_t *reply, bson_error_t *error) {
   return found;
 }
 
+bool msg_mongo_run_write(msg_mongo_use *u, const char *database, const bson_t *command,
+                         const bson_t *opts, bson_t *reply, bson_error_t *error) {
+  msg_auto_bson *bound = msg_mongo_bind_now(u->store, command);
+  return mongoc_client_write_command_with_opts(u->client, database, bound ? bound : command,
+                                               msg_mongo_write_opts(u, opts), reply, error);
+}
+
 bool msg_mongo_statements_run(msg_mongo_use *u, const char *collection, bool deletes,
                               const bson_t *statements, const bson_t *opts, bson_t *reply,
                               bson_error_t *error) {
@@ -68,19 +88,7 @@ bool msg_mongo_statements_run(msg_mongo_use *u, const char *collection, bool del
   BSON_APPEND_UTF8(&command, deletes ? "delete" : "update", collection);
   BSON_APPEND_BOOL(&command, "ordered", false);
   BSON_APPEND_ARRAY(&command, deletes ? "deletes" : "updates", statements);
-  bool ok = mongoc_client_write_command_with_opts(u->client, u->store->db, &command,
-                                                  msg_mongo_write_opts(u, opts), reply, error);
+  bool ok = msg_mongo_run_write(u, u->store->db, &command, opts, reply, error);
   bson_destroy(&command);
   return ok && !find_write_error(reply, error);
-}
-
-bool msg_mongo_statement_run(msg_mongo_use *u, const char *collection,
-                             msg_mongo_statement statement, const bson_t *opts, bson_t *reply,
-                             bson_error_t *error) {
-  bson_t statements = BSON_INITIALIZER;
-  msg_mongo_statement_append(&statements, 0, statement);
-  bool ok =
-      msg_mongo_statements_run(u, collection, !statement.change, &statements, opts, reply, error);
-  bson_destroy(&statements);
-  return ok;
 }

@@ -1,4 +1,4 @@
-/* statement.h - builds and sends update and delete commands for write.c and plain_swap.c.
+/* statement.h - builds and sends update and delete commands for write.c.
  *
  * libmongoc's functions for those, and its bulk operations, cannot carry a maxTimeMS. The driver
  * does not retry the commands that replace them here, so that is left to the caller. */
@@ -16,6 +16,10 @@ typedef struct msg_mongo_statement {
   const char *hint; /* This names the index to use, or is NULL. */
 } msg_mongo_statement;
 
+/** Sends any write command once. `opts` may be NULL, and the caller destroys the reply. */
+bool msg_mongo_run_write(msg_mongo_use *u, const char *database, const bson_t *command,
+                         const bson_t *opts, bson_t *reply, bson_error_t *error);
+
 void msg_mongo_statement_append(bson_t *array, uint32_t index, msg_mongo_statement statement);
 /** Send an array of updates, or of deletes, as one unordered command. `opts` may be NULL. The
  *  caller destroys the reply, whose `n` counts the matched documents. *error is a duplicate key
@@ -23,14 +27,20 @@ void msg_mongo_statement_append(bson_t *array, uint32_t index, msg_mongo_stateme
 bool msg_mongo_statements_run(msg_mongo_use *u, const char *collection, bool deletes,
                               const bson_t *statements, const bson_t *opts, bson_t *reply,
                               bson_error_t *error);
-/** Send one statement in that way. */
-bool msg_mongo_statement_run(msg_mongo_use *u, const char *collection,
-                             msg_mongo_statement statement, const bson_t *opts, bson_t *reply,
-                             bson_error_t *error);
 
 /** Start iterating over a reply's writeErrors. Returns false if it has no such array. */
 bool msg_mongo_write_errors(const bson_t *reply, bson_iter_t *errors);
 /** Read the next error, which belongs to the statement or document *index. */
 bool msg_mongo_next_write_error(bson_iter_t *errors, int64_t *index, bson_error_t *error);
+
+enum msg_mongo_duplicate {
+  MSG_MONGO_DUPLICATE_UNKNOWN, /* PoppyDB names only the index on _id, in an unordered insert. */
+  MSG_MONGO_DUPLICATE_ID,
+  MSG_MONGO_DUPLICATE_HEAD, /* The job's group has a head already. */
+  MSG_MONGO_DUPLICATE_OTHER
+};
+
+/** Tells which unique index has caused the error that was read last. */
+enum msg_mongo_duplicate msg_mongo_duplicate_of(const bson_iter_t *errors);
 
 #endif

@@ -115,13 +115,12 @@ typedef struct msg_mongo_store {
   char *db;
   mongoc_uri_t *uri;
   char *pool_key; /* The key holds the password and must never be shown. */
-  /* msg_mongo_connect sets the next five fields once, and `cluster` last. */
+  /* msg_mongo_connect sets the next four fields once, and `cluster` last. */
   struct msg_mongo_cluster
       *_Atomic cluster;   /* The pools and the clock, shared with other stores. */
   atomic_bool replicated; /* replica set or sharded: transactions, change streams */
   bool sharded;
-  atomic_bool plain;           /* a server that computes nothing: plain.h */
-  bool journal;                /* a write can wait for it */
+  atomic_bool poppydb;         /* See server.h. */
   int generation;              /* msg_fork_generation: unusable in another */
   struct msg_mongo_tend *tend; /* tend.h: listeners, own nodes, deadlines; its own lock */
   /* shared: atomic. A change stream tells what comes: looks give only what is durable, so that it

@@ -1,7 +1,6 @@
 #include "store/mongo/client/write.h"
 
 #include "store/mongo/client/fail.h"
-#include "store/mongo/client/plain_swap.h"
 #include "store/mongo/format/query.h"
 
 /* This keeps a command below the server's limits of 16 MB and 100,000 statements. */
@@ -11,27 +10,16 @@ msg_mongo_bulk msg_mongo_bulk_begin(msg_mongo_use *u, const char *collection, co
   return (msg_mongo_bulk){.u = u, .collection = collection, .what = what, .statements = bson_new()};
 }
 
-/* Sends the statement by itself, or the collected updates if it is NULL. PoppyDB needs the client
- * to evaluate the filters and pipelines, which only these kinds of statements have. */
-static bool send_once(const msg_mongo_bulk *bulk, const msg_mongo_statement *one, bson_t *reply,
-                      bson_error_t *error) {
+static void send_command(msg_mongo_bulk *bulk, bool deletes, const bson_t *statements) {
   msg_auto_bson *opts = bulk->primary_only ? MSG_BSON({"writeConcern": {"w": 1}}) : NULL;
-  if (!one)
-    return msg_mongo_statements_run(bulk->u, bulk->collection, false, bulk->statements, opts, reply,
-                                    error);
-  if (bulk->u->store->plain &&
-      (one->kind == MSG_MONGO_WRITE_MANY || msg_mongo_is_pipeline(one->change)))
-    return msg_mongo_swap(bulk->u, bulk->collection, one->filter, one->change, reply, error);
-  return msg_mongo_statement_run(bulk->u, bulk->collection, *one, opts, reply, error);
-}
-
-static void send_command(msg_mongo_bulk *bulk, const msg_mongo_statement *one) {
   const msg_mongo_retry retry = msg_mongo_retry_begin(&bulk->u->timeout);
   bson_error_t error;
   bson_t reply;
   const bool may_repeat = !bulk->once && !bulk->u->attempt.is_running;
   bool ok;
-  while (!(ok = send_once(bulk, one, &reply, &error)) && may_repeat &&
+  while (!(ok = msg_mongo_statements_run(bulk->u, bulk->collection, deletes, statements, opts,
+                                         &reply, &error)) &&
+         may_repeat &&
          msg_mongo_classify(&error, &reply, MSG_MONGO_WRITE).repeat == MSG_MONGO_REPEAT_COMMAND &&
          msg_mongo_retry_after(&retry, MSG_MONGO_RETRY_MS))
     bson_destroy(&reply);
@@ -44,7 +32,7 @@ static void send_command(msg_mongo_bulk *bulk, const msg_mongo_statement *one) {
 
 static void send_collected(msg_mongo_bulk *bulk) {
   if (bulk->count > 0)
-    send_command(bulk, NULL);
+    send_command(bulk, false, bulk->statements);
   bson_reinit(bulk->statements);
   bulk->count = 0;
 }
@@ -55,8 +43,10 @@ void msg_mongo_bulk_add(msg_mongo_bulk *bulk, const bson_t *filter, const bson_t
    * Morphium's that the write itself changes. */
   const msg_mongo_statement statement = {filter, change, kind,
                                          bson_has_field(filter, "_id.$in") ? "_id_" : NULL};
-  if (!change || (bulk->u->store->plain && kind != MSG_MONGO_UPSERT)) {
-    send_command(bulk, &statement);
+  if (!change) {
+    msg_auto_bson *deletes = bson_new();
+    msg_mongo_statement_append(deletes, 0, statement);
+    send_command(bulk, true, deletes);
     return;
   }
   if (bulk->statements->len + filter->len + change->len > COMMAND_BYTES)
@@ -86,18 +76,19 @@ int msg_mongo_update(msg_mongo_use *u, const char *collection, const char *what,
   return rc;
 }
 
+/* If an ordered insert has a duplicate id, PoppyDB stores nothing and blames the first document. */
 int msg_mongo_insert(msg_mongo_use *u, const char *collection, const char *what,
-                     const bson_t *const *docs, size_t n, bson_error_t *cause, msg_err *err) {
+                     const bson_t *const *docs, size_t n, bson_t *reply, msg_err *err) {
   mongoc_collection_t *c = msg_mongo_collection(u, collection);
+  msg_auto_bson *opts = u->attempt.session ? NULL : MSG_BSON({"ordered": false});
   bson_error_t error = {0};
-  bson_t reply;
+  bson_t unwanted, *answer = reply ? reply : &unwanted;
   int rc = MSG_OK;
-  if (!mongoc_collection_insert_many(c, (const bson_t **)docs, n, msg_mongo_write_opts(u, NULL),
-                                     &reply, &error))
-    rc = msg_mongo_command_fail(u, what, &error, &reply, err);
-  if (cause)
-    *cause = error;
-  bson_destroy(&reply);
+  if (!mongoc_collection_insert_many(c, (const bson_t **)docs, n, msg_mongo_write_opts(u, opts),
+                                     answer, &error))
+    rc = msg_mongo_command_fail(u, what, &error, answer, err);
+  if (!reply)
+    bson_destroy(answer);
   mongoc_collection_destroy(c);
   return rc;
 }
@@ -107,8 +98,7 @@ int msg_mongo_write_command(msg_mongo_use *u, const char *database, const char *
   bson_error_t error;
   bson_t unwanted, *answer = reply ? reply : &unwanted;
   int rc = MSG_OK;
-  if (!mongoc_client_write_command_with_opts(u->client, database, command,
-                                             msg_mongo_write_opts(u, NULL), answer, &error))
+  if (!msg_mongo_run_write(u, database, command, NULL, answer, &error))
     rc = msg_mongo_command_fail(u, what, &error, answer, err);
   if (!reply)
     bson_destroy(answer);

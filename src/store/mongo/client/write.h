@@ -42,9 +42,10 @@ int msg_mongo_update(msg_mongo_use *u, const char *collection, const char *what,
 
 /* --- writes that only the driver repeats, because it can do so without applying them twice ---- */
 
-/** Inserts the documents in order. Unless `cause` is NULL, it receives the driver's error. */
+/** Inserts the documents. Outside a transaction, a refused one does not stop the others. Unless
+ *  `reply` is NULL, the caller destroys it, also after an error. */
 int msg_mongo_insert(msg_mongo_use *u, const char *collection, const char *what,
-                     const bson_t *const *docs, size_t n, bson_error_t *cause, msg_err *err);
+                     const bson_t *const *docs, size_t n, bson_t *reply, msg_err *err);
 /** Runs another write command, such as findAndModify. Unless `reply` is NULL, the caller destroys
  *  it, also after an error. */
 int msg_mongo_write_command(msg_mongo_use *u, const char *database, const char *what,

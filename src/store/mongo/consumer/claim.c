@@ -101,7 +101,7 @@ int msg_mongo_claiming_find(msg_mongo_session *s, msg_mongo_claiming *c, bool sk
                             msg_err *err) {
   msg_mongo_places places = {0};
   int rc = msg_mongo_places_of(s, c->u, c->claim->pattern, c->actor->node, &places, err);
-  if (rc == MSG_OK && skip_idle && places.n >= MANY_PLACES && !s->store->plain)
+  if (rc == MSG_OK && skip_idle && places.n >= MANY_PLACES)
     rc = drop_idle_places(c, &places, err);
   if (rc == MSG_OK && !(c->spots = msg_zalloc((places.n + 1) * sizeof *c->spots)))
     rc = msg_err_nomem(err);

@@ -28,9 +28,7 @@
 void msg_mongo_append_ready(bson_t *filter, const msg_mongo_claiming *c, char *const *topics,
                             size_t n) {
   const bool offers = c->among_offers, unnamed = !offers && msg_mongo_is_unnamed(c->s);
-  /* PoppyDB cannot find an empty list together with a name. */
   const bool takes_empty = c->s->place->kind == MSG_MONGO_TOPIC;
-  const bool splits = takes_empty && c->s->store->plain;
   if (unnamed)
     msg_mongo_append_topics(filter, topics, n);
   MSG_BSON_APPEND(filter, {
@@ -39,9 +37,7 @@ void msg_mongo_append_ready(bson_t *filter, const msg_mongo_claiming *c, char *c
     "exclusive": true,
     If(!offers) "_id": {"$type": "objectId"},
     "processed_by": {"$in": [null, []]},
-    If(!splits) "recipients": {"$in": [Text(c->actor->node), null, If(takes_empty) []]},
-    If(splits) "$and": [{"$or": [{"recipients": Text(c->actor->node)},
-                                 {"recipients": {"$in": [null, []]}}]}]});
+    "recipients": {"$in": [Text(c->actor->node), null, If(takes_empty) []]}});
   msg_mongo_append_alive(filter, c->now_ms);
   msg_mongo_append_not_skipped(filter, c->s);
 }
@@ -133,16 +129,14 @@ static int query_candidates(msg_mongo_claiming *c, char *const *topics, size_t n
   c->seen = 0;
   if (c->claim->selector.test) {
     struct selection page = {c, skip, limit};
-    msg_auto_bson *search =
-        c->s->store->plain ? NULL : msg_mongo_search_query(c->claim->selector.search, "sq.type");
+    msg_auto_bson *search = msg_mongo_search_query(c->claim->selector.search, "sq.type");
     MSG_BSON_APPEND(filter, {If(search) "$and": [Doc(search)]});
     BSON_APPEND_INT32(opts, "batchSize", search ? SEARCH_BATCH : SELECTION_BATCH);
     return msg_mongo_each(c->u, messages, "claim", filter, opts, note_selected, &page, err);
   }
   const bool cuts = msg_mongo_claim_may_be_cut(c->claim);
   const bool sizes = cuts && c->claim->batch->n + c->claim->count > c->claim->batch->slots;
-  /* PoppyDB has no $bsonSize, so only its whole documents show their size. */
-  MSG_BSON_APPEND(opts, {If(!sizes || !c->s->store->plain) "projection": {
+  MSG_BSON_APPEND(opts, {"projection": {
     "priority": 1, "timestamp": 1, "sq.attempts": 1, "sq.max_attempts": 1, "sq.group": 1,
     "delete_at": 1, "timing_out": 1, "sq.own": 1,
     If(cuts) ...{"topic": 1, "name": 1, "exclusive": 1, "sq.lapsed.attempts": 1,

@@ -73,7 +73,7 @@ static bson_t *new_job_stages(const msg_mongo_claiming *c) {
   const int64_t most = BSON_MAX(READ_BYTES / (int64_t)c->ids.n, SMALL_BYTES);
   return MSG_BSON([
     {"$match": Take(mine(c, &c->ids))},
-    If(c->ids.n > 1 && !c->s->store->plain)
+    If(c->ids.n > 1)
       {"$replaceWith": {"$cond": [{"$gt": [{"$bsonSize": "$$ROOT"}, Long(most)]},
                                   {"_id": "$_id", "bytes": {"$bsonSize": "$$ROOT"}},
                                   "$$ROOT"]}}]);

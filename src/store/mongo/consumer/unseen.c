@@ -132,7 +132,7 @@ struct exact_listens {
 
 static bool shares_branch(const struct looking *l, const msg_mongo_listen *listen) {
   return l->listen_count > 1 && msg_pattern_kind_of(listen->pattern) == MSG_PATTERN_EXACT &&
-         !listen->inherited && !l->s->store->plain;
+         !listen->inherited;
 }
 
 static int add_exact(struct looking *l, const msg_mongo_listen *listen, struct exact_listens *e,
@@ -385,7 +385,7 @@ static int unseen(msg_mongo_session *s, struct looking *l, msg_list *out, msg_er
     rc = msg_mongo_sweep_apart(s, l->u, false, err);
   if (rc == MSG_OK)
     rc = places_of(s, l, &places, err);
-  if (rc == MSG_OK && places.n >= MANY_PLACES && !s->store->plain)
+  if (rc == MSG_OK && places.n >= MANY_PLACES)
     rc = drop_idle_places(l, &places, err);
   if (rc == MSG_OK)
     rc = msg_mongo_places_each(s, l->u, &places, unseen_at, l, err);

@@ -132,5 +132,5 @@ bson_t *msg_mongo_search_query(const msg_search *search, const char *type_path) 
                            {"value": {"$ne": null, "$not": {"$regex": "^"}}},
                            {"value": {"$type": ["array", "symbol", "regex"]}},
                            {Name(type_path): {"$in": ["blob", "bytes", "real"]}},
-                           {"$sampleRate": 0.004}]});
+                           {"$expr": {"$lt": [{"$rand": {}}, 0.004]}}]});
 }

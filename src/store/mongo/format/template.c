@@ -166,3 +166,30 @@ bson_t *msg_mongo_template(bson_t *doc, const char *text, const msg_template_val
       bson_destroy(values->taken);
   return doc;
 }
+
+/* A user's text may be "$$NOW" too, but an operand of $add is never a user's text. */
+static void copy_at(bson_iter_t *from, bool is_sum, int64_t now_ms, bson_t *to) {
+  while (bson_iter_next(from)) {
+    const char *key = bson_iter_key(from);
+    bson_iter_t items;
+    if (is_sum && BSON_ITER_HOLDS_UTF8(from) &&
+        strcmp(bson_iter_utf8(from, nullptr), "$$NOW") == 0) {
+      BSON_APPEND_DATE_TIME(to, key, now_ms);
+    } else if (strcmp(key, "u") != 0 && strcmp(key, "update") != 0 &&
+               bson_iter_recurse(from, &items)) {
+      msg_auto_bson *child = bson_new();
+      copy_at(&items, strcmp(key, "$add") == 0, now_ms, child);
+      (BSON_ITER_HOLDS_ARRAY(from) ? bson_append_array : bson_append_document)(to, key, -1, child);
+    } else {
+      bson_append_iter(to, nullptr, 0, from);
+    }
+  }
+}
+
+bson_t *msg_mongo_template_at(const bson_t *doc, int64_t now_ms) {
+  bson_t *copy = bson_new();
+  bson_iter_t it;
+  if (bson_iter_init(&it, doc))
+    copy_at(&it, false, now_ms, copy);
+  return copy;
+}

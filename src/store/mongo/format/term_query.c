@@ -1,5 +1,7 @@
 #include "store/mongo/format/term_query.h"
 
+#include <string.h>
+
 #include "store/mongo/format/query.h"
 
 /* These limits keep a query with every term within the size of a command. */
@@ -40,6 +42,13 @@ static bool fits_a_command(const msg_term *t) {
       return false;
   }
   return true;
+}
+
+/* PoppyDB orders text as UTF-16, which differs from UTF-8 only at characters from U+E000 on. */
+static bool has_same_order(const msg_term *t) {
+  const bool is_range = t->op != MSG_TERM_IN && t->op != MSG_TERM_NE;
+  return !is_range || t->n == 0 || t->values->type != MSG_TEXT ||
+         !strpbrk(t->values->p, "\xEE\xEF\xF0\xF1\xF2\xF3\xF4");
 }
 
 static bson_t *compare_text(const msg_term *t, const char *path) {
@@ -111,7 +120,7 @@ bson_t *msg_mongo_term_query(const msg_term *t, bool may_wait) {
     return compare_exclusive(t);
   if (t->op == MSG_TERM_IS_NULL) /* A document keeps the fields of a claim that has ended. */
     return source->is_date || t->field == MSG_FIELD_OWNER ? NULL : lacks(t, source->path);
-  if (!fits_a_command(t))
+  if (!fits_a_command(t) || !has_same_order(t))
     return NULL;
   bson_t *query = compare(t, source->path);
   if (msg_term_admits(t, source->missing))

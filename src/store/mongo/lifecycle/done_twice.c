@@ -101,8 +101,8 @@ static int read_jobs(msg_mongo_use *u, const msg_mongo_piece *piece, acks *l, ms
   msg_auto_bson *filter =
       MSG_BSON({"_id": Take(msg_mongo_ids_or_moved(ids, piece->n)), "sq.state": "done"});
   bson_free(ids);
-  msg_auto_bson *opts = MSG_BSON({"batchSize": Int32(INT32_MAX), If(!u->store->plain) ...{
-    "projection": {"topic": 1, "name": 1, "timestamp": 1, "sq": 1}, "hint": "_id_"}});
+  msg_auto_bson *opts = MSG_BSON({"batchSize": Int32(INT32_MAX),
+    "projection": {"topic": 1, "name": 1, "timestamp": 1, "sq": 1}, "hint": "_id_"});
   return msg_mongo_each(u, piece->place->at.messages, WHAT, filter, opts, note_job, l, err);
 }
 
@@ -146,7 +146,7 @@ static int query_runs(msg_mongo_session *s, msg_mongo_use *u, run_query *q, msg_
                                {"_id": Take(msg_mongo_run_ids(&moved))}]);
   }
   msg_auto_bson *filter = MSG_BSON({"$or": [...Doc(branches)]});
-  msg_auto_bson *opts = MSG_BSON({"batchSize": Int32(INT32_MAX), If(!s->store->plain)
+  msg_auto_bson *opts = MSG_BSON({"batchSize": Int32(INT32_MAX),
                                   "projection": {"result": 0, "error": 0, "detail": 0}});
   const msg_mongo_attempt work = msg_mongo_suspend(u);
   int rc = msg_mongo_each(u, s->queue->runs, WHAT, filter, opts, note_run, q, err);
@@ -278,7 +278,7 @@ int msg_mongo_done_twice_describe(msg_mongo_session *s, msg_mongo_use *u, msg_de
                                   void *arg, msg_err *err) {
   msg_auto_bson *filter = MSG_BSON({"_id": {"$gt": Name(PREFIX), "$lt": Name(BEYOND)},
                                     "until": {"$gt": Date(msg_mongo_now_ms(s->store))}});
-  msg_auto_bson *opts = MSG_BSON({"sort": {"_id": -1}, If(!s->store->plain) "hint": "_id_"});
+  msg_auto_bson *opts = MSG_BSON({"sort": {"_id": -1}, "hint": "_id_"});
   msg_mongo_append_limit(opts, LISTED);
   const int rc = msg_mongo_each(u, s->names.keys, "doctor", filter, opts, describe_finding,
                                 &(report){s->names.keys, fn, arg}, err);

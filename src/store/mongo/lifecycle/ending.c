@@ -197,9 +197,8 @@ static int read_jobs(jobs *l, msg_err *err) {
     msg_mongo_append_limit(opts, BATCH_JOBS + 1);
   else
     BSON_APPEND_INT32(opts, "batchSize", INT32_MAX);
-  if (!l->s->store->plain)
-    MSG_BSON_APPEND(opts, {"projection": Take(job_fields()),
-                           If(bson_has_field(e->filter, "_id")) "hint": "_id_"});
+  MSG_BSON_APPEND(opts, {"projection": Take(job_fields()),
+                         If(bson_has_field(e->filter, "_id")) "hint": "_id_"});
   return msg_mongo_each(l->u, l->s->names.messages, e->what, filter, opts, add_job, l, err);
 }
 

@@ -87,7 +87,6 @@ int msg_mongo_lanes_keep(msg_mongo_session *s, msg_mongo_use *u, msg_err *err) {
 /* ---- dropping ---- */
 
 enum { NOT_FOUND = 26, EXISTS = 48, INDEX_BUILD = 12587 };
-enum { NO_CODE = MONGOC_ERROR_QUERY_FAILURE }; /* PoppyDB's, of what is not found */
 
 static int drop(msg_mongo_session *s, msg_mongo_use *u, const char *collection, msg_err *err) {
   msg_auto_bson *command = MSG_BSON({"drop": Name(collection)});
@@ -109,7 +108,7 @@ static int rename_lane(msg_mongo_session *s, msg_mongo_use *u, const char *from,
   bson_free(new_name);
   msg_err own = MSG_ERR_INIT;
   const int rc = msg_mongo_write_command(u, "admin", "drop lane", command, NULL, &own);
-  if (own.native == NOT_FOUND || own.native == NO_CODE)
+  if (own.native == NOT_FOUND)
     return MSG_NOTFOUND;
   if (own.native == EXISTS || own.native == INDEX_BUILD)
     return MSG_BUSY;
@@ -137,10 +136,9 @@ struct restoring {
 /* One that came in the last moment goes back; twice is once. */
 static int restore(void *arg, const bson_t *doc, msg_err *err) {
   struct restoring *w = arg;
-  bson_error_t cause;
-  const int rc = msg_mongo_insert(w->u, w->lane, "drop lane", &doc, 1, &cause, err);
+  const int rc = msg_mongo_insert(w->u, w->lane, "drop lane", &doc, 1, NULL, err);
   w->n++;
-  return msg_mongo_is_duplicate(&cause) ? MSG_OK : rc;
+  return rc == MSG_EXISTS ? MSG_OK : rc;
 }
 
 static int restore_all(msg_mongo_session *s, msg_mongo_use *u, const char *aside, const char *lane,
@@ -184,21 +182,14 @@ bool msg_mongo_lane_is_automatic(const char *lane) {
   return last && strspn(last + 1, "0123456789") > 10;
 }
 
-/* The name must be unique on a plain server, whose rename replaces its target. It must also be
- * unique for an automatic id, whose lane many processes try to drop at once: a slow one could
- * otherwise drop a newer collection than the one that it found empty. */
-static void name_aside(const msg_mongo_store *s, const char *home, char *out, size_t size) {
+/* The name must be unique for an automatic id, whose lane many processes try to drop at once: a slow
+ * one could otherwise drop a newer collection than the one that it found empty. */
+static void name_aside(const char *home, char *out, size_t size) {
   char unique[MSG_OID_HEX + 1] = "";
   msg_oid id = msg_oid_new();
-  if (s->plain || msg_mongo_lane_is_automatic(home))
+  if (msg_mongo_lane_is_automatic(home))
     msg_oid_hex(&id, unique);
   snprintf(out, size, "%s" ASIDE "%s", home, unique);
-}
-
-/* MSG_BUSY: there is a new one, or may be one that this would replace. */
-static int rename_back(msg_mongo_session *s, msg_mongo_use *u, const char *aside, const char *home,
-                       msg_err *err) {
-  return s->store->plain ? MSG_BUSY : rename_lane(s, u, aside, home, err);
 }
 
 /* There is no dropping of an empty collection alone: it is renamed, so that nobody sends to it any
@@ -214,7 +205,7 @@ int msg_mongo_lane_drop_empty(msg_mongo_session *s, msg_mongo_use *u, const char
   if (left)
     snprintf(aside, sizeof aside, "%s", lane);
   else
-    name_aside(s->store, home, aside, sizeof aside);
+    name_aside(home, aside, sizeof aside);
   *dropped = false;
   int rc = left ? MSG_OK : is_wanted(s, u, home, &wanted, err);
   if (rc != MSG_OK || wanted)
@@ -226,7 +217,7 @@ int msg_mongo_lane_drop_empty(msg_mongo_session *s, msg_mongo_use *u, const char
   }
   bool lives;
   rc = owner_lives(s, u, home, &lives, err);
-  if (rc == MSG_OK && lives && (rc = rename_back(s, u, aside, home, err)) != MSG_BUSY)
+  if (rc == MSG_OK && lives && (rc = rename_lane(s, u, aside, home, err)) != MSG_BUSY)
     return rc == MSG_NOTFOUND ? MSG_OK : rc;
   if (rc == MSG_BUSY) /* there is a new one */
     rc = MSG_OK;

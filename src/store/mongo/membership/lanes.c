@@ -114,7 +114,7 @@ static int load_waiting(struct lanes *l, msg_mongo_use *u, const msg_mongo_place
   msg_auto_bson *match = MSG_BSON({
     "recipients.0": {"$exists": true},
     /* These conditions only let the server use sq_topic. */
-    If(!l->s->store->plain) ...{"topic": {"$ne": false}, "recipients": {"$gte": ""}},
+    "topic": {"$ne": false}, "recipients": {"$gte": ""},
     "sq.state": {"$ne": "dead"}});
   msg_mongo_append_there(match);
   MSG_BSON_APPEND(match, {"$or": [{"delete_at": null},

@@ -71,12 +71,12 @@ static int note_visible(void *arg, const bson_t *doc, msg_err *err) {
  *   judge each plan by its first rows, which come before the delayed messages. */
 static int look_at(msg_mongo_session *at, msg_mongo_use *u, void *arg, msg_err *err) {
   struct beginning *b = arg;
-  const bool exact = msg_pattern_kind_of(b->pattern) == MSG_PATTERN_EXACT, plain = at->store->plain;
+  const bool exact = msg_pattern_kind_of(b->pattern) == MSG_PATTERN_EXACT;
   msg_auto_bson *filter = MSG_BSON({
     "timestamp": {"$gt": Long(b->since_ms)}, "exclusive": {"$ne": true},
     ...Take(msg_mongo_unaddressed(at->queue->layout, "recipients")),
     If(exact) "topic": Text(msg_pattern_text(b->pattern))});
-  if (!exact && !plain) {
+  if (!exact) {
     msg_texts cover = {0};
     const int rc = msg_pattern_cover(b->pattern, &cover);
     msg_mongo_append_cover(filter, "topic", &cover, true);
@@ -84,9 +84,10 @@ static int look_at(msg_mongo_session *at, msg_mongo_use *u, void *arg, msg_err *
     if (rc != MSG_OK)
       return msg_err_nomem(err);
   }
-  msg_auto_bson *opts = MSG_BSON({
+  msg_auto_bson *opts =
+      MSG_BSON({
     "projection": {"topic": 1, "name": 1, "timestamp": 1},
-    If(!plain) ...{"sort": {"timestamp": 1, "name": 1}, "allowDiskUse": true}});
+    "sort": {"timestamp": 1, "name": 1}, "allowDiskUse": true});
   msg_mongo_append_durable(at->store, opts);
   return msg_mongo_each(u, at->names.messages, "listen", filter, opts, note_visible, b, err);
 }

@@ -108,6 +108,7 @@ bson_t *msg_mongo_interest_match(const msg_mongo_session *s, uint64_t *version) 
   return MSG_BSON({"$or": [
     {"operationType": {"$nin": ["insert", "update", "delete"]}},
     Take(inserts),
+    If(s->store->poppydb) {"operationType": "delete"}, /* See take_delete in watch.c. */
     {"operationType": "update", "$or": [
       {"updateDescription.updatedFields.processed_by": {"$in": [[], ["~delayed"]]}},
       {"updateDescription.updatedFields.topic": {"$exists": true}},
@@ -246,8 +247,6 @@ bool msg_mongo_interest_claimed(const msg_mongo_session *s, bson_t *filter) {
   add_claimed_locked(t, s->queue, &claimed);
   msg_mutex_unlock(t->mtx);
   bool any = claimed.all || claimed.cover.n > 0;
-  for (size_t i = 0; s->store->plain && i < claimed.cover.n; i++) /* PoppyDB gets only names. */
-    claimed.all = claimed.all || strchr(claimed.cover.at[i], '*');
   if (any && !claimed.all)
     msg_mongo_append_cover(filter, "topic", &claimed.cover, true);
   msg_texts_clear(&claimed.cover);

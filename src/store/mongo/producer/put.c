@@ -158,86 +158,93 @@ static struct msg_mongo_group *group_of(struct putting *w, const msg_message *m)
 }
 
 /* Without a transaction, all senders that find a key pending insert under its id, and one wins. */
-static int id_is_taken(struct putting *w, size_t i, msg_err *err) {
-  const msg_put *item = w->route->items[i];
+static int id_is_taken(const struct putting *w, const msg_put *item, msg_err *err) {
   const msg_message *m = item->message;
-  if (w->u->attempt.session)
-    return msg_mongo_taken(&item->id, err);
-  if (item->repeated || item->resumes || (m->key && !m->id_given)) {
-    w->next = i + 1; /* The insert has stopped at this item. */
-    return MSG_OK;
-  }
-  int rc = m->key ? msg_mongo_key_abandon(w->s, w->u, m, err) : MSG_OK;
-  return rc != MSG_OK ? rc : msg_mongo_taken(&item->id, err);
+  const bool is_same_send = item->repeated || item->resumes || (m->key && !m->id_given);
+  return is_same_send && !w->u->attempt.session ? MSG_OK
+                                                : msg_mongo_refuse_id(w->s, w->u, item, err);
 }
 
-/* Whose id was refused: the text of the first error holds it. */
-static int refused(struct putting *w, const bson_error_t *error, int rc, msg_err *err) {
-  const char *message = error->message;
-  if (!msg_mongo_is_duplicate_id(error)) {
-    /* Another sender became a group's head first, unless the error names an index of the user's. */
-    w->u->attempt.again =
-        w->groups.n > 0 && (strstr(message, "sq_head") || !strstr(message, "index: "));
-    return rc;
-  }
-  for (size_t i = w->next; i-- > 0;) {
-    if (!w->route->items[i]->existed && strstr(message, msg_oid_text(&w->route->items[i]->id).s))
-      return id_is_taken(w, i, err);
+/* The documents of one insert, and their items. */
+struct batch {
+  bson_t *docs[BATCH_ROWS];
+  const msg_put *items[BATCH_ROWS];
+  size_t n;
+};
+
+/* Goes through the errors of an insert whose first error was a duplicate key. */
+static int check_duplicates(const struct putting *w, const struct batch *b, const bson_t *reply,
+                            msg_err *err) {
+  bson_iter_t errors;
+  bson_error_t error;
+  int64_t index;
+  int rc = msg_mongo_write_errors(reply, &errors) ? MSG_OK : MSG_EXISTS;
+  while (rc == MSG_OK && msg_mongo_next_write_error(&errors, &index, &error)) {
+    const enum msg_mongo_duplicate duplicate = msg_mongo_duplicate_of(&errors);
+    if (duplicate == MSG_MONGO_DUPLICATE_ID && index >= 0 && index < (int64_t)b->n) {
+      rc = id_is_taken(w, b->items[index], err);
+    } else {
+      rc = msg_mongo_fail(w->s->store, "send", &error, reply, err);
+      /* Another sender may have become a group's head first. */
+      w->u->attempt.again = w->groups.n > 0 && duplicate != MSG_MONGO_DUPLICATE_OTHER;
+    }
   }
   return rc;
 }
 
-static int insert_batch(struct putting *w, bson_t **docs, size_t n, msg_err *err) {
-  bson_error_t cause;
-  const int rc = msg_mongo_insert(w->u, w->s->names.messages, "send", (const bson_t *const *)docs,
-                                  n, &cause, err);
-  return msg_mongo_is_duplicate(&cause) ? refused(w, &cause, rc, err) : rc;
+static int insert_batch(const struct putting *w, const struct batch *b, msg_err *err) {
+  bson_t reply;
+  int rc = msg_mongo_insert(w->u, w->s->names.messages, "send", (const bson_t *const *)b->docs,
+                            b->n, &reply, err);
+  if (rc == MSG_EXISTS)
+    rc = check_duplicates(w, b, &reply, err);
+  bson_destroy(&reply);
+  return rc;
 }
 
-/* From item *i on as many as one batch takes. Without a transaction a head goes alone, so that
- * nothing is half done when it is refused. */
-static int next_batch(struct putting *w, size_t *i, bson_t **docs, size_t *n, msg_err *err) {
+/* Fills the batch from the item w->next on. Without a transaction a head goes alone, so that nothing
+ * is half done when it is refused. */
+static int next_batch(struct putting *w, struct batch *b, msg_err *err) {
   size_t bytes = 0;
   int rc = MSG_OK;
-  *n = 0;
+  b->n = 0;
   w->lone_head = false;
-  for (;
-       rc == MSG_OK && !w->lone_head && *i < w->route->n && *n < BATCH_ROWS && bytes < BATCH_BYTES;
-       ++*i) {
-    const msg_put *item = w->route->items[*i];
+  for (; rc == MSG_OK && !w->lone_head && w->next < w->route->n && b->n < BATCH_ROWS &&
+         bytes < BATCH_BYTES;
+       w->next++) {
+    const msg_put *item = w->route->items[w->next];
     if (item->existed)
       continue;
     struct msg_mongo_group *g = group_of(w, item->message);
     bool alone = g && !g->head && !w->u->attempt.session;
-    if (alone && *n)
+    if (alone && b->n)
       break;
     w->lone_head = alone;
-    docs[*n] = bson_new();
+    b->items[b->n] = item;
+    b->docs[b->n] = bson_new();
     stamp_up_to(w->p, item);
-    rc = build(w->s, item, w->p->routes->now_ms, g, docs[*n], err);
-    bytes += docs[(*n)++]->len;
+    rc = build(w->s, item, w->p->routes->now_ms, g, b->docs[b->n], err);
+    bytes += b->docs[b->n++]->len;
   }
   return rc;
 }
 
 static int insert_all(struct putting *w, msg_err *err) {
-  size_t most = w->route->n < BATCH_ROWS ? w->route->n : BATCH_ROWS;
-  bson_t **docs = msg_alloc(most * sizeof *docs);
-  int rc = docs ? MSG_OK : msg_err_nomem(err);
+  struct batch *b = msg_alloc(sizeof *b);
+  int rc = b ? MSG_OK : msg_err_nomem(err);
   while (rc == MSG_OK && w->next < w->route->n) {
-    size_t n = 0;
-    rc = next_batch(w, &w->next, docs, &n, err);
-    if (rc == MSG_OK && n)
-      rc = insert_batch(w, docs, n, err);
+    rc = next_batch(w, b, err);
+    if (rc == MSG_OK && b->n)
+      rc = insert_batch(w, b, err);
     if (rc == MSG_EXISTS && w->lone_head && w->u->attempt.again) { /* once more, as a follower */
       w->u->attempt.again = false;
       rc = MSG_OK;
       w->next--;
     }
-    for (size_t k = 0; k < n; k++)
-      bson_destroy(docs[k]);
+    for (size_t k = 0; k < b->n; k++)
+      bson_destroy(b->docs[k]);
   }
-  msg_free(docs);
+  msg_free(b);
   return rc;
 }
 

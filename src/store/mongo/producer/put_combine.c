@@ -109,7 +109,7 @@ static bool share_errors(struct batch *b, const bson_t *reply, bson_error_t *err
     if (index < 0 || index >= (int64_t)b->n)
       continue;
     waiting *w = b->at[index];
-    w->rc = msg_mongo_is_duplicate_id(&one)
+    w->rc = msg_mongo_duplicate_of(&element) == MSG_MONGO_DUPLICATE_ID
                 ? msg_mongo_taken(&w->message->id, &w->err)
                 : msg_mongo_fail(b->s->store, "send", &one, reply, &w->err);
   }

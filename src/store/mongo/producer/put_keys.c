@@ -14,6 +14,7 @@
 #include "store/mongo/client/write.h"
 #include "store/mongo/format/query.h"
 #include "store/mongo/producer/producer.h"
+#include "store/mongo/producer/put_combine.h"
 #include "store/mongo/producer/put_keep.h"
 
 struct entering {
@@ -22,9 +23,8 @@ struct entering {
   bool *left;   /* of a copy, whose key is there or over: not entered */
   size_t n;
   int64_t now_ms, offset_ms;
-  bool resumes;    /* without a transaction, an interrupted send may have entered its key already */
-  bool standalone; /* The server has no transactions. */
-  bool ahead;      /* One of the keys was entered under a clock that ran ahead. */
+  bool resumes; /* Without a transaction, an interrupted send may have entered its key already. */
+  bool ahead;   /* One of the keys was entered under a clock that ran ahead. */
 };
 
 static int cmp_key(const msg_message *a, const char *topic, const char *key) {
@@ -58,14 +58,10 @@ static bool is_first(const struct entering *e, size_t i) {
          cmp_key(e->at[i]->message, e->at[i - 1]->message->topic, e->at[i - 1]->message->key) != 0;
 }
 
-/* The item completes the send that has entered its key, under that send's id. It must not take the
- * place of a replacement that may still be under way, so it then takes the key over instead. */
-static void resume(struct entering *e, size_t i, const msg_oid *id, const char *pending) {
-  e->at[i]->resumes = true;
-  e->known[i] = strcmp(pending, "replace") == 0;
-  e->left[i] = !e->known[i];
-  if (e->left[i])
-    e->at[i]->id = *id;
+/* The item completes the send that has entered its key, under that send's id. */
+static void resume(struct entering *e, size_t i, const msg_oid *id) {
+  e->at[i]->resumes = e->left[i] = true;
+  e->at[i]->id = *id;
 }
 
 static int note_known(void *arg, const bson_t *doc, msg_err *err) {
@@ -75,7 +71,7 @@ static int note_known(void *arg, const bson_t *doc, msg_err *err) {
   (void)err;
   if (!topic || !key || !msg_mongo_get_oid(doc, "msg", &id))
     return MSG_OK;
-  const char *pending = e->standalone ? msg_mongo_get_text(doc, "pending") : NULL;
+  const bool is_pending = e->resumes && bson_has_field(doc, "pending");
   int64_t until_ms = msg_mongo_get_int(doc, "until", 0);
   if (msg_mongo_get_int(doc, "since", 0) > e->now_ms + MSG_CLOCK_SKEW_MS)
     e->ahead = true;
@@ -87,8 +83,8 @@ static int note_known(void *arg, const bson_t *doc, msg_err *err) {
     bool over = m->keeps || (until_ms <= e->now_ms &&
                              (m->copied || until_ms <= m->timestamp_ms + e->offset_ms));
     e->known[i] = over;
-    if (!over && pending && !m->copied)
-      resume(e, i, &id, pending);
+    if (!over && is_pending && !m->copied)
+      resume(e, i, &id);
     else if (!over && (m->copied || !e->resumes || msg_oid_cmp(&id, &m->id) != 0))
       repeats(e, i, &id);
     else if (!over)
@@ -127,7 +123,7 @@ static bson_t *entry_of(const msg_mongo_use *u, const msg_put *item) {
   return MSG_BSON({
     "msg": ObjectId(&item->message->id), "since": Date(msg_mongo_now_ms(u->store)),
     "until": Date(item->key_until_ms + msg_mongo_clock_offset_ms(u->store)),
-    If(!u->attempt.session) "pending": Text(item->message->replaces ? "replace" : "send")});
+    If(!u->attempt.session) "pending": "send"});
 }
 
 /* Of equal keys in the batch the first counts. An item with `keeps` repeats only an added job. */
@@ -156,7 +152,7 @@ static void find_repeated(struct entering *e) {
 static void add_takeover(msg_mongo_bulk *bulk, const struct entering *e, const msg_put *item) {
   msg_auto_bson *filter = MSG_BSON({
     "_id": Take(key_of(item->message)),
-    If(!item->message->keeps && !item->resumes) "until": {"$lte": Date(e->now_ms)}});
+    If(!item->message->keeps) "until": {"$lte": Date(e->now_ms)}});
   msg_auto_bson *change =
       MSG_BSON({"$set": Take(entry_of(bulk->u, item)), "$unset": {"copied": 1}});
   msg_mongo_bulk_add(bulk, filter, change, MSG_MONGO_WRITE_MANY);
@@ -194,11 +190,10 @@ static int insert_new(msg_mongo_session *s, msg_mongo_use *u, const struct enter
     if (!item->existed && !e->known[i] && !e->left[i])
       docs[n++] = MSG_BSON({"_id": Take(key_of(item->message)), ...Take(entry_of(u, item))});
   }
-  bson_error_t cause = {0};
-  const int rc = n > 0 ? msg_mongo_insert(u, s->names.keys, "send", (const bson_t *const *)docs, n,
-                                          &cause, err)
-                       : MSG_OK;
-  if (msg_mongo_is_duplicate(&cause)) /* Another sender was faster. */
+  const int rc =
+      n > 0 ? msg_mongo_insert(u, s->names.keys, "send", (const bson_t *const *)docs, n, NULL, err)
+            : MSG_OK;
+  if (rc == MSG_EXISTS) /* Another sender was faster. */
     u->attempt.again = true;
   while (n > 0)
     bson_destroy(docs[--n]);
@@ -226,10 +221,15 @@ static int mark_copied(msg_mongo_session *s, msg_mongo_use *u, const struct ente
   return rc;
 }
 
-static int enter(msg_mongo_session *s, msg_mongo_use *u, struct entering *e, msg_err *err) {
-  for (size_t i = 0; i < e->n; i++)
-    e->left[i] = e->at[i]->message->copied &&
-                 e->at[i]->key_until_ms + msg_mongo_clock_offset_ms(s->store) <= e->now_ms;
+static int try_to_enter(msg_mongo_session *s, msg_mongo_use *u, void *arg, msg_err *err) {
+  struct entering *e = arg;
+  for (size_t i = 0; i < e->n; i++) {
+    msg_put *item = e->at[i];
+    item->id = item->message->id;
+    item->existed = item->resumes = e->known[i] = false;
+    e->left[i] = item->message->copied &&
+                 item->key_until_ms + msg_mongo_clock_offset_ms(s->store) <= e->now_ms;
+  }
   int rc = find_known(s, u, e, err);
   if (rc == MSG_OK)
     rc = msg_mongo_keep_find(s, u, e->at, e->n, err);
@@ -244,10 +244,17 @@ static int enter(msg_mongo_session *s, msg_mongo_use *u, struct entering *e, msg
   return rc == MSG_OK ? insert_new(s, u, e, err) : rc;
 }
 
+/* A sender that loses the race for a key runs its transaction again. Without one, it repeats only
+ * this step, which is idempotent because it resumes the keys that it has entered itself. */
+static int enter(msg_mongo_session *s, msg_mongo_use *u, struct entering *e, msg_err *err) {
+  return u->attempt.session ? try_to_enter(s, u, e, err)
+                            : msg_mongo_alone(s, u, try_to_enter, e, err);
+}
+
 /* The last replacing item of each key moves to `winners`. It replaces the earlier items that would
  * wait, and later ones are its duplicates. What still needs the usual check stays in `e`. */
-static int pick_winners(msg_mongo_session *s, msg_mongo_use *u, struct entering *e,
-                        struct entering *winners, msg_mongo_replaced *replaced, msg_err *err) {
+static int pick_winners(msg_mongo_session *s, struct entering *e, struct entering *winners,
+                        msg_mongo_replaced *replaced, msg_err *err) {
   size_t kept = 0;
   for (size_t start = 0, end = 0; start < e->n; start = end) {
     msg_put *winner = NULL;
@@ -261,7 +268,7 @@ static int pick_winners(msg_mongo_session *s, msg_mongo_use *u, struct entering 
           m->state != MSG_STATE_DEAD && (m->exclusive || m->deliver_at_ms > m->timestamp_ms);
       if (item == winner) {
         winners->at[winners->n++] = item;
-      } else if (winner && item < winner && waits && winner->keep_ms > 0 && u->attempt.session) {
+      } else if (winner && item < winner && waits && winner->keep_ms > 0) {
         /* The transaction inserts this job and deletes it again, so that it gets its run. */
         int rc = msg_mongo_replaced_add(s, m, winner->keep_ms, replaced, err);
         if (rc != MSG_OK)
@@ -282,11 +289,8 @@ static int pick_winners(msg_mongo_session *s, msg_mongo_use *u, struct entering 
 static int overwrite(msg_mongo_session *s, msg_mongo_use *u, struct entering *winners,
                      msg_err *err) {
   msg_auto_bson *filter = keys_of(winners);
-  int rc = msg_mongo_update(u, s->names.keys, "send", filter, NULL, NULL, err);
-  if (rc == MSG_OK)
-    rc = insert_new(s, u, winners, err);
-  /* Without a transaction, a rival may have entered the key again. */
-  return rc == MSG_EXISTS && !u->attempt.session ? MSG_OK : rc;
+  const int rc = msg_mongo_update(u, s->names.keys, "send", filter, NULL, NULL, err);
+  return rc == MSG_OK ? insert_new(s, u, winners, err) : rc;
 }
 
 typedef int (*batch_fn)(msg_mongo_session *s, msg_mongo_use *u, struct entering *batch,
@@ -313,7 +317,6 @@ int msg_mongo_keys_enter(msg_mongo_session *s, msg_mongo_use *u, msg_put *items,
                          msg_mongo_replaced *replaced, msg_err *err) {
   struct entering e = {.now_ms = msg_mongo_now_ms(s->store),
                        .offset_ms = msg_mongo_clock_offset_ms(s->store),
-                       .standalone = !u->attempt.session,
                        .resumes = !u->attempt.session};
   size_t keys = 0;
   for (size_t i = 0; i < n; i++)
@@ -330,7 +333,7 @@ int msg_mongo_keys_enter(msg_mongo_session *s, msg_mongo_use *u, msg_put *items,
     e.left = e.known + keys;
     qsort(e.at, e.n, sizeof *e.at, by_key);
     struct entering winners = {.at = e.at + keys};
-    rc = pick_winners(s, u, &e, &winners, replaced, err);
+    rc = pick_winners(s, &e, &winners, replaced, err);
     winners.known = e.known + e.n;
     winners.left = e.left + e.n;
     if (rc == MSG_OK)
@@ -367,11 +370,14 @@ int msg_mongo_keys_confirm(msg_mongo_session *s, msg_mongo_use *u, msg_put *item
   return rc;
 }
 
-int msg_mongo_key_abandon(msg_mongo_session *s, msg_mongo_use *u, const msg_message *m,
-                          msg_err *err) {
-  msg_auto_bson *filter =
-      MSG_BSON({"pending": {"$exists": true}, "_id": Take(key_of(m)), "msg": ObjectId(&m->id)});
-  return msg_mongo_update(u, s->names.keys, "send", filter, NULL, NULL, err);
+int msg_mongo_refuse_id(msg_mongo_session *s, msg_mongo_use *u, const msg_put *item, msg_err *err) {
+  int rc = MSG_OK;
+  if (item->message->key && !u->attempt.session) {
+    msg_auto_bson *filter = MSG_BSON({
+      "pending": {"$exists": true}, "_id": Take(key_of(item->message)), "msg": ObjectId(&item->id)});
+    rc = msg_mongo_update(u, s->names.keys, "send", filter, NULL, NULL, err);
+  }
+  return rc == MSG_OK ? msg_mongo_taken(&item->id, err) : rc;
 }
 
 int msg_mongo_keys_find(msg_mongo_session *s, msg_mongo_use *u, msg_put **items, size_t n,
@@ -381,7 +387,7 @@ int msg_mongo_keys_find(msg_mongo_session *s, msg_mongo_use *u, msg_put **items,
                        .known = known,
                        .left = left,
                        .n = n,
-                       .standalone = !s->store->replicated,
+                       .resumes = !s->store->replicated,
                        .now_ms = msg_mongo_now_ms(s->store),
                        .offset_ms = msg_mongo_clock_offset_ms(s->store)};
   for (size_t i = 0; i < n; i++) {

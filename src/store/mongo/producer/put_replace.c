@@ -53,20 +53,18 @@ static int find_in_topics(msg_mongo_session *s, msg_mongo_use *u,
                           const msg_mongo_key_topics *topics, msg_put *const *items, size_t n,
                           msg_mongo_replaced *out, msg_err *err) {
   msg_mongo_places places = {0};
-  msg_mongo_ids own = {
-      0}; /* An interrupted attempt without a transaction may have inserted these. */
   msg_texts keys = {0};
   int rc = MSG_OK;
   for (size_t i = 0; rc == MSG_OK && i < n; i++) {
     const msg_message *m = items[i]->message;
     rc = msg_mongo_places_ever(s, m, &places, err);
-    if (msg_texts_add(&keys, m->key) != MSG_OK || msg_mongo_ids_add(&own, &m->id) != MSG_OK)
+    if (msg_texts_add(&keys, m->key) != MSG_OK)
       rc = msg_err_nomem(err);
   }
-  msg_auto_bson *filter = MSG_BSON({...Take(waiting_filter()),
+  msg_auto_bson *filter =
+      MSG_BSON({...Take(waiting_filter()),
                                     "topic": {"$in": Texts(topics->at, topics->n)},
-                                    "sq.key": {"$in": Texts(keys.at, keys.n)},
-                                    "_id": {"$nin": ObjectIds(own.at, own.n)}});
+                                    "sq.key": {"$in": Texts(keys.at, keys.n)}});
   msg_auto_bson *opts = MSG_BSON({"projection": {"topic": 1, "sq.key": 1}});
   for (size_t i = 0; rc == MSG_OK && i < places.n; i++) {
     size_t before = out->ids.n;
@@ -76,7 +74,6 @@ static int find_in_topics(msg_mongo_session *s, msg_mongo_use *u,
       rc = msg_mongo_places_add(&out->places, places.at[i], err);
   }
   msg_texts_clear(&keys);
-  msg_mongo_ids_clear(&own);
   msg_mongo_places_clear(&places);
   return rc;
 }

@@ -1,7 +1,7 @@
 /* put_replace.h - removes the waiting messages that sends with on_duplicate 'replace' supersede.
  *
- * They are found before the new messages are inserted, and deleted afterwards. Even without a
- * transaction, neither a crash nor a concurrent replacement can then lose both messages. */
+ * The send's transaction finds them before it inserts the new messages, and deletes them
+ * afterwards. */
 #ifndef MSG_MONGO_PUT_REPLACE_H
 #define MSG_MONGO_PUT_REPLACE_H
 

@@ -102,10 +102,11 @@ int msg_mongo_prepare_jobs(msg_mongo_session *s, msg_fanout *jobs, msg_err *err)
 int msg_mongo_check_subscription(msg_session *base, const char *name, msg_err *err) {
   msg_mongo_session *s = (msg_mongo_session *)base;
   if (!s->store->replicated)
-    return msg_err_set(err, MSG_UNSUPPORTED,
-                       "it needs transactions, which the server at %s does not have: use a MongoDB "
-                       "replica set, which may have a single member",
-                       s->store->hosts);
+    return msg_err_set(
+        err, MSG_UNSUPPORTED,
+        "it needs transactions, which are not used on the PoppyDB at %s: use a MongoDB "
+        "replica set, which may have a single member",
+        s->store->hosts);
   int rc = s->queue->layout->topics ? check_other_names(s, name, err) : MSG_OK;
   if (rc != MSG_OK)
     return rc;

@@ -36,13 +36,14 @@ static int check_destination(const msg_mongo_session *s, const msg_message *m, m
 int msg_mongo_check_transactions(const msg_mongo_store *store, const msg_message *m, msg_err *err) {
   const char *option = m->part_of                        ? "part_of"
                        : m->wait_for                     ? "wait_for"
+                       : m->replaces                     ? "on_duplicate 'replace'"
                        : m->keeps                        ? "on_duplicate 'keep'"
                        : msg_message_is_grouped_event(m) ? "the group of an event"
                                                          : NULL;
   if (!option || !store->cluster || store->replicated)
     return MSG_OK;
   return msg_err_set(err, MSG_UNSUPPORTED,
-                     "send: %s needs transactions, which the server at %s does not have: use a "
+                     "send: %s needs transactions, which are not used on the PoppyDB at %s: use a "
                      "MongoDB replica set, which may have a single member",
                      option, store->hosts);
 }

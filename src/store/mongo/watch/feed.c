@@ -213,7 +213,7 @@ static int open_stream(const msg_mongo_session *s, mongo_feed *f, msg_err *err) 
   return msg_mongo_stream_open_with(s->store, probed, options, f->match, project, &f->stream, err);
 }
 
-/* PoppyDB is not known to resume a stream without loss, so there no token is kept. */
+/* PoppyDB sends no postBatchResumeToken, so its stream is never resumed. */
 static int read_reply(const msg_mongo_session *s, mongo_feed *f, int64_t wait_ms,
                       msg_feed_sink *sink, msg_err *err) {
   int rc = f->stream.session ? MSG_OK : open_stream(s, f, err);
@@ -234,7 +234,7 @@ static int read_reply(const msg_mongo_session *s, mongo_feed *f, int64_t wait_ms
   if (rc == MSG_TIMEOUT)
     rc = MSG_OK;
   get_document(&reply, "cursor.postBatchResumeToken", &token);
-  if (rc == MSG_OK && !bson_empty(&token) && !s->store->plain) {
+  if (rc == MSG_OK && !bson_empty(&token)) {
     bson_destroy(f->token);
     f->token = bson_copy(&token);
   }
@@ -292,7 +292,7 @@ int msg_mongo_feed_open(msg_session *session, const msg_settings *settings,
                         const msg_pattern *pattern, msg_feed **out, msg_err *err) {
   const msg_mongo_session *s = (const msg_mongo_session *)session;
   (void)settings;
-  if (!s->store->replicated && !s->store->plain)
+  if (!s->store->replicated && !s->store->poppydb)
     return msg_err_set(err, MSG_UNSUPPORTED,
                        "msg_watch needs change streams, which a standalone server lacks: run it as "
                        "a replica set (MongoDB at %s)",

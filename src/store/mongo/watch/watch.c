@@ -193,7 +193,7 @@ static int take_event(mongo_watch *w, bson_iter_t *event, msg_err *err) {
   const char *type = "", *collection = NULL;
   bson_iter_t ns;
   bson_t doc;
-  bool has_doc = false, back = true;
+  bool has_doc = false;
   while (bson_iter_next(event)) {
     const char *key = bson_iter_key(event);
     if (strcmp(key, "operationType") == 0 && BSON_ITER_HOLDS_UTF8(event)) {
@@ -207,16 +207,12 @@ static int take_event(mongo_watch *w, bson_iter_t *event, msg_err *err) {
       const uint8_t *data;
       bson_iter_document(event, &len, &data);
       has_doc = bson_init_static(&doc, data, len);
-    } else if (strcmp(key, "updateDescription") == 0) {
-      back = msg_mongo_gives_back(event);
     }
   }
   int rc = MSG_OK;
   if (strcmp(type, "insert") == 0)
     rc = has_doc ? take_insert(w, collection, &doc) : MSG_OK;
-  else if (strcmp(type, "update") == 0)
-    rc = back ? take_update(w) : MSG_OK;
-  else if (strcmp(type, "replace") == 0) /* written as a whole: anything may have changed */
+  else if (strcmp(type, "update") == 0 || strcmp(type, "replace") == 0)
     rc = take_update(w);
   else if (strcmp(type, "lock_released") == 0) /* PoppyDB: a Java node is done */
     rc = tell_change(w);
@@ -236,8 +232,9 @@ static int take_event(mongo_watch *w, bson_iter_t *event, msg_err *err) {
 static int open_stream(mongo_watch *w, msg_err *err) {
   const msg_mongo_queue *q = w->session->queue;
   bool whole = !q->main || w->reach & MSG_MONGO_REACH_LANES; /* a stream of the database */
+  const unsigned reach = w->reach | (w->store->poppydb ? MSG_MONGO_REACH_LOCKS : 0u);
   msg_auto_bson *match = msg_mongo_join("$and", msg_mongo_interest_match(w->session, &w->interest),
-                                        whole ? msg_mongo_reach(w->session, w->reach) : NULL);
+                                        whole ? msg_mongo_reach(w->session, reach) : NULL);
   msg_auto_bson *project = msg_mongo_wanted_fields();
   return msg_mongo_stream_open(w->store, whole ? q->names.participants : q->main->at.messages,
                                q->names.locks, whole, match, project, &w->stream, err);
@@ -284,7 +281,7 @@ static int count_writes(mongo_watch *w, int64_t *out, msg_err *err) {
   int rc = msg_mongo_take(w->store, "watch", &u, err);
   if (rc != MSG_OK)
     return rc;
-  if (is_of_many(w) || w->store->plain || w->has_no_count) {
+  if (is_of_many(w) || w->store->poppydb || w->has_no_count) {
     msg_mongo_give(&u);
     return msg_err_set(err, MSG_UNSUPPORTED, "watch: there is no count");
   }
@@ -338,8 +335,9 @@ static int say_polling(mongo_watch *w) {
   snprintf(text, sizeof text, "queue '%s' is polled every %lld ms: %s", w->session->queue->name,
            (long long)w->settings.poll_pause_ms,
            w->store->sharded ? "an idle shard would delay a change stream by seconds"
-           : w->store->replicated || w->store->plain ? "use_change_stream is off"
-                                                     : "a standalone server has no change streams");
+           : w->store->replicated || w->store->poppydb
+               ? "use_change_stream is off"
+               : "a standalone server has no change streams");
   msg_mongo_warn(w->store, MSG_MONGO_WARN_POLLING, text);
   return MSG_OK;
 }
@@ -365,7 +363,7 @@ static int watch_new(msg_store *store, const msg_settings *settings, mongo_watch
   w->store = (msg_mongo_store *)store;
   w->first = w;
   w->writes = -1;
-  w->streams = (w->store->replicated || w->store->plain) && !w->store->sharded &&
+  w->streams = (w->store->replicated || w->store->poppydb) && !w->store->sharded &&
                settings->use_change_stream;
   msg_settings_init(&w->settings);
   w->mtx = msg_mutex_new();
@@ -402,11 +400,11 @@ int msg_mongo_watch_open(msg_store *store, const msg_settings *settings, msg_wat
   return rc;
 }
 
-/* A plain server's streams have no filter: a second one would tell everything again. */
+/* On PoppyDB a stream only wakes the waiters, so a flood of events cannot delay an answer. */
 int msg_mongo_watch_split(msg_watch *base, msg_watch **lanes, msg_err *err) {
   mongo_watch *w = (mongo_watch *)base;
   *lanes = NULL;
-  if (!is_of_many(w) || !w->streams || w->store->plain)
+  if (!is_of_many(w) || !w->streams || w->store->poppydb)
     return MSG_OK;
   int rc = watch_new(&w->store->base, &w->settings, &w->lanes, err);
   if (rc != MSG_OK)

@@ -110,15 +110,3 @@ bool msg_mongo_arrival_concerns(const msg_mongo_session *s, const msg_mongo_arri
   msg_mutex_unlock(t->mtx);
   return mine;
 }
-
-bool msg_mongo_gives_back(const bson_iter_t *description) {
-  bson_iter_t it, marks, e;
-  if (bson_iter_recurse(description, &it) &&
-      bson_iter_find_descendant(&it, "updatedFields.topic", &e))
-    return true;
-  return bson_iter_recurse(description, &it) &&
-         bson_iter_find_descendant(&it, "updatedFields.processed_by", &marks) &&
-         BSON_ITER_HOLDS_ARRAY(&marks) && bson_iter_recurse(&marks, &e) &&
-         (!bson_iter_next(&e) ||
-          (BSON_ITER_HOLDS_UTF8(&e) && strcmp(bson_iter_utf8(&e, NULL), MSG_MONGO_DELAYED) == 0));
-}

@@ -20,8 +20,4 @@ void msg_mongo_arrival_read(bson_iter_t *doc, msg_mongo_arrival *out);
 /** May a node of this process want it? */
 bool msg_mongo_arrival_concerns(const msg_mongo_session *s, const msg_mongo_arrival *a);
 
-/** Tells whether an update gives a job back or moves it to another topic. Only a server that does
- *  not filter events sends the `description` of what has changed (plain.h). */
-bool msg_mongo_gives_back(const bson_iter_t *description);
-
 #endif

@@ -118,8 +118,6 @@ static bson_t *new_command(const msg_mongo_stream *s, const bson_t *options, con
                            const bson_t *project) {
   bson_t *command = MSG_BSON({If(is_whole(s)) "aggregate": 1,
                               If(!is_whole(s)) "aggregate": Name(s->cursor.collection)});
-  if (s->store->plain)
-    return MSG_BSON_APPEND(command, {"pipeline": [{"$changeStream": Doc(options)}], "cursor": {}});
   uint32_t seconds, number;
   mongoc_client_session_get_operation_time(s->session, &seconds, &number);
   msg_auto_bson *start = bson_new();
@@ -145,7 +143,7 @@ static void announce(const msg_mongo_stream *s, const char *locks) {
 static int aggregate(msg_mongo_stream *s, const char *collection, const char *locks,
                      const bson_t *options, const bson_t *match, const bson_t *project,
                      msg_err *err) {
-  if (s->store->plain && !is_whole(s))
+  if (s->store->poppydb && !is_whole(s))
     announce(s, locks);
   int rc = find_start(s, collection, err);
   if (rc != MSG_OK)
@@ -193,7 +191,7 @@ static int open_stream(msg_mongo_store *store, const char *collection, const cha
 int msg_mongo_stream_open(msg_mongo_store *store, const char *collection, const char *locks,
                           bool whole, const bson_t *match, const bson_t *project,
                           msg_mongo_stream *out, msg_err *err) {
-  msg_auto_bson *options = MSG_BSON({If(!store->plain) "fullDocument": "default"});
+  msg_auto_bson *options = bson_new();
   const int rc = open_stream(store, collection, locks, whole, options, match, project, out, err);
   if (rc == MSG_OK)
     msg_mongo_interest_follow(store, &out->cursor);

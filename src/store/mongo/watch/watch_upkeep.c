@@ -99,7 +99,7 @@ static bool check_for_claims(msg_mongo_upkeep *k) {
   if (!msg_mongo_interest_claimed(k->session, ready) ||
       msg_mongo_take(k->session->store, "watch", &u, NULL) != MSG_OK)
     return false;
-  if (!bson_has_field(ready, "topic") && !k->session->store->plain)
+  if (!bson_has_field(ready, "topic"))
     msg_mongo_append_any_topic(ready);
   msg_auto_bson *due = msg_mongo_due_filter(now_of(k));
   msg_mongo_wherever_any(k->session, &u, (const bson_t *[]){ready, due}, 2, sweep_at, &w, NULL);
