@@ -170,11 +170,8 @@ class Db:
         if MONGODB:
             with mongod.Admin(mongod.shared_uri()) as admin:
                 name = database_of(self.path)
-                poppydb = is_poppydb(admin)
                 for collection in admin.collections(name):
-                    documents = admin.find(name, collection, exact=True)
-                    if documents or not poppydb:  # which makes every collection that is read
-                        yield "%s %s" % (collection, documents)
+                    yield "%s %s" % (collection, admin.find(name, collection, exact=True))
 
     def running(self, sql):
         """Starts sql in the background. Returns once it runs, because SQLite ignores an earlier interrupt.

@@ -17,7 +17,7 @@ def ack(db, claim, result=None):
     db.rows("INSERT INTO msg_acks(id, token, result) VALUES (?, ?, ?)", claim["id"], claim["token"], result)
 
 
-def check_endings(case, db, topic):
+def check_endings(case, db, topic, may_replace=True):
     """The topic must keep history and have no jobs."""
     job = db.enqueue(topic, "tea")
     db.rows("SELECT msg_retry(?, 'cold')", db.claim(topic)["id"])
@@ -40,8 +40,10 @@ def check_endings(case, db, topic):
     db.rows("COMMIT")
     case.assertEqual([runs(db, job) for job in batch], [[(1, "done", n, None)] for n in range(3)])
 
-    cancelled = {None: db.enqueue(topic), "replaced": db.enqueue(topic, key="k")}
-    cancelled["purged"] = db.enqueue(topic, key="k", on_duplicate="replace")
+    cancelled = {None: db.enqueue(topic)}
+    if may_replace:
+        cancelled["replaced"] = db.enqueue(topic, key="k")
+    cancelled["purged"] = db.enqueue(topic, key="k", on_duplicate="replace" if may_replace else "ignore")
     db.rows("DELETE FROM msg_jobs WHERE id = ?", cancelled[None])
     case.assertEqual(db.one("SELECT msg_purge(?)", topic), 1)
     cancelled["expired"] = db.enqueue(topic, ttl_ms=HOUR_MS)
@@ -50,6 +52,6 @@ def check_endings(case, db, topic):
     for error, job in cancelled.items():
         case.assertEqual(runs(db, job), [(0, "cancelled", None, error)])
 
-    case.assertEqual(db.one("SELECT count(*) FROM msg_runs WHERE topic = ?", topic), 11)
+    case.assertEqual(db.one("SELECT count(*) FROM msg_runs WHERE topic = ?", topic), 11 if may_replace else 10)
     db.rows("DELETE FROM msg_runs WHERE topic = ?", topic)
     case.assertEqual(db.one("SELECT count(*) FROM msg_runs WHERE topic = ?", topic), 0)

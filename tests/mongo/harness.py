@@ -17,6 +17,7 @@ HERE = os.path.dirname(os.path.abspath(__file__))
 sys.path.insert(1, os.path.join(os.path.dirname(HERE), "hosts"))
 import support  # noqa: E402
 from between import Between  # noqa: E402
+from poppydb import PoppyDbProxy  # noqa: E402
 from support import HOUR_MS, clock, costly, mongod, scaled, until, main, Background  # noqa: E402,F401
 
 LAYOUT = support.LAYOUT or "standard"
@@ -259,13 +260,17 @@ class OwnServer(Case):
 
 
 class WithoutTransactions(OwnServer):
-    """A proxy announces the server as PoppyDB, the only supported server that has no transactions."""
+    """A proxy announces the server as PoppyDB, the only supported server on which we use no transactions."""
 
     @classmethod
     def setUpClass(cls):
         super().setUpClass()
-        proxy = cls.enterClassContext(Between(cls.cluster.nodes[0].name, {b"setName\0": b"poppyDB\0"}))
-        os.environ["MSG_TEST_MONGODB_URI"] = f"mongodb://{proxy}/?directConnection=true"
+        cls.poppydb = PoppyDbProxy(cls.cluster.nodes[0].name)
+        os.environ["MSG_TEST_MONGODB_URI"] = f"mongodb://{cls.enterClassContext(cls.poppydb)}/?directConnection=true"
+
+    def tearDown(self):
+        super().tearDown()
+        self.assertEqual(self.poppydb.mistreated, [])
 
 
 class JavaNode:

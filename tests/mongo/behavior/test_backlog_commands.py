@@ -4,6 +4,7 @@ import collections
 
 from harness import HOUR_MS, Case, clock, costly, date, java_message, main, now_ms, oid
 from monitoring.test_many_backlogs import SETTLE, add, add_every_kind
+from poppydb import PoppyDbProxy
 
 BACKLOGS = "SELECT topic FROM msg_backlogs"
 # These are the reads of `sqlite-msg status` and of the dashboard's overview.
@@ -97,8 +98,8 @@ class Work(Case):
 
 
 class PoppyDb(Case):
-    def test_each_topic_keeps_its_cause_without_the_servers_limits(self):
-        self.link(swaps={b"setName\0": b"poppyDB\0"})
+    def test_each_topic_keeps_its_cause(self):
+        self.link(PoppyDbProxy)
         db = self.db("worker")
         db.rows("INSERT INTO msg_policies(topic, keep_ms) VALUES ('*', '1d')")
         for topic, runs in ("a", 2), ("b", 3):

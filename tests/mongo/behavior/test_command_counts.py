@@ -420,10 +420,6 @@ class PoppyDb(Counting, WithoutTransactions):
     test_verbs = Settlements.test_different_verbs_delays_and_reasons
     test_late_acks = Settlements.test_late_acks_hold_and_late_rejections_are_skipped
 
-    def counted(self, most=MOST):
-        """PoppyDB runs no pipelines, so the client reads and updates each of the 100 jobs with three commands."""
-        return super().counted(most and most + 3 * 100)
-
 
 if __name__ == "__main__":
     main()

@@ -1,6 +1,7 @@
 """The counts show a job under the lock of a Java node as claimed, while the limits leave it out as before."""
 
 from harness import HOUR_MS, Case, date, home, java_message, locks, long, main, now_ms, oid
+from poppydb import PoppyDbProxy
 
 COUNTS = "SELECT depth, ready, claimed, dead FROM "
 
@@ -68,7 +69,7 @@ class Multi(Standard):
 
 class PoppyDb(Standard):
     def db(self, *args: object) -> object:
-        self.link(swaps={b"setName\0": b"poppyDB\0"})
+        self.link(PoppyDbProxy)
         db = super().db(*args)
         self.assertIn("PoppyDB", db.one("SELECT value FROM msg_doctor WHERE item = 'server'"))
         return db

@@ -1,4 +1,4 @@
-"""A server without transactions, which is announced as PoppyDB. Waits poll, as without change streams."""
+"""A server that is announced as PoppyDB, so that no transactions are used. Waits poll, as without change streams."""
 import contextlib
 import json
 import sqlite3
@@ -76,11 +76,11 @@ class PoppyDb(WithoutTransactions):
     def test_history(self):
         n = self.db("a")
         keep_history(n)
-        check_endings(self, n, "t")
+        check_endings(self, n, "t", may_replace=False)
 
     def test_options_that_need_transactions_fail_at_the_call(self):
         n = self.db("a", {"dispatch": "concurrent"})
-        for options in {"part_of": "s"}, {"wait_for": "s"}, {"key": "k", "on_duplicate": "keep"}:
+        for options in {"part_of": "s"}, {"wait_for": "s"}, *({"key": "k", "on_duplicate": r} for r in ("keep", "replace")):
             for begin in "SELECT 1", "BEGIN":
                 n.rows(begin)
                 self.assertFails("msg: UNSUPPORTED", lambda o=options: n.enqueue("t", **o))

@@ -174,9 +174,11 @@ class PoppyDb(CompensationCase, WithoutTransactions):
             self.n.enqueue("t", "first", **options)
 
     def test_a_retry_stores_the_job_of_a_lone_key(self):
-        for key, first in enumerate([{}, {"id": ID}, {"on_duplicate": "replace"}]):
-            with self.subTest(first):
+        # Version 0.9.0 could leave the key of a replacement behind.
+        for key, (first, pending) in enumerate([({}, "send"), ({"id": ID}, "send"), ({}, "replace")]):
+            with self.subTest(first=first, pending=pending):
                 self.interrupt("msg_keys", key=str(key), **first)
+                self.admin.update(self.database, "msg_keys", {"pending": "send"}, {"$set": {"pending": pending}})
                 id = self.n.enqueue("t", "second", key=str(key))
                 self.assertEqual(self.n.state(id), "ready")
                 self.assertEqual(self.n.enqueue("t", "third", key=str(key)), id)

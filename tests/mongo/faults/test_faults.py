@@ -7,6 +7,7 @@ import time
 from harness import Background, Between, OwnServer, home, main, mongod  # first: it says where the messages are
 import support
 from load import CAST, TOPIC, Batch, Bulk, Case, Consumer, Load, Sender
+from poppydb import PoppyDbProxy
 
 
 class Primary(Case):
@@ -166,7 +167,7 @@ class Opening(support.Case):
 
     def test_poppydb(self):
         """It tells by its hello what it is; otherwise this one is what the tests have."""
-        with Between(self.host, {b"setName\0": b"poppyDB\0"}) as host:
+        with PoppyDbProxy(self.host) as host:
             db = support.connect(self.path)
             self.addCleanup(db.close)
             db.execute("SELECT msg_open(?)", ("mongodb://%s/as_poppydb?directConnection=true" % host,))
@@ -177,6 +178,11 @@ class Opening(support.Case):
             got = db.execute("SELECT value, msg_ack(id, token) FROM msg_claim('t')").fetchall()
             self.assertEqual(got, [("x", 1)])
             db.execute("SELECT msg_close()").fetchall()
+
+    def test_an_old_poppydb(self):
+        for version in "5.0.0-ALPHA", "6.3.18":
+            with PoppyDbProxy(self.host, version) as host:
+                self.refused(f"mongodb://{host}/d?directConnection=true", "UNSUPPORTED", version, "PoppyDB 7.0.0 or later")
 
     def refused_with(self, swaps, *words):
         with Between(self.host, swaps) as host:

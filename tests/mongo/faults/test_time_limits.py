@@ -4,6 +4,7 @@ import collections
 import struct
 
 from harness import HOLD_POINTS, Hold, OwnServer, clock, main, support, until
+from poppydb import PoppyDbProxy
 
 WRITES = {"insert", "update", "delete", "findAndModify", "commitTransaction", "createIndexes", "drop",
           "renameCollection"}
@@ -49,9 +50,9 @@ class TimeLimits(OwnServer):
 
     @support.fresh_database
     def test_every_write_to_poppydb_has_a_limit(self):
-        link = self.link(swaps={b"setName\0": b"poppyDB\0"})
+        link = self.link(PoppyDbProxy)
         self.use_every_kind_of_write("standard")
-        self.assert_limited(link, {"insert", "update", "delete"})
+        self.assert_limited(link, {"insert", "update", "delete", "findAndModify"})
 
     def test_the_limit_is_the_time_that_the_call_has_left(self):
         link = self.link()

@@ -48,19 +48,19 @@ static void remember_claim(msg_mongo_session *s, const msg_settle_item *item) {
   msg_message_clear(&job);
 }
 
-static void reject_deleted_job(bool is_plain) {
+static void reject_deleted_job(bool is_poppydb) {
   char uri[1200];
   msg_store *store;
   msg_session *session;
   msg_settings settings;
   msg_err err = MSG_ERR_INIT;
-  (void)snprintf(database, sizeof database, "java_jobs_%d_%ld", is_plain, (long)getpid());
+  (void)snprintf(database, sizeof database, "java_jobs_%d_%ld", is_poppydb, (long)getpid());
   mongod_database(database, NULL, uri, sizeof uri);
   msg_settings_init(&settings);
   assert_int_equal(mongo_open_connected(uri, &store, NULL), MSG_OK);
   assert_int_equal(store->ops->session_open(store, NULL, "msg", &settings, &session, NULL), MSG_OK);
   msg_mongo_session *s = (msg_mongo_session *)session;
-  if (is_plain) {
+  if (is_poppydb) {
     s->store->poppydb = true;
     s->store->replicated = false;
   }

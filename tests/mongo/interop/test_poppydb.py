@@ -5,7 +5,9 @@ import time
 
 from endings import check_endings, keep_history
 from harness import Background, Between, Case, clock, date, home, java_message, locks, main, mongod, now_ms, oid, until
+from poppydb import PoppyDbProxy
 import support
+import wire
 
 
 class PoppyDb(Case):
@@ -13,12 +15,16 @@ class PoppyDb(Case):
         super().setUp()
         self.real = support.is_poppydb(self.admin)
         host = mongod.shared_uri().partition("://")[2].partition("/")[0]
-        self.between = Between(host, {} if self.real else {b"setName\0": b"poppyDB\0"})
+        self.between = Between(host) if self.real else PoppyDbProxy(host)
         self.target = "mongodb://%s/%s?directConnection=true" % (
             self.enterContext(self.between), self.database)
 
-    def node(self, **options):
-        n = self.db(load=False)
+    def tearDown(self):
+        super().tearDown()
+        self.assertEqual(getattr(self.between, "mistreated", []), [])
+
+    def node(self, file="", **options):
+        n = self.db(path=self.path + file, load=False)
         n.con.enable_load_extension(True)
         n.con.load_extension(support.MSG_SO)
         n.one("SELECT msg_open(?, ?)", self.target, json.dumps(options))
@@ -39,7 +45,7 @@ class PoppyDb(Case):
     def test_history(self):
         n = self.node()
         keep_history(n)
-        check_endings(self, n, "t")
+        check_endings(self, n, "t", may_replace=False)
 
     def test_a_job_is_found_and_mended(self):
         n = self.node()
@@ -108,6 +114,97 @@ class PoppyDb(Case):
             sender.result(120)
         self.assertEqual(len(self.find()), 2 * len(nodes) * groups)
         self.assertEqual(len(self.find({"sq.head": True})), groups)
+
+    def test_delays_leases_and_lifetimes_end(self):
+        n = self.node()
+        delayed, claimed = n.enqueue("delayed", delay_ms="1h"), n.enqueue("claimed", key="$$NOW")
+        n.enqueue("mortal", ttl_ms="1h")
+        n.claim("claimed", support.HOUR_MS)
+        counts = "SELECT sum(ready), sum(delayed), sum(claimed) FROM msg_topics"
+        self.assertEqual(n.rows(counts), [(1, 1, 1)])
+        clock.advance(2 * support.HOUR_MS)
+        self.assertEqual(n.rows(counts), [(2, 0, 0)])
+        self.assertEqual(n.column("SELECT id FROM msg_jobs WHERE key = '$$NOW'"), [claimed])
+        self.assertEqual(sorted(job["id"] for job in n.claims("*", 5)), sorted([delayed, claimed]))
+
+    def test_the_server_counts_and_searches(self):
+        n = self.node()
+        n.rows("INSERT INTO msg_jobs(topic, value) SELECT 't', printf('%d: %.500c', value, 'x') FROM json_each(?)",
+               json.dumps(list(range(400))))
+        before = self.between.downloaded_bytes
+        self.assertEqual(n.rows("SELECT topic, ready FROM msg_topics"), [("t", 400)])
+        self.assertEqual(n.one("SELECT count(*) FROM msg_jobs WHERE value LIKE '123:%'"), 1)
+        self.assertLess(self.between.downloaded_bytes - before, 400 * 500 / 4)
+
+    def test_a_range_of_text_has_the_order_of_sqlite(self):
+        n = self.node()
+        keys = ["z", "\uffee", "\U0001f600"]
+        for key in keys:
+            n.enqueue("t", key=key)
+        self.between.commands.clear()
+        for at, key in enumerate(keys):
+            self.assertEqual(n.column("SELECT key FROM msg_jobs WHERE key > ? ORDER BY key", key), keys[at + 1:])
+            self.assertEqual(n.column("SELECT key FROM msg_jobs WHERE key < ? ORDER BY key", key), keys[:at])
+        # The stand-in sorts as MongoDB does, so this is what shows that PoppyDB's order has no say.
+        self.assertEqual([key for key in keys if any(wire.encode_element("$gt", key) in c.body for c in self.between.commands)], ["z"])
+
+    def before_insert(self, collection, action):
+        """Runs the action once, while the next insert into the collection waits."""
+        once = threading.Semaphore()
+
+        def observe(_, piece):
+            if wire.encode_element("insert", collection) in piece and once.acquire(blocking=False):
+                action()
+        self.between.observe = observe
+
+    def test_a_rival_sends_one_key_of_a_batch(self):
+        first, second = self.node(), self.node(".other")
+        for n in first, second:
+            n.enqueue("other", key="other")
+        for collection in "msg_keys", "msg":
+            with self.subTest(collection):
+                ids = []
+                self.before_insert(collection, lambda c=collection, ids=ids: ids.append(second.enqueue(c, key="b")))
+                first.rows("INSERT INTO msg_jobs(topic, key) VALUES (?1, 'a'), (?1, 'b'), (?1, NULL), (?1, 'c')", collection)
+                jobs = dict(first.rows("SELECT key, id FROM msg_jobs WHERE topic = ?", collection))
+                self.assertEqual(len(self.find({"topic": collection})), 4)
+                self.assertEqual((jobs.keys(), [jobs["b"]]), ({"a", "b", "c", None}, ids))
+                self.assertEqual([second.enqueue(collection, key=key) for key in "abc"], [jobs[key] for key in "abc"])
+
+    def test_senders_of_one_key_get_one_id(self):
+        nodes, keys = [self.node(file) for file in "abc"], [f"k{n}" for n in range(30)]
+        together = threading.Barrier(len(nodes), timeout=support.PATIENCE_S)
+
+        def send(n):
+            return [(together.wait(), n.enqueue("t", key=key))[1] for key in keys]
+        first, *others = [sender.result(120) for sender in [Background(send, n) for n in nodes]]
+        self.assertEqual(others, [first, first])
+        self.assertEqual(len(self.find()), len(keys))
+
+    def test_a_batch_with_a_taken_id_stores_nothing(self):
+        n = self.node()
+        taken = n.enqueue("old")
+        three = "INSERT INTO msg_jobs(topic, key, id) VALUES ('t', NULL, NULL), ('t', 'k', ?), ('t', NULL, NULL)"
+        self.assertFails(f"EXISTS: send: a message with id {taken} exists", n.rows, three, taken)
+        self.assertEqual(self.find({"topic": "t"}), [])
+        self.assertNotEqual(n.enqueue("t", key="k"), taken)
+
+    def test_a_lost_race_for_a_key_does_not_hide_a_taken_id(self):
+        first, second = self.node(), self.node(".other")
+        taken = first.enqueue("old", key="old")
+        second.enqueue("old", key="old")
+        self.before_insert("msg_keys", lambda: second.enqueue("t", key="b"))
+        self.assertFails("EXISTS", first.rows, "INSERT INTO msg_jobs(topic, key, id) VALUES ('t', 'a', ?), ('t', 'b', NULL)", taken)
+        self.assertEqual(first.column("SELECT key FROM msg_jobs WHERE topic = 't'"), ["b"])
+
+    def test_a_users_unique_index_refuses_a_job_with_a_key_or_a_group(self):
+        n = self.node()
+        n.enqueue("t", "same")
+        index = {"key": {"value": 1}, "name": "users", "unique": True}
+        self.admin.run(self.database, {"createIndexes": "msg", "indexes": [index]})
+        self.addCleanup(self.admin.run, self.database, {"dropIndexes": "msg", "index": "users"})
+        for options in {"key": "k"}, {"group": "g"}:
+            self.assertFails("EXISTS", lambda options=options: n.enqueue("t", "same", **options))
 
     def unlock_wakes(self, layout):
         n = self.node(layout=layout)

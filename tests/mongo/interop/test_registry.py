@@ -337,7 +337,7 @@ class Sweep(Lanes):
 class Slow(Lanes, OwnServer):
     """The owner comes, and is sent something, between the sweeper's look at him and its rename of his lane."""
 
-    def sweep_slowly(self, swaps=None):
+    def sweep_slowly(self):
         """Until the sweeper has seen an orphan, and is about to rename it; the lane."""
         lane, arrived, self.may_rename = self.lane("owner"), threading.Event(), threading.Event()
 
@@ -345,7 +345,7 @@ class Slow(Lanes, OwnServer):
             arrived.set()
             self.may_rename.wait()
 
-        self.enterContext(intercepted(self, "renameCollection", f"{self.database}.{lane}", hold, swaps))
+        self.enterContext(intercepted(self, "renameCollection", f"{self.database}.{lane}", hold))
         self.node("sweeper")
         self.addCleanup(self.may_rename.set)
         until(arrived.is_set)
@@ -372,18 +372,6 @@ class Slow(Lanes, OwnServer):
         self.let_rename(lane)
         self.assertEqual(owner.wait(None, 20000)["id"], id)
         until(lambda: "delete_at_1" in self.indexes(lane))
-
-    def test_by_copies_where_a_rename_replaces(self):
-        """PoppyDB, as which this server poses to the sweeper: nothing is renamed to where new messages may be."""
-        lane = self.sweep_slowly({b"setName\0": b"poppyDB\0"})
-        uuid = self.uuid(lane)
-        self.announce("owner", implementation="DualChannelMessaging")
-        message = java_message("t", recipients=["owner"])
-        self.insert(message, collection=lane)
-        self.let_rename(lane)
-        until(lambda: [m["_id"] for m in self.find({}, lane)] == [message["_id"]])
-        self.assertNotEqual(self.uuid(lane), uuid)
-        until(lambda: not any("dropped" in c for c in self.collections()))
 
     def uuid(self, collection):
         reply = self.admin.run(self.database, {"listCollections": 1, "filter": {"name": collection}})

@@ -76,7 +76,10 @@ static void diagnose(const mongoc_uri_t *uri, msg_err *err) {
 
 /* Old versions have only the second name. */
 static bool is_poppydb(const bson_t *hello) {
-  return msg_mongo_get_int(hello, "poppyDB", 0) || msg_mongo_get_int(hello, "morphiumServer", 0);
+  bson_iter_t it;
+  return (bson_iter_init_find(&it, hello, "poppyDB") ||
+          bson_iter_init_find(&it, hello, "morphiumServer")) &&
+         bson_iter_as_bool(&it);
 }
 
 /* An older PoppyDB silently leaves out the parts of a query that it cannot compute. Its wire version

@@ -4,9 +4,14 @@
 
 #include "store/mongo/client/store.h"
 
-/* PoppyDB is Morphium's own server. It runs the same queries as MongoDB, apart from $$NOW (clock.h),
- * and has change streams but no journal. Each of its transactions copies all its data, so we use
- * none, and `replicated` is false even if it has several members. */
+/* PoppyDB is Morphium's own server. Each of its transactions copies all its data, so we use none, and
+ * `replicated` is false even if it has several members. It has change streams, but no journal.
+ *
+ * It gets the same queries as MongoDB, so a template must allow for these limits of version 7.0.0:
+ * - It refuses $sampleRate and $toHashedIndexKey.
+ * - The server's time must come from Now, which the client can replace (clock.h).
+ * - $$REMOVE must be the whole value of a field of $set. Inside an object, it makes the document
+ *   unreadable. */
 
 /** Meet the first server: sets replicated, sharded and poppydb of the store. This asks
  *  nothing if the pools have had an answer in the last seconds.

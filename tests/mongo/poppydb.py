@@ -1,0 +1,85 @@
+"""A `Between` that lets a MongoDB answer as PoppyDB 7.0.0 does, where the two are known to differ."""
+
+import re
+
+import wire
+from between import Between
+
+UNKNOWN_OPERATORS = "$sampleRate", "$toHashedIndexKey"
+NOW, MISSING_FIELD = b"$$NOW\0", b"$_NOW\0"  # An expression takes a missing field for null.
+# Each of these names has the length of the one that it replaces, so that the reply keeps its size.
+RENAMED = {b"setName\0": b"poppyDB\0", b"postBatchResumeToken\0": b"postBatchUnusedField\0"}
+ANY_PATTERN, OTHER_PATTERN, NO_PATTERN = rb"keyPattern\0", rb"keyPattern\0(?!....\x10_id\0)", b"keyUnknown\0"
+
+
+def refusal_of(command):
+    """Returns the text with which PoppyDB refuses the command, or None."""
+    request = wire.decode(command.body)
+    if request.get("writeConcern", {}).get("j"):
+        return "cannot use 'j' option when a host does not have journaling enabled"
+    return next((f"unknown operator: {name}" for name in UNKNOWN_OPERATORS if f"{name}\0".encode() in command.body), None)
+
+
+def times_outside_updates(message, at=wire.BODY_OFFSET, operator=""):
+    """Yields the position of each $$NOW that is an operand, and no part of an update's changes."""
+    for kind, name, start, end in wire.elements(message, at):
+        if kind == wire.STRING and message[start + 4 : end] == NOW and operator not in ("$in", "$literal", ""):
+            yield start + 4
+        elif kind in (wire.DOCUMENT, wire.ARRAY) and name not in ("u", "update"):
+            yield from times_outside_updates(message, start, name if name.startswith("$") else "")
+
+
+def with_duplicates_as_in_poppydb(reply, command):
+    """PoppyDB names only the index on _id, and only in an unordered insert. An ordered one blames its first document."""
+    reply = reply.replace(b"index: _id_ dup key", b"Duplicate _id! Key ")
+    if command.name == "insert" and wire.decode(command.body).get("ordered") is False:
+        return re.sub(OTHER_PATTERN, NO_PATTERN, reply, flags=re.DOTALL)
+    if command.name == "insert":
+        reply = re.sub(rb"\x10index\0....", b"\x10index\0" + bytes(4), reply, flags=re.DOTALL)
+    return re.sub(ANY_PATTERN, NO_PATTERN, reply)
+
+
+class PoppyDbProxy(Between):
+    """`mistreated` lists the commands that it has refused, or in which it has taken $$NOW for null."""
+
+    def __init__(self, host, version="7.0.0", **how):
+        super().__init__(host, **how)
+        self.version, self.mistreated = version, []
+        self.asked = {}  # This has the last command of each client's socket.
+
+    def holds_requests(self):
+        return True
+
+    def error_for(self, command, message):
+        if text := refusal_of(command):
+            self.mistreated.append(command)
+            return {"code": 2, "codeName": "BadValue", "errmsg": text}
+        return super().error_for(command, message)
+
+    def admit(self, client, message, command, is_held):
+        self.asked[client] = command
+        message = super().admit(client, message, command, is_held)
+        if command and NOW in message and (times := list(times_outside_updates(message))):
+            self.mistreated.append(command)
+            for at in times:
+                message = message[:at] + MISSING_FIELD + message[at + len(NOW) :]
+        return message
+
+    def replies(self, server, client):
+        unread = bytearray()
+        try:
+            for piece in super().replies(server, client):
+                unread += piece
+                while message := wire.take_message(unread):
+                    yield self.translate(message, self.asked[client])
+        finally:
+            self.asked.pop(client, None)
+
+    def translate(self, reply, command):
+        if command and command.name == "buildInfo":
+            return wire.message_of({"version": self.version, "ok": 1.0}, answers=wire.int32_at(reply, 8))
+        for name, other in RENAMED.items():
+            reply = reply.replace(name, other)
+        if command and b"writeErrors\0" in reply:
+            return with_duplicates_as_in_poppydb(reply, command)
+        return reply
