@@ -8,13 +8,29 @@ from between import Between
 UNKNOWN_OPERATORS = "$sampleRate", "$toHashedIndexKey"
 NOW, MISSING_FIELD = b"$$NOW\0", b"$_NOW\0"  # An expression takes a missing field for null.
 # Each of these names has the length of the one that it replaces, so that the reply keeps its size.
-RENAMED = {b"setName\0": b"poppyDB\0", b"postBatchResumeToken\0": b"postBatchUnusedField\0"}
+RENAMED = {
+    b"setName\0": b"poppyDB\0",
+    b"postBatchResumeToken\0": b"postBatchUnusedField\0",
+    b"topologyVersion\0": b"topologyUnknown\0",
+}
+HELLO, UNKNOWN_COMMAND = b"\x10hello\0", b"\x10olleh\0"
 ANY_PATTERN, OTHER_PATTERN, NO_PATTERN = rb"keyPattern\0", rb"keyPattern\0(?!....\x10_id\0)", b"keyUnknown\0"
 
 
+def ignores_local_field(value):
+    """Tells whether a part of a request has a $lookup with both a pipeline and a localField."""
+    if isinstance(value, dict):
+        return {"localField", "pipeline"} <= value.keys() or any(map(ignores_local_field, value.values()))
+    return isinstance(value, list) and any(map(ignores_local_field, value))
+
+
 def refusal_of(command):
-    """Returns the text with which PoppyDB refuses the command, or None."""
+    """Returns an error's text if PoppyDB refuses the command or gives a wrong answer to it, and otherwise None."""
     request = wire.decode(command.body)
+    if ignores_local_field(request):
+        return "the pipeline of this $lookup would get all documents"
+    if command.name == "getMore" and b"\x12batchSize\0" in command.body:
+        return "the batchSize of an aggregation's getMore must have 32 bits"
     if request.get("writeConcern", {}).get("j"):
         return "cannot use 'j' option when a host does not have journaling enabled"
     return next((f"unknown operator: {name}" for name in UNKNOWN_OPERATORS if f"{name}\0".encode() in command.body), None)
@@ -40,11 +56,14 @@ def with_duplicates_as_in_poppydb(reply, command):
 
 
 class PoppyDbProxy(Between):
-    """`mistreated` lists the commands that it has refused, or in which it has taken $$NOW for null."""
+    """`mistreated` lists the commands that it has refused, or in which it has taken $$NOW for null.
+
+    `heartbeats` counts the refused heartbeats, after each of which the driver closes all its connections.
+    """
 
     def __init__(self, host, version="7.0.0", **how):
         super().__init__(host, **how)
-        self.version, self.mistreated = version, []
+        self.version, self.mistreated, self.heartbeats = version, [], 0
         self.asked = {}  # This has the last command of each client's socket.
 
     def holds_requests(self):
@@ -59,6 +78,9 @@ class PoppyDbProxy(Between):
     def admit(self, client, message, command, is_held):
         self.asked[client] = command
         message = super().admit(client, message, command, is_held)
+        if not command and HELLO in message:
+            self.heartbeats += 1
+            return message.replace(HELLO, UNKNOWN_COMMAND)
         if command and NOW in message and (times := list(times_outside_updates(message))):
             self.mistreated.append(command)
             for at in times:

@@ -169,9 +169,13 @@ static int meet(msg_mongo_store *s, const char *key, const mongoc_uri_t *uri, bo
   if (rc != MSG_OK)
     return rc;
   rc = msg_mongo_server_meet(s, uri, is_optional, err);
+  if (rc == MSG_OK && s->poppydb == s->cluster->poppydb)
+    return MSG_OK;
+  msg_mongo_cluster_retire(s->cluster);
   if (rc != MSG_OK)
-    msg_mongo_cluster_retire(s->cluster);
-  return rc;
+    return rc;
+  msg_mongo_cluster_release(s->cluster, 0);
+  return msg_mongo_cluster_acquire(s, key, uri, err);
 }
 
 /* Connects a scratch store, so that no lock is held while the network is waited for. The first

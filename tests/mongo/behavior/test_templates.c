@@ -43,18 +43,16 @@ static void values_keep_their_types(void **state) {
                                                BCON_INT64(5), "]", "}"));
 }
 
-static void a_time_is_bound_outside_the_changes_of_an_update(void **) {
-  msg_auto_bson *command = MSG_BSON({
-    "updates": [{"q": {"key": {"$in": [Text("$$NOW")]}, "$expr": {"$gt": ["$a", Now(5)]}},
-                 "u": [{"$set": {"a": Now(6)}}]}],
-    "update": [{"$set": {"a": Now(7)}}], "fields": {"a": Now(8), "b": Literal("$$NOW")}});
-  assert_bson(msg_mongo_template_at(command, 100),
-              MSG_BSON({
-    "updates": [{"q": {"key": {"$in": [Text("$$NOW")]},
-                       "$expr": {"$gt": ["$a", {"$add": [Date(100), Long(5)]}]}},
-                 "u": [{"$set": {"a": Now(6)}}]}],
-    "update": [{"$set": {"a": Now(7)}}],
-    "fields": {"a": {"$add": [Date(100), Long(8)]}, "b": Literal("$$NOW")}}));
+static void a_time_is_bound_but_no_data_of_a_user(void **) {
+  msg_auto_bson *data = MSG_BSON({"a": Now(1)});
+  msg_auto_bson *command = MSG_BSON({"updates": [
+    {"q": {"key": {"$in": [Text("$$NOW")]}, "$expr": {"$gt": ["$a", Now(5)]}},
+     "u": [{"$set": {"a": Now(6), "b": {"$literal": Doc(data)}}}]},
+    {"q": {}, "u": {"$set": Doc(data)}}]});
+  assert_bson(msg_mongo_template_at(command, 100), MSG_BSON({"updates": [
+    {"q": {"key": {"$in": [Text("$$NOW")]}, "$expr": {"$gt": ["$a", {"$add": [Date(100), Long(5)]}]}},
+     "u": [{"$set": {"a": {"$add": [Date(100), Long(6)]}, "b": {"$literal": Doc(data)}}}]},
+    {"q": {}, "u": {"$set": Doc(data)}}]}));
 }
 
 static void no_key_has_a_special_meaning(void **state) {
@@ -297,7 +295,7 @@ int main(void) {
       cmocka_unit_test(a_condition_leaves_out_one_item),
       cmocka_unit_test(a_malformed_template_leaves_no_usable_part),
       cmocka_unit_test(a_redrive_from_apart_numbers_its_last_stage),
-      cmocka_unit_test(a_time_is_bound_outside_the_changes_of_an_update),
+      cmocka_unit_test(a_time_is_bound_but_no_data_of_a_user),
       cmocka_unit_test(the_check_finds_faults),
       cmocka_unit_test(every_template_of_the_adapter_is_sound),
   };

@@ -40,7 +40,7 @@ class PoppyDb(WithoutTransactions):
         self.fail_point("off")
         self.assertEqual((len(self.find({"_id.k": "k"}, "msg_keys")), self.find({"topic": "t"})), (1, []))
         self.assertEqual(n.state(n.enqueue("t", **options)), "ready")
-        self.assertFails("EXISTS", lambda: n.enqueue("t", **options))
+        self.assertEqual((n.enqueue("t", **options), len(self.find({"topic": "t"}))), (options["id"], 1))
 
     def test_signals_are_refused_but_a_sleep_has_its_name(self):
         n = self.db("a")

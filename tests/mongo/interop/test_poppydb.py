@@ -136,6 +136,22 @@ class PoppyDb(Case):
         self.assertEqual(n.one("SELECT count(*) FROM msg_jobs WHERE value LIKE '123:%'"), 1)
         self.assertLess(self.between.downloaded_bytes - before, 400 * 500 / 4)
 
+    def test_a_sorted_query_reads_several_batches(self):
+        n = self.node()
+        n.rows("INSERT INTO msg_jobs(topic, value) SELECT 't', value FROM json_each(?)", json.dumps(list(range(350))))
+        for order in "timestamp", "id":
+            self.assertCountEqual(n.column(f"SELECT value FROM msg_jobs ORDER BY {order}"), range(350))
+
+    def test_no_heartbeat_ends_the_change_stream(self):
+        n = self.node()
+        self.assertEqual(n.rows("SELECT * FROM msg_watch('t', 0)"), [])
+        before = getattr(self.between, "heartbeats", 0)
+        time.sleep(3)  # MongoDB gets a heartbeat each second.
+        n.enqueue("t")
+        self.assertEqual(n.column("SELECT event FROM msg_watch('t', 15000, 1)"), ["sent"])
+        # The pool that has met the server may have sent one before it was closed.
+        self.assertLessEqual(getattr(self.between, "heartbeats", 0), before + 1)
+
     def test_a_range_of_text_has_the_order_of_sqlite(self):
         n = self.node()
         keys = ["z", "\uffee", "\U0001f600"]

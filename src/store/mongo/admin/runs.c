@@ -62,17 +62,18 @@ static void listing_close(msg_runs *base) {
 
 static const struct msg_runs_ops LISTING_OPS = {listing_next, listing_close};
 
-static bson_t *filter_of(const msg_run_filter *f) {
+static bson_t *filter_of(const msg_run_filter *f, bool poppydb) {
   msg_auto_bson *ids = f->id ? msg_mongo_run_ids(f->id) : NULL;
   return MSG_BSON({
     "finished_at": {"$gte": Date(f->from_ms), "$lte": Date(f->to_ms)},
     If(f->topic) "topic": Text(f->topic),
+    If(f->topic_count && poppydb) "topic": {"$in": Texts(f->topics, f->topic_count)},
     If(f->outcome) "outcome": Name(f->outcome ? msg_outcome_name(f->outcome) : NULL),
     /* With all five outcomes named, the server merges their index scans instead of sorting. */
     If(!f->outcome && f->newest_first && !f->topic && !f->topic_count && !f->id)
       "outcome": {"$in": ["done", "failed", "lost", "dead", "cancelled"]},
     If(f->id) "_id": Doc(ids),
-    ...Take(msg_mongo_search_query(&f->search, "value_type"))});
+    ...Take(msg_mongo_search_query(&f->search, "value_type", !poppydb))});
 }
 
 static bson_t *options_of(const msg_run_filter *f, const msg_mongo_store *store) {
@@ -94,14 +95,14 @@ static bson_t *options_of(const msg_run_filter *f, const msg_mongo_store *store)
 }
 
 /* This pipeline runs the query once for each topic, so that an index ends each after `batch` runs.
- * It needs one document to start from. */
+ * It needs one document to start from. PoppyDB cannot run it (server.h). */
 static bson_t *for_each_topic(const char *runs, const msg_run_filter *f) {
   return MSG_BSON([
     {"$limit": 1},
     {"$project": {"topic": {"$literal": Texts(f->topics, f->topic_count)}}},
     {"$unwind": "$topic"},
     {"$lookup": {"from": Name(runs), "localField": "topic", "foreignField": "topic", "as": "run",
-                 "pipeline": [{"$match": Take(filter_of(f))},
+                 "pipeline": [{"$match": Take(filter_of(f, false))},
                               {"$sort": {"finished_at": -1}},
                               {"$limit": Long((int64_t)f->batch)},
                               {"$unset": ["value", "result", "error", "detail"]}]}},
@@ -123,8 +124,8 @@ int msg_mongo_runs_find(msg_session *base, const msg_run_filter *filter, msg_run
   }
   l->now_ms = msg_mongo_now_ms(s->store);
   l->batch = !filter->batch && !filter->search.n;
-  const bool by_topic = filter->topic_count > 0;
-  msg_auto_bson *query = by_topic ? for_each_topic(s->queue->runs, filter) : filter_of(filter);
+  const bool by_topic = filter->topic_count && !s->store->poppydb;
+  msg_auto_bson *query = by_topic ? for_each_topic(s->queue->runs, filter) : filter_of(filter, s->store->poppydb);
   msg_auto_bson *opts = by_topic ? NULL : options_of(filter, s->store);
   rc = msg_mongo_query(&l->u, s->queue->runs, "runs", query, opts, &l->cursor, &l->first, err);
   if (rc != MSG_OK)

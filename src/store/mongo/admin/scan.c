@@ -107,7 +107,7 @@ int msg_mongo_scan_begin(msg_mongo_scan *scan, msg_mongo_session *s, const msg_f
                          msg_err *err) {
   *scan = (msg_mongo_scan){.s = s, .now_ms = msg_mongo_now_ms(s->store)};
   if (f->id_count != 1)
-    scan->search = msg_mongo_search_query(&f->search, "sq.type");
+    scan->search = msg_mongo_search_query(&f->search, "sq.type", !s->store->poppydb);
   if (f->descending)
     memset(&scan->last, 0xFF, sizeof scan->last);
   bool uses_deliver_at = f->order == MSG_ORDER_DELIVERY || f->order == MSG_ORDER_DELIVER_AT;

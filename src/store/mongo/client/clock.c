@@ -4,7 +4,6 @@
 
 #include "base/clock.h"
 #include "store/mongo/client/cluster.h"
-#include "store/mongo/format/document.h"
 #include "store/mongo/format/template.h"
 
 #define INTERVAL_MS 5000
@@ -40,7 +39,8 @@ int64_t msg_mongo_now_ms(const msg_mongo_store *store) {
 bson_t *msg_mongo_bind_now(const msg_mongo_store *store, const bson_t *doc) {
   if (!store->poppydb || !doc)
     return NULL;
-  return msg_mongo_template_at(doc, msg_clock_mono_ms() + store->cluster->clock.least_epoch_ms);
+  /* Each Now has added the tests' shift already. */
+  return msg_mongo_template_at(doc, msg_mongo_now_ms(store) - msg_clock_shifted());
 }
 
 /* A machine that wakes from suspension also sees a step, but there the monotonic clock is the one
@@ -91,7 +91,6 @@ void msg_mongo_clock_update(msg_mongo_store *store, mongoc_client_t *client, con
   msg_mongo_clock_sample best, next;
   if (!read_sample(hello, &best))
     return;
-  clock->least_epoch_ms = msg_mongo_get_int(hello, "localTime", 0) - msg_clock_mono_ms();
   int64_t offset_ms = msg_mongo_clock_offset_ms(store);
   const int64_t error_ms = llabs(best.offset_ms - offset_ms);
   /* One quick reply is enough to confirm that the clocks agree. */

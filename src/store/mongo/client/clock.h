@@ -11,8 +11,6 @@
 typedef struct msg_mongo_clock {
   _Atomic int64_t offset_ms; /* The server's time minus the wall clock. */
   _Atomic int64_t epoch_ms;  /* The server's time minus the monotonic clock. */
-  /* This is like `epoch_ms`, but follows every measurement, and errs only towards the past. */
-  _Atomic int64_t least_epoch_ms;
   _Atomic int64_t due_ms; /* The monotonic time of the next measurement. */
 } msg_mongo_clock;
 
@@ -21,9 +19,10 @@ int64_t msg_mongo_now_ms(const msg_mongo_store *store);
 /** The server's time minus this machine's; 0 if they agree within the round trip. Never blocks. */
 int64_t msg_mongo_clock_offset_ms(const msg_mongo_store *store);
 
-/** PoppyDB takes $$NOW for null, except in the pipeline of an update. For that server, this returns
- *  a copy of a query or command in which every other Now counts from the server's time as it was
- *  last measured. It returns NULL for MongoDB, and for a NULL document. */
+/** PoppyDB takes $$NOW for null in a filter or an aggregation. For that server, this returns a copy
+ *  of a query or command in which each Now counts from msg_mongo_now_ms. That includes updates, so
+ *  that a filter never lags behind a time that this process has written. It returns NULL for
+ *  MongoDB, and for a NULL document. */
 bson_t *msg_mongo_bind_now(const msg_mongo_store *store, const bson_t *doc);
 
 /** Whether the last measurement is old, or the wall clock has stepped since. */

@@ -14,6 +14,9 @@
 /* A server that refused a connection is tried again after this time, unless the connection string
  * has heartbeatFrequencyMS. libmongoc would wait 10 s. */
 #define HEARTBEAT_MS 1000
+/* PoppyDB refuses the `hello` of a heartbeat, which comes as an OP_QUERY. libmongoc would then close
+ * all connections, and the server would end their cursors. */
+#define NO_HEARTBEAT_MS INT32_MAX
 /* How long a change stream's reply may be overdue. */
 #define ANSWER_MS 4000
 
@@ -219,12 +222,13 @@ static void on_heartbeat(const mongoc_apm_server_heartbeat_started_t *event) {
 }
 
 /* Unless `login_grace_until_ms` is NULL, each successful command sets it to MSG_NEVER. */
-static mongoc_client_pool_t *new_pool(const mongoc_uri_t *base, int32_t socket_ms,
+static mongoc_client_pool_t *new_pool(const mongoc_uri_t *base, bool poppydb, int32_t socket_ms,
                                       _Atomic int64_t *login_grace_until_ms, bson_error_t *error) {
   mongoc_uri_t *uri = mongoc_uri_copy(base);
   mongoc_uri_set_option_as_int32(uri, MONGOC_URI_SOCKETTIMEOUTMS, socket_ms);
-  if (!mongoc_uri_has_option(uri, MONGOC_URI_HEARTBEATFREQUENCYMS))
-    mongoc_uri_set_option_as_int32(uri, MONGOC_URI_HEARTBEATFREQUENCYMS, HEARTBEAT_MS);
+  if (poppydb || !mongoc_uri_has_option(uri, MONGOC_URI_HEARTBEATFREQUENCYMS))
+    mongoc_uri_set_option_as_int32(uri, MONGOC_URI_HEARTBEATFREQUENCYMS,
+                                   poppydb ? NO_HEARTBEAT_MS : HEARTBEAT_MS);
   mongoc_client_pool_t *pool = mongoc_client_pool_new_with_error(uri, error);
   if (pool) {
     mongoc_apm_callbacks_t *callbacks = mongoc_apm_callbacks_new();
@@ -246,7 +250,8 @@ int msg_mongo_cluster_open_long(msg_mongo_store *store, const char *what, msg_er
   char *name = bson_strdup_printf("%s" MSG_MONGO_LONG_SUFFIX, mongoc_uri_get_appname(uri));
   mongoc_uri_set_appname(uri, name);
   bson_free(name);
-  mongoc_client_pool_t *pool = new_pool(uri, MSG_MONGO_SOCKET_MS, NULL, &error), *none = NULL;
+  mongoc_client_pool_t *pool = new_pool(uri, false, MSG_MONGO_SOCKET_MS, NULL, &error),
+                       *none = NULL;
   mongoc_uri_destroy(uri);
   if (!pool)
     return msg_mongo_fail(store, what, &error, NULL, err);
@@ -267,10 +272,11 @@ static int fill_entry(entry *e, const msg_mongo_store *store, const char *key,
   e->changed = msg_gate_new();
   if (!e->key || !e->changed)
     return msg_err_nomem(err);
+  c->poppydb = store->poppydb;
   /* A change stream can outlive its password, so only operations show that logins work. */
-  c->operations = new_pool(uri, MSG_MONGO_SOCKET_MS, &c->login_grace_until_ms, &error);
+  c->operations = new_pool(uri, c->poppydb, MSG_MONGO_SOCKET_MS, &c->login_grace_until_ms, &error);
   if (c->operations)
-    c->cursors = new_pool(uri, MSG_MONGO_AWAIT_MS + ANSWER_MS, NULL, &error);
+    c->cursors = new_pool(uri, c->poppydb, MSG_MONGO_AWAIT_MS + ANSWER_MS, NULL, &error);
   if (c->cursors)
     return msg_thread_start(&e->closer, "msg-close", close_when_idle, e, err);
   if (!mongoc_uri_get_srv_hostname(uri))
@@ -285,7 +291,7 @@ static int fill_entry(entry *e, const msg_mongo_store *store, const char *key,
  * limits, so that the change streams of many queues cannot exhaust them. */
 static void share_locked(msg_mongo_store *store, const char *key) {
   for (entry *e = entries; e; e = e->next) {
-    if (!is_usable_locked(e, store, key))
+    if (!is_usable_locked(e, store, key) || (store->poppydb && !e->cluster.poppydb))
       continue;
     e->users++;
     mongoc_client_pool_max_size(e->cluster.operations, e->users * MSG_MONGO_OPERATIONS);

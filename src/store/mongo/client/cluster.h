@@ -25,6 +25,7 @@ enum msg_mongo_orphans { MSG_MONGO_ORPHANS_UNKNOWN, MSG_MONGO_ORPHANS_END, MSG_M
 typedef struct msg_mongo_cluster {
   mongoc_client_pool_t *operations, *cursors;
   mongoc_client_pool_t *_Atomic long_transactions; /* This is NULL until it is needed. */
+  bool poppydb; /* The pools send no heartbeats, which PoppyDB refuses. */
   _Atomic enum msg_mongo_server_kind kind;
   _Atomic enum msg_mongo_orphans orphans;
   /* A failed login counts as an outage until this monotonic time. It is 0 before the first login,
@@ -54,7 +55,7 @@ bool msg_mongo_identity_holds(const msg_mongo_identity *known, bool expires);
 void msg_mongo_driver_start(void);
 
 /** Set store->cluster to the pools for `key` (msg_mongo_uri_pool_key), made from `uri` if there are
- *  none. Waits for no server.
+ *  none. If store->poppydb is set, only pools made for PoppyDB match. Waits for no server.
  *  Errors: MSG_NOMEM, MSG_BACKEND no thread, those of an SRV look-up. */
 int msg_mongo_cluster_acquire(msg_mongo_store *store, const char *key, const mongoc_uri_t *uri,
                               msg_err *err);

@@ -177,12 +177,12 @@ static bool knows_server(const msg_mongo_use *u) {
 }
 
 /* The driver's own search for a server has one time limit for the whole pool, so an optional call
- * runs no command until the driver's monitors know a server. */
+ * runs no command until the driver's monitors know a server. For PoppyDB they do not run. */
 static int make_optional(msg_mongo_use *u, const char *what, msg_err *err) {
   u->is_optional = u->timeout.limits_silence = true;
   u->timeout.ms = BSON_MIN(u->timeout.ms, MSG_SILENCE_MS);
   const int64_t deadline_ms = msg_clock_mono_ms() + MSG_SILENCE_MS;
-  while (!knows_server(u)) {
+  while (!u->store->cluster->poppydb && !knows_server(u)) {
     if (msg_clock_mono_ms() < deadline_ms) {
       msg_clock_sleep_ms(1);
       continue;

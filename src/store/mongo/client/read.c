@@ -40,6 +40,9 @@ int msg_mongo_next(msg_mongo_use *u, mongoc_cursor_t *cursor, const char *what, 
                    msg_err *err) {
   bson_error_t error;
   const bson_t *reply = NULL;
+  /* PoppyDB keeps the size of the first batch, and refuses a later one as the driver writes it. */
+  if (u->store->poppydb && mongoc_cursor_get_id(cursor) != 0)
+    mongoc_cursor_set_batch_size(cursor, 0);
   if (mongoc_cursor_next(cursor, doc))
     return MSG_OK;
   if (mongoc_cursor_error_document(cursor, &error, &reply))

@@ -118,7 +118,7 @@ static void add_items(bson_t *all, const char *container) {
 
 /* The expressions decide only for a string that SQL shows as it is stored. Even "^" does not match
  * a value of another type, or a string that is not UTF-8. */
-bson_t *msg_mongo_search_query(const msg_search *search, const char *type_path) {
+bson_t *msg_mongo_search_query(const msg_search *search, const char *type_path, bool samples) {
   msg_auto_bson *all = bson_new();
   for (size_t i = 0; search && i < search->n; i++) {
     if (search->at[i].kind == MSG_SEARCH_CONTAINS)
@@ -132,5 +132,5 @@ bson_t *msg_mongo_search_query(const msg_search *search, const char *type_path) 
                            {"value": {"$ne": null, "$not": {"$regex": "^"}}},
                            {"value": {"$type": ["array", "symbol", "regex"]}},
                            {Name(type_path): {"$in": ["blob", "bytes", "real"]}},
-                           {"$expr": {"$lt": [{"$rand": {}}, 0.004]}}]});
+                           If(samples) {"$sampleRate": 0.004}]});
 }

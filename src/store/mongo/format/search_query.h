@@ -11,7 +11,7 @@
 enum { MSG_MONGO_SEARCH_BATCH = 500 };
 
 /** Returns a filter, or NULL if the search, which may be NULL, has no literal part. `type_path`
- *  names the field that has the value's type. */
-bson_t *msg_mongo_search_query(const msg_search *search, const char *type_path);
+ *  names the field that has the value's type. `samples` must be false for PoppyDB. */
+bson_t *msg_mongo_search_query(const msg_search *search, const char *type_path, bool samples);
 
 #endif

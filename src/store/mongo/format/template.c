@@ -167,16 +167,20 @@ bson_t *msg_mongo_template(bson_t *doc, const char *text, const msg_template_val
   return doc;
 }
 
-/* A user's text may be "$$NOW" too, but an operand of $add is never a user's text. */
+/* A user's document can look like a Now. It stands in a $literal, or in an update without stages. */
+static bool may_hold_data(const bson_iter_t *it) {
+  const char *key = bson_iter_key(it);
+  return strcmp(key, "$literal") == 0 ||
+         (BSON_ITER_HOLDS_DOCUMENT(it) && (strcmp(key, "u") == 0 || strcmp(key, "update") == 0));
+}
+
 static void copy_at(bson_iter_t *from, bool is_sum, int64_t now_ms, bson_t *to) {
   while (bson_iter_next(from)) {
     const char *key = bson_iter_key(from);
     bson_iter_t items;
-    if (is_sum && BSON_ITER_HOLDS_UTF8(from) &&
-        strcmp(bson_iter_utf8(from, nullptr), "$$NOW") == 0) {
+    if (is_sum && BSON_ITER_HOLDS_UTF8(from) && strcmp(bson_iter_utf8(from, nullptr), "$$NOW") == 0) {
       BSON_APPEND_DATE_TIME(to, key, now_ms);
-    } else if (strcmp(key, "u") != 0 && strcmp(key, "update") != 0 &&
-               bson_iter_recurse(from, &items)) {
+    } else if (!may_hold_data(from) && bson_iter_recurse(from, &items)) {
       msg_auto_bson *child = bson_new();
       copy_at(&items, strcmp(key, "$add") == 0, now_ms, child);
       (BSON_ITER_HOLDS_ARRAY(from) ? bson_append_array : bson_append_document)(to, key, -1, child);

@@ -85,10 +85,8 @@ static int note_known(void *arg, const bson_t *doc, msg_err *err) {
     e->known[i] = over;
     if (!over && is_pending && !m->copied)
       resume(e, i, &id);
-    else if (!over && (m->copied || !e->resumes || msg_oid_cmp(&id, &m->id) != 0))
-      repeats(e, i, &id);
     else if (!over)
-      e->left[i] = true;
+      repeats(e, i, &id);
   }
   return MSG_OK;
 }
