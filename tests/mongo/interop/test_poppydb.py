@@ -148,7 +148,7 @@ class PoppyDb(Case):
         before = getattr(self.between, "heartbeats", 0)
         time.sleep(3)  # MongoDB gets a heartbeat each second.
         n.enqueue("t")
-        self.assertEqual(n.column("SELECT event FROM msg_watch('t', 15000, 1)"), ["sent"])
+        self.assertEqual(n.column("SELECT event FROM msg_watch('t', 15000)"), ["sent"])
         # The pool that has met the server may have sent one before it was closed.
         self.assertLessEqual(getattr(self.between, "heartbeats", 0), before + 1)
 

@@ -125,7 +125,8 @@ int msg_mongo_runs_find(msg_session *base, const msg_run_filter *filter, msg_run
   l->now_ms = msg_mongo_now_ms(s->store);
   l->batch = !filter->batch && !filter->search.n;
   const bool by_topic = filter->topic_count && !s->store->poppydb;
-  msg_auto_bson *query = by_topic ? for_each_topic(s->queue->runs, filter) : filter_of(filter, s->store->poppydb);
+  msg_auto_bson *query =
+      by_topic ? for_each_topic(s->queue->runs, filter) : filter_of(filter, s->store->poppydb);
   msg_auto_bson *opts = by_topic ? NULL : options_of(filter, s->store);
   rc = msg_mongo_query(&l->u, s->queue->runs, "runs", query, opts, &l->cursor, &l->first, err);
   if (rc != MSG_OK)

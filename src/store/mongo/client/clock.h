@@ -11,7 +11,7 @@
 typedef struct msg_mongo_clock {
   _Atomic int64_t offset_ms; /* The server's time minus the wall clock. */
   _Atomic int64_t epoch_ms;  /* The server's time minus the monotonic clock. */
-  _Atomic int64_t due_ms; /* The monotonic time of the next measurement. */
+  _Atomic int64_t due_ms;    /* The monotonic time of the next measurement. */
 } msg_mongo_clock;
 
 /** The server's time as this machine knows it: for index bounds and times of messages. */

@@ -129,7 +129,8 @@ static int query_candidates(msg_mongo_claiming *c, char *const *topics, size_t n
   c->seen = 0;
   if (c->claim->selector.test) {
     struct selection page = {c, skip, limit};
-    msg_auto_bson *search = msg_mongo_search_query(c->claim->selector.search, "sq.type", !c->s->store->poppydb);
+    msg_auto_bson *search =
+        msg_mongo_search_query(c->claim->selector.search, "sq.type", !c->s->store->poppydb);
     MSG_BSON_APPEND(filter, {If(search) "$and": [Doc(search)]});
     BSON_APPEND_INT32(opts, "batchSize", search ? SEARCH_BATCH : SELECTION_BATCH);
     return msg_mongo_each(c->u, messages, "claim", filter, opts, note_selected, &page, err);

@@ -178,7 +178,8 @@ static void copy_at(bson_iter_t *from, bool is_sum, int64_t now_ms, bson_t *to) 
   while (bson_iter_next(from)) {
     const char *key = bson_iter_key(from);
     bson_iter_t items;
-    if (is_sum && BSON_ITER_HOLDS_UTF8(from) && strcmp(bson_iter_utf8(from, nullptr), "$$NOW") == 0) {
+    if (is_sum && BSON_ITER_HOLDS_UTF8(from) &&
+        strcmp(bson_iter_utf8(from, nullptr), "$$NOW") == 0) {
       BSON_APPEND_DATE_TIME(to, key, now_ms);
     } else if (!may_hold_data(from) && bson_iter_recurse(from, &items)) {
       msg_auto_bson *child = bson_new();
