@@ -198,15 +198,16 @@ class PoppyDb(Case):
         self.assertEqual(len(self.find()), len(keys))
 
     def test_a_batch_with_a_taken_id_stores_nothing(self):
-        n = self.node()
-        taken = n.enqueue("old")
-        three = "INSERT INTO msg_jobs(topic, key, id) VALUES ('t', NULL, NULL), ('t', 'k', ?), ('t', NULL, NULL)"
-        self.assertFails(f"EXISTS: send: a message with id {taken} exists", n.rows, three, taken)
-        self.assertEqual(self.find({"topic": "t"}), [])
-        self.assertNotEqual(n.enqueue("t", key="k"), taken)
+        three = "INSERT INTO msg_jobs(topic, key, id) VALUES (?1, NULL, NULL), (?1, 'k', ?2), (?1, NULL, NULL)"
+        for topic, outbox in ("queued", True), ("direct", False):
+            n = self.node(topic, outbox=outbox)
+            taken = n.enqueue("old")
+            self.assertFails(f"a message with id {taken} exists", n.rows, three, topic, taken)
+            self.assertEqual(self.find({"topic": topic}), [])
+            self.assertNotEqual(n.enqueue(topic, key="k"), taken)
 
     def test_a_lost_race_for_a_key_does_not_hide_a_taken_id(self):
-        first, second = self.node(), self.node(".other")
+        first, second = self.node(outbox=False), self.node(".other")
         taken = first.enqueue("old", key="old")
         second.enqueue("old", key="old")
         self.before_insert("msg_keys", lambda: second.enqueue("t", key="b"))
