@@ -29,12 +29,13 @@ static void exchange(const msg_mongo_session *s, const msg_claim *claim, msg_mon
   msg_mutex_unlock(s->store->tend->mtx);
 }
 
-/* A sharded cluster cannot read the locks and the jobs with one command. */
+/* A sharded cluster cannot read the locks and the jobs with one command. PoppyDB can, but its
+ * pipeline sorts all ready jobs to find the first. */
 void msg_mongo_prediction_take(const msg_mongo_session *s, msg_mongo_claiming *c) {
   const msg_claim *q = c->claim;
   exchange(s, q, &c->prediction);
   c->predicts = q->count == 1 && !q->offered_count && !q->selector.test && !q->max_priority &&
-                !msg_mongo_claim_may_be_cut(q) && !s->store->sharded;
+                !msg_mongo_claim_may_be_cut(q) && !s->store->poppydb && !s->store->sharded;
   c->trusts_prediction = c->predicts && c->prediction.hits >= HITS_TO_TRUST;
 }
 
