@@ -33,7 +33,8 @@ def refusal_of(command):
         return "the batchSize of an aggregation's getMore must have 32 bits"
     if request.get("writeConcern", {}).get("j"):
         return "cannot use 'j' option when a host does not have journaling enabled"
-    return next((f"unknown operator: {name}" for name in UNKNOWN_OPERATORS if f"{name}\0".encode() in command.body), None)
+    unknown = [name for name in UNKNOWN_OPERATORS if f"{name}\0".encode() in command.body]
+    return f"unknown operator: {unknown[0]}" if unknown else None
 
 
 def times_outside_updates(message, at=wire.BODY_OFFSET, operator=""):
@@ -46,7 +47,7 @@ def times_outside_updates(message, at=wire.BODY_OFFSET, operator=""):
 
 
 def with_duplicates_as_in_poppydb(reply, command):
-    """PoppyDB names only the index on _id, and only in an unordered insert. An ordered one blames its first document."""
+    """PoppyDB names only the index on _id, and only in an unordered insert. An ordered one blames index 0."""
     reply = reply.replace(b"index: _id_ dup key", b"Duplicate _id! Key ")
     if command.name == "insert" and wire.decode(command.body).get("ordered") is False:
         return re.sub(OTHER_PATTERN, NO_PATTERN, reply, flags=re.DOTALL)

@@ -80,7 +80,8 @@ class PoppyDb(WithoutTransactions):
 
     def test_options_that_need_transactions_fail_at_the_call(self):
         n = self.db("a", {"dispatch": "concurrent"})
-        for options in {"part_of": "s"}, {"wait_for": "s"}, *({"key": "k", "on_duplicate": r} for r in ("keep", "replace")):
+        keyed = [{"key": "k", "on_duplicate": rule} for rule in ("keep", "replace")]
+        for options in {"part_of": "s"}, {"wait_for": "s"}, *keyed:
             for begin in "SELECT 1", "BEGIN":
                 n.rows(begin)
                 self.assertFails("msg: UNSUPPORTED", lambda o=options: n.enqueue("t", **o))
