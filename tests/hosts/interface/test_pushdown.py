@@ -339,7 +339,8 @@ class Search(support.Case):
             import harness  # noqa: PLC0415 - Importing it selects MongoDB.
 
             binary = {"$binary": {"base64": "eyJhIjogMH0=", "subType": "00"}}
-            for value in {"a": 4711}, {"a": ["ab", None]}, ["ab"], [None], 4711, 0.05, True, binary, {"$symbol": "a"}:
+            symbols = [] if support.is_poppydb(self.class_admin()) else [{"$symbol": "a"}]  # PoppyDB refuses that type.
+            for value in {"a": 4711}, {"a": ["ab", None]}, ["ab"], [None], 4711, 0.05, True, binary, *symbols:
                 document = harness.java_message("t", exclusive=True, ttl_ms=0, value=value)
                 self.class_admin().insert(support.database_of(self.path), harness.home("t"), document)
             self.trees += [{"a": ("4711",)}, {"a": ["ab"]}, {"a": ("0",)}]
