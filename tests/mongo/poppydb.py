@@ -1,10 +1,12 @@
 """A `Between` that lets a MongoDB answer as PoppyDB 7.0.0 does, where the two are known to differ."""
 
 import re
+import struct
 
 import wire
 from between import Between
 
+PROCESS_ID = "the first process"
 UNKNOWN_OPERATORS = "$sampleRate", "$toHashedIndexKey"
 NOW, MISSING_FIELD = b"$$NOW\0", b"$_NOW\0"  # An expression takes a missing field for null.
 # Each of these names has the length of the one that it replaces, so that the reply keeps its size.
@@ -38,11 +40,11 @@ def refusal_of(command):
 
 
 def times_outside_updates(message, at=wire.BODY_OFFSET, operator=""):
-    """Yields the position of each $$NOW that is an operand, and no part of an update's changes."""
+    """Yields the position of each $$NOW that is an operand, and no part of an update's changes or of a message's map."""
     for kind, name, start, end in wire.elements(message, at):
         if kind == wire.STRING and message[start + 4 : end] == NOW and operator not in ("$in", "$literal", ""):
             yield start + 4
-        elif kind in (wire.DOCUMENT, wire.ARRAY) and name not in ("u", "update"):
+        elif kind in (wire.DOCUMENT, wire.ARRAY) and name not in ("u", "update", "map_value"):
             yield from times_outside_updates(message, start, name if name.startswith("$") else "")
 
 
@@ -101,6 +103,10 @@ class PoppyDbProxy(Between):
     def translate(self, reply, command):
         if command and command.name == "buildInfo":
             return wire.message_of({"version": self.version, "ok": 1.0}, answers=wire.int32_at(reply, 8))
+        if command and command.name == "hello":
+            body = wire.body_of(reply)
+            more = wire.document_of([body[4:-1], wire.encode_element("poppyCapabilities", {"processId": PROCESS_ID})])
+            reply = struct.pack("<i", wire.BODY_OFFSET + len(more)) + reply[4 : wire.BODY_OFFSET] + more
         for name, other in RENAMED.items():
             reply = reply.replace(name, other)
         if command and b"writeErrors\0" in reply:

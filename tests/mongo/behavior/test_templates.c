@@ -48,12 +48,12 @@ static void a_time_is_bound_but_no_data_of_a_user(void **) {
   msg_auto_bson *command = MSG_BSON({"updates": [
     {"q": {"key": {"$in": [Text("$$NOW")]}, "$expr": {"$gt": ["$a", Now(5)]}},
      "u": [{"$set": {"a": Now(6), "b": {"$literal": Doc(data)}}}]},
-    {"q": {}, "u": {"$set": Doc(data)}}]});
-  assert_bson(msg_mongo_template_at(command, 100),
+    {"q": {"$or": [{"map": {"$eq": {"$expr": Doc(data)}}}]}, "u": {"$set": Doc(data)}}]});
+  assert_bson(msg_mongo_template_at(command, false, 100),
               MSG_BSON({"updates": [
     {"q": {"key": {"$in": [Text("$$NOW")]}, "$expr": {"$gt": ["$a", {"$add": [Date(100), Long(5)]}]}},
      "u": [{"$set": {"a": {"$add": [Date(100), Long(6)]}, "b": {"$literal": Doc(data)}}}]},
-    {"q": {}, "u": {"$set": Doc(data)}}]}));
+    {"q": {"$or": [{"map": {"$eq": {"$expr": Doc(data)}}}]}, "u": {"$set": Doc(data)}}]}));
 }
 
 static void no_key_has_a_special_meaning(void **state) {

@@ -4,8 +4,8 @@ import threading
 import time
 
 from endings import check_endings, keep_history
-from harness import Background, Between, Case, clock, date, home, java_message, locks, main, mongod, now_ms, oid, until
-from poppydb import PoppyDbProxy
+from harness import Background, Between, Case, clock, date, home, java_message, locks, main, mongod, now_ms, oid
+from poppydb import PROCESS_ID, PoppyDbProxy
 import support
 import wire
 
@@ -39,8 +39,28 @@ class PoppyDb(Case):
         """As after a restart."""
         n = self.node()
         n.enqueue("t")
+        self.between.commands.clear()
+        time.sleep(0.3)
+        n.enqueue("t")
+        self.assertNotIn("listIndexes", [command.name for command in self.between.commands])
         self.admin.run(self.database, {"drop": "msg"})
-        until(lambda: n.enqueue("t") and {"delete_at_1", "sq_head"} <= self.indexes())
+        process = self.admin.run("admin", {"hello": 1})["poppyCapabilities"]["processId"] if self.real else PROCESS_ID
+        self.between.swaps[process.encode()] = process[::-1].encode()
+        n.enqueue("t")
+        self.assertLessEqual({"delete_at_1", "sq_head"}, self.indexes())
+
+    def test_an_error_without_a_code_is_an_outage(self):
+        """PoppyDB answers so while it writes its last dump."""
+        n = self.node(write_timeout_ms=300)
+        n.enqueue("t")
+        self.between.refuse("update", {"errmsg": "The configuration is null."})
+        self.assertFails("UNAVAILABLE", n.claim, "t")
+
+    def test_a_map_that_looks_like_an_expression_stays_data(self):
+        n, data = self.node(), '{"b":{"$add":["$$NOW",1]},"c":{"$expr":{"$add":["$$NOW",1]}}}'
+        id = n.one("SELECT msg_enqueue('t', 1, json_object('map', json(?)))", data)
+        n.rows("UPDATE msg_jobs SET map = json_set(map, '$.d', 1) WHERE id = ?", id)
+        self.assertEqual(n.one("SELECT map FROM msg_claim('t')"), data[:-1] + ',"d":1}')
 
     def test_history(self):
         n = self.node()
@@ -138,9 +158,11 @@ class PoppyDb(Case):
 
     def test_a_sorted_query_reads_several_batches(self):
         n = self.node()
-        n.rows("INSERT INTO msg_jobs(topic, value) SELECT 't', value FROM json_each(?)", json.dumps(list(range(350))))
+        n.rows("INSERT INTO msg_jobs(topic, value) SELECT 't', 'order ' || value FROM json_each(?)", json.dumps(list(range(600))))
+        search = "SELECT count(*) FROM (SELECT id FROM msg_jobs WHERE value LIKE '%order%' ORDER BY timestamp LIMIT 5)"
+        self.assertEqual(n.one(search), 5)
         for order in "timestamp", "id":
-            self.assertCountEqual(n.column(f"SELECT value FROM msg_jobs ORDER BY {order}"), range(350))
+            self.assertCountEqual(n.column(f"SELECT value FROM msg_jobs ORDER BY {order}"), [f"order {i}" for i in range(600)])
 
     def test_no_heartbeat_ends_the_change_stream(self):
         n = self.node()

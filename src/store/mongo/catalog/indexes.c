@@ -8,6 +8,7 @@
 #include "store/mongo/catalog/indexes.h"
 #include "store/mongo/catalog/place.h"
 #include "store/mongo/catalog/place_catalog.h"
+#include "store/mongo/client/cluster.h"
 #include "store/mongo/client/fail.h"
 #include "store/mongo/client/pool.h"
 #include "store/mongo/format/document.h"
@@ -15,7 +16,6 @@
 
 #define CREATE_MS 10000
 #define REPAIR_MS 100 /* The change stream is not read during a repair. */
-#define TRUST_MS  250 /* less than PoppyDB takes to start */
 
 enum { MORPHIUM = 1, UNIQUE = 2, TTL = 4, NARROW = 8, WIDE = 16 };
 /* Of who needs it: made then, and what is not there costs nobody. */
@@ -413,11 +413,10 @@ void msg_mongo_forget_indexes(msg_mongo_session *s) {
   msg_mutex_unlock(s->store->mtx);
 }
 
-/* PoppyDB loses its indexes in a restart, also with a dump, and no query fails for want of one. */
+/* PoppyDB loses its indexes in a restart without a dump, and no send fails for want of one. */
 static bool is_trusted(msg_mongo_session *s) {
   msg_mutex_lock(s->store->mtx);
-  bool is = s->place->indexed &&
-            (!s->store->poppydb || msg_clock_mono_ms() < s->place->indexed_at_ms + TRUST_MS);
+  bool is = s->place->indexed && s->place->process == s->store->cluster->process;
   msg_mutex_unlock(s->store->mtx);
   return is;
 }
@@ -469,7 +468,7 @@ int msg_mongo_event_index(msg_mongo_session *s, msg_mongo_use *u, msg_err *err) 
 int msg_mongo_indexes(msg_mongo_session *s, msg_mongo_use *u, msg_err *err) {
   if (is_trusted(s))
     return MSG_OK;
-  int64_t began_ms = msg_clock_mono_ms();
+  const uint64_t process = s->store->cluster->process;
   int rc = ensure(s, u, s->names.messages, of_messages, COUNT(of_messages), err);
   if (rc == MSG_OK && s->store->sharded)
     rc = note_group_support(s, u, err);
@@ -479,8 +478,8 @@ int msg_mongo_indexes(msg_mongo_session *s, msg_mongo_use *u, msg_err *err) {
     rc = msg_mongo_key_indexes(s, u, err);
   if (rc == MSG_OK) {
     msg_mutex_lock(s->store->mtx);
-    s->place->indexed = true;
-    s->place->indexed_at_ms = began_ms;
+    s->place->indexed = s->place->was_indexed = true;
+    s->place->process = process;
     s->place->lean = s->lean;
     s->place->building = false;
     msg_mutex_unlock(s->store->mtx);
@@ -504,7 +503,7 @@ void msg_mongo_indexes_repair(msg_mongo_session *s, msg_mongo_use *u, size_t *tu
   for (size_t i = 0; i < places.n && msg_clock_mono_ms() < end_ms; i++) {
     msg_mongo_session at = msg_mongo_session_at(s, places.at[(*turn)++ % places.n]);
     msg_mutex_lock(s->store->mtx);
-    bool used = at.place->indexed_at_ms != 0;
+    bool used = at.place->was_indexed;
     at.lean = at.place->lean;
     msg_mutex_unlock(s->store->mtx);
     if (!used)

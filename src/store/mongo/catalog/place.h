@@ -20,7 +20,8 @@ typedef struct msg_mongo_place {
   _Atomic int64_t event_index_due_ms;
   /* shared: guarded by the store's mtx */
   bool indexed;          /* its indexes were seen or made */
-  int64_t indexed_at_ms; /* when they were looked for, monotonic */
+  bool was_indexed;      /* That has been so at some time. */
+  uint64_t process;      /* This was the cluster's `process` then. */
   bool lean;             /* That check left out Morphium's indexes. */
   bool building;         /* some that were seen could not be used */
   unsigned needs;        /* which of them somebody needed */

@@ -36,11 +36,11 @@ int64_t msg_mongo_now_ms(const msg_mongo_store *store) {
   return msg_clock_now_ms() + msg_mongo_clock_offset_ms(store);
 }
 
-bson_t *msg_mongo_bind_now(const msg_mongo_store *store, const bson_t *doc) {
+bson_t *msg_mongo_bind_now(const msg_mongo_store *store, const bson_t *doc, bool is_filter) {
   if (!store->poppydb || !doc)
     return NULL;
   /* Each Now has added the tests' shift already. */
-  return msg_mongo_template_at(doc, msg_mongo_now_ms(store) - msg_clock_shifted());
+  return msg_mongo_template_at(doc, is_filter, msg_mongo_now_ms(store) - msg_clock_shifted());
 }
 
 /* A machine that wakes from suspension also sees a step, but there the monotonic clock is the one

@@ -25,7 +25,8 @@ enum msg_mongo_orphans { MSG_MONGO_ORPHANS_UNKNOWN, MSG_MONGO_ORPHANS_END, MSG_M
 typedef struct msg_mongo_cluster {
   mongoc_client_pool_t *operations, *cursors;
   mongoc_client_pool_t *_Atomic long_transactions; /* This is NULL until it is needed. */
-  bool poppydb; /* The pools send no heartbeats, which PoppyDB refuses. */
+  bool poppydb;             /* The pools send no heartbeats, which PoppyDB refuses. */
+  _Atomic uint64_t process; /* This is a hash of PoppyDB's id for its process, or 0 if unknown. */
   _Atomic enum msg_mongo_server_kind kind;
   _Atomic enum msg_mongo_orphans orphans;
   /* A failed login counts as an outage until this monotonic time. It is 0 before the first login,

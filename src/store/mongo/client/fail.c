@@ -63,11 +63,16 @@ static bool is_network_error(const bson_error_t *error) {
           msg_mongo_socket_has_failed());
 }
 
+/* MongoDB gives each error a code. PoppyDB gives none while it shuts down. */
+static bool lacks_code(const bson_t *reply) {
+  return reply && bson_has_field(reply, "errmsg") && !bson_has_field(reply, "code");
+}
+
 /* A network error, an election or an overload has kept the command from running, or has hidden its
  * outcome. */
 static bool is_retryable(const bson_error_t *error, const bson_t *reply) {
   return has_label(reply, "RetryableWriteError") || has_label(reply, "RetryableError") ||
-         is_network_error(error) ||
+         is_network_error(error) || lacks_code(reply) ||
          (is_of_server(error) &&
           (is_retryable_code(error->code) || msg_mongo_is_overload(error->code, reply)));
 }

@@ -4,12 +4,14 @@
 #include <string.h>
 
 #include "base/clock.h"
+#include "base/hash.h"
 #include "base/thread.h"
 #include "store/health.h"
 #include "store/mongo/client/chores.h"
 #include "store/mongo/client/cluster.h"
 #include "store/mongo/client/fail.h"
 #include "store/mongo/client/pool_bounded.h"
+#include "store/mongo/format/document.h"
 
 #define LONG_MS 300 /* who takes longer may wait for a leftover; and after 600, 1200, ... */
 
@@ -139,6 +141,8 @@ static int update_clock(msg_mongo_use *u, const char *what, msg_err *err) {
   else if (error.domain == MONGOC_ERROR_SERVER_SELECTION ||
            msg_mongo_timeout_left_ms(&u->timeout) <= 0)
     rc = msg_mongo_fail(u->store, what, &error, &reply, err);
+  const char *process = msg_mongo_get_text(&reply, "poppyCapabilities.processId");
+  u->store->cluster->process = process ? msg_hash_text(MSG_HASH_INIT, process) : 0;
   bson_destroy(&reply);
   return rc;
 }

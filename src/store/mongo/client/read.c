@@ -20,11 +20,19 @@ void msg_mongo_append_limit(bson_t *opts, int64_t limit) {
   BSON_APPEND_INT64(opts, "batchSize", limit < INT32_MAX ? limit + 1 : limit);
 }
 
+/* msg_mongo_next removes the batchSize, which the driver allows only if it has 64 bits. */
+static bson_t *opts_for_poppydb(const msg_mongo_use *u, const bson_t *opts) {
+  const int64_t size = msg_mongo_get_int(opts, "batchSize", 0);
+  msg_auto_bson *all = MSG_BSON({If(size > 0) "batchSize": Long(size)});
+  bson_copy_to_excluding_noinit(opts, all, "batchSize", NULL);
+  return msg_mongo_bind_now(u->store, all, false);
+}
+
 mongoc_cursor_t *msg_mongo_cursor(msg_mongo_use *u, const char *collection, const bson_t *query,
                                   const bson_t *opts) {
   const bool aggregates = msg_mongo_is_pipeline(query);
-  msg_auto_bson *bound_query = msg_mongo_bind_now(u->store, query);
-  msg_auto_bson *bound_opts = msg_mongo_bind_now(u->store, opts);
+  msg_auto_bson *bound_query = msg_mongo_bind_now(u->store, query, !aggregates);
+  msg_auto_bson *bound_opts = u->store->poppydb && opts ? opts_for_poppydb(u, opts) : NULL;
   query = bound_query ? bound_query : query;
   opts = bound_opts ? bound_opts : opts;
   opts = u->attempt.session ? msg_mongo_session_opts(u, opts) : opts;

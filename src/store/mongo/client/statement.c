@@ -76,7 +76,7 @@ static bool find_write_error(const bson_t *reply, bson_error_t *error) {
 
 bool msg_mongo_run_write(msg_mongo_use *u, const char *database, const bson_t *command,
                          const bson_t *opts, bson_t *reply, bson_error_t *error) {
-  msg_auto_bson *bound = msg_mongo_bind_now(u->store, command);
+  msg_auto_bson *bound = msg_mongo_bind_now(u->store, command, false);
   return mongoc_client_write_command_with_opts(u->client, database, bound ? bound : command,
                                                msg_mongo_write_opts(u, opts), reply, error);
 }
