@@ -54,6 +54,8 @@ static void a_time_is_bound_but_no_data_of_a_user(void **) {
     {"q": {"key": {"$in": [Text("$$NOW")]}, "$expr": {"$gt": ["$a", {"$add": [Date(100), Long(5)]}]}},
      "u": [{"$set": {"a": {"$add": [Date(100), Long(6)]}, "b": {"$literal": Doc(data)}}}]},
     {"q": {"$or": [{"map": {"$eq": {"$expr": Doc(data)}}}]}, "u": {"$set": Doc(data)}}]}));
+  msg_auto_bson *by_id = MSG_BSON({"_id": 1, "$nor": [{"a": 1}]});
+  assert_bson(msg_mongo_template_at(by_id, true, 100), MSG_BSON({...Doc(by_id), "$and": [{}]}));
 }
 
 static void no_key_has_a_special_meaning(void **state) {

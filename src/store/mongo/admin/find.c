@@ -155,7 +155,8 @@ static int start(struct msg_mongo_find *f, msg_err *err) {
   rc = msg_mongo_scan_begin(&f->scan, f->s, w, err);
   if (rc != MSG_OK || f->scan.places.n == 0)
     return rc;
-  if (w->order > MSG_ORDER_ID && w->limit > 0 && w->limit <= FIRST_MAX) {
+  /* On PoppyDB, each of the queries for the first rows would read the whole collection. */
+  if (w->order > MSG_ORDER_ID && w->limit > 0 && w->limit <= FIRST_MAX && !f->s->store->poppydb) {
     rc = msg_mongo_scan_first(&f->scan, w, &f->tied, err);
     msg_mongo_scan_end(&f->scan);
   } else if ((rc = msg_mongo_scan_whole(&f->scan, w, &f->whole, err)) == MSG_OK) {

@@ -117,7 +117,7 @@ static int read_both(msg_mongo_claiming *c, const bson_t *job_stages, msg_err *e
   return msg_mongo_each(c->u, c->s->names.messages, "claim", checked, opts, note_row, c, err);
 }
 
-/* Of a sharded collection by two calls. */
+/* A sharded collection takes two commands. So does PoppyDB, which uses no index in a $unionWith. */
 static int read_one_by_one(msg_mongo_claiming *c, const bson_t *job_stages, msg_err *err) {
   int rc = msg_mongo_read_locks(c, &c->ids, &c->locked, err);
   if (rc != MSG_OK)
@@ -157,7 +157,8 @@ static int read_marked(msg_mongo_claiming *c, msg_err *err) {
   if (!c->unread_bytes)
     return msg_err_nomem(err);
   msg_auto_bson *stages = new_job_stages(c);
-  int rc = c->s->store->sharded ? read_one_by_one(c, stages, err) : read_both(c, stages, err);
+  int rc = c->s->store->sharded || c->s->store->poppydb ? read_one_by_one(c, stages, err)
+                                                        : read_both(c, stages, err);
   if (rc == MSG_OK)
     rc = read_large(c, err);
   msg_free(c->unread_bytes);

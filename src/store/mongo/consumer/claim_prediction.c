@@ -29,8 +29,7 @@ static void exchange(const msg_mongo_session *s, const msg_claim *claim, msg_mon
   msg_mutex_unlock(s->store->tend->mtx);
 }
 
-/* A sharded cluster cannot read the locks and the jobs with one command. PoppyDB can, but its
- * pipeline sorts all ready jobs to find the first. */
+/* PoppyDB and a sharded cluster do not read the locks and the jobs with one command. */
 void msg_mongo_prediction_take(const msg_mongo_session *s, msg_mongo_claiming *c) {
   const msg_claim *q = c->claim;
   exchange(s, q, &c->prediction);

@@ -201,6 +201,10 @@ static void copy_at(bson_iter_t *from, enum context outer, int64_t now_ms, bson_
       bson_append_iter(to, nullptr, 0, from);
     }
   }
+  /* Beside such an operator, PoppyDB uses the index on _id only if the filter has an $and too. */
+  if (outer == FILTER && bson_has_field(to, "_id") && !bson_has_field(to, "$and") &&
+      (bson_has_field(to, "$expr") || bson_has_field(to, "$nor")))
+    MSG_BSON_APPEND(to, {"$and": [{}]});
 }
 
 bson_t *msg_mongo_template_at(const bson_t *doc, bool is_filter, int64_t now_ms) {
