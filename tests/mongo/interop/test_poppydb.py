@@ -174,6 +174,15 @@ class PoppyDb(Case):
         # The pool that has met the server may have sent one before it was closed.
         self.assertLessEqual(getattr(self.between, "heartbeats", 0), before + 1)
 
+    def test_jobs_and_groups_are_not_read_by_a_union(self):
+        """PoppyDB reads the whole collection for each one."""
+        n = self.node()
+        n.rows("""INSERT INTO msg_jobs(topic, "group") SELECT 't', value % 5 FROM json_each('[0,1,2,3,4,5,6,7,8,9]')""")
+        self.between.commands.clear()
+        self.assertEqual(n.one("""SELECT msg_work('t', 'SELECT 1', '{"idle_ms": 0}')"""), 10)
+        unions = [c.body for c in self.between.commands if wire.encode_element("coll", "msg") in c.body]
+        self.assertEqual([body for body in unions if b"sq.group" in body or b"sq.token" in body], [])
+
     def test_a_range_of_text_has_the_order_of_sqlite(self):
         n = self.node()
         keys = ["z", "\uffee", "\U0001f600"]

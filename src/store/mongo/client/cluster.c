@@ -17,6 +17,8 @@
 /* PoppyDB refuses the `hello` of a heartbeat, which comes as an OP_QUERY. libmongoc would then close
  * all connections, and the server would end their cursors. */
 #define NO_HEARTBEAT_MS INT32_MAX
+/* PoppyDB needs about ten seconds to count 100,000 messages, and is silent meanwhile. */
+#define POPPYDB_SOCKET_MS 60000
 /* How long a change stream's reply may be overdue. */
 #define ANSWER_MS 4000
 
@@ -274,7 +276,8 @@ static int fill_entry(entry *e, const msg_mongo_store *store, const char *key,
     return msg_err_nomem(err);
   c->poppydb = store->poppydb;
   /* A change stream can outlive its password, so only operations show that logins work. */
-  c->operations = new_pool(uri, c->poppydb, MSG_MONGO_SOCKET_MS, &c->login_grace_until_ms, &error);
+  c->operations = new_pool(uri, c->poppydb, c->poppydb ? POPPYDB_SOCKET_MS : MSG_MONGO_SOCKET_MS,
+                           &c->login_grace_until_ms, &error);
   if (c->operations)
     c->cursors = new_pool(uri, c->poppydb, MSG_MONGO_AWAIT_MS + ANSWER_MS, NULL, &error);
   if (c->cursors)

@@ -10,6 +10,7 @@
  * It gets the same queries as MongoDB, so a template must allow for these limits of version 7.0.0:
  * - It refuses $sampleRate and $toHashedIndexKey.
  * - It ignores the localField of a $lookup that has a pipeline.
+ * - It reads the whole collection for each $unionWith.
  * - The server's time must come from Now, which the client can replace (clock.h).
  * - $$REMOVE must be the whole value of a field of $set. Inside an object, it makes the document
  *   unreadable. */

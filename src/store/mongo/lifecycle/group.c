@@ -201,10 +201,12 @@ static msg_mongo_source read_end(const void *query, size_t i) {
 
 static int query_ends(msg_mongo_use *u, const struct end_query *q, msg_mongo_row_fn row, void *arg,
                       msg_err *err) {
+  /* PoppyDB would read the whole collection for each $unionWith. */
+  const size_t most = u->store->poppydb ? 1 : AT_ONCE;
   int rc = MSG_OK;
-  for (size_t from = 0; rc == MSG_OK && from < q->groups->n; from += AT_ONCE) {
+  for (size_t from = 0; rc == MSG_OK && from < q->groups->n; from += most) {
     msg_auto_bson *pipeline =
-        msg_mongo_unite(read_end, q, from, BSON_MIN(from + AT_ONCE, q->groups->n)).stages;
+        msg_mongo_unite(read_end, q, from, BSON_MIN(from + most, q->groups->n)).stages;
     rc = msg_mongo_each(u, q->collection, WHAT, pipeline, NULL, row, arg, err);
   }
   return rc;
