@@ -40,7 +40,7 @@ def refusal_of(command):
 
 
 def times_outside_updates(message, at=wire.BODY_OFFSET, operator=""):
-    """Yields the position of each $$NOW that is an operand, and no part of an update's changes or of a message's map."""
+    """Yields the position of each $$NOW that is an operand, outside an update's changes and a message's map."""
     for kind, name, start, end in wire.elements(message, at):
         if kind == wire.STRING and message[start + 4 : end] == NOW and operator not in ("$in", "$literal", ""):
             yield start + 4

@@ -7,6 +7,7 @@
 
 #include "store/mongo/format/change.h"
 #include "store/mongo/format/document_types.h"
+#include "store/mongo/format/poppydb_query.h"
 #include "support/cmocka_compat.h"
 #include "support/fail_alloc.h"
 
@@ -49,13 +50,14 @@ static void a_time_is_bound_but_no_data_of_a_user(void **) {
     {"q": {"key": {"$in": [Text("$$NOW")]}, "$expr": {"$gt": ["$a", Now(5)]}},
      "u": [{"$set": {"a": Now(6), "b": {"$literal": Doc(data)}}}]},
     {"q": {"$or": [{"map": {"$eq": {"$expr": Doc(data)}}}]}, "u": {"$set": Doc(data)}}]});
-  assert_bson(msg_mongo_template_at(command, false, 100),
+  assert_bson(msg_mongo_poppydb_query(command, false, 100),
               MSG_BSON({"updates": [
-    {"q": {"key": {"$in": [Text("$$NOW")]}, "$expr": {"$gt": ["$a", {"$add": [Date(100), Long(5)]}]}},
+    {"q": {"key": {"$in": [Text("$$NOW")]},
+           "$expr": {"$gt": ["$a", {"$add": [Date(100), Long(5)]}]}},
      "u": [{"$set": {"a": {"$add": [Date(100), Long(6)]}, "b": {"$literal": Doc(data)}}}]},
     {"q": {"$or": [{"map": {"$eq": {"$expr": Doc(data)}}}]}, "u": {"$set": Doc(data)}}]}));
   msg_auto_bson *by_id = MSG_BSON({"_id": 1, "$nor": [{"a": 1}]});
-  assert_bson(msg_mongo_template_at(by_id, true, 100), MSG_BSON({...Doc(by_id), "$and": [{}]}));
+  assert_bson(msg_mongo_poppydb_query(by_id, true, 100), MSG_BSON({...Doc(by_id), "$and": [{}]}));
 }
 
 static void no_key_has_a_special_meaning(void **state) {

@@ -4,7 +4,7 @@
 
 #include "base/clock.h"
 #include "store/mongo/client/cluster.h"
-#include "store/mongo/format/template.h"
+#include "store/mongo/format/poppydb_query.h"
 
 #define INTERVAL_MS 5000
 #define SAMPLES     3
@@ -40,7 +40,7 @@ bson_t *msg_mongo_bind_now(const msg_mongo_store *store, const bson_t *doc, bool
   if (!store->poppydb || !doc)
     return NULL;
   /* Each Now has added the tests' shift already. */
-  return msg_mongo_template_at(doc, is_filter, msg_mongo_now_ms(store) - msg_clock_shifted());
+  return msg_mongo_poppydb_query(doc, is_filter, msg_mongo_now_ms(store) - msg_clock_shifted());
 }
 
 /* A machine that wakes from suspension also sees a step, but there the monotonic clock is the one

@@ -14,8 +14,8 @@
 /* A server that refused a connection is tried again after this time, unless the connection string
  * has heartbeatFrequencyMS. libmongoc would wait 10 s. */
 #define HEARTBEAT_MS 1000
-/* PoppyDB refuses the `hello` of a heartbeat, which comes as an OP_QUERY. libmongoc would then close
- * all connections, and the server would end their cursors. */
+/* PoppyDB refuses the `hello` of a heartbeat, which comes as an OP_QUERY. libmongoc would then
+ * close all connections, and the server would end their cursors. */
 #define NO_HEARTBEAT_MS INT32_MAX
 /* PoppyDB needs about ten seconds to count 100,000 messages, and is silent meanwhile. */
 #define POPPYDB_SOCKET_MS 60000

@@ -82,8 +82,8 @@ static bool is_poppydb(const bson_t *hello) {
          bson_iter_as_bool(&it);
 }
 
-/* An older PoppyDB silently leaves out the parts of a query that it cannot compute. Its wire version
- * is that of a MongoDB, and does not tell. */
+/* An older PoppyDB silently leaves out the parts of a query that it cannot compute. Its wire
+ * version is that of a MongoDB, and does not tell. */
 static int check_poppydb(const msg_mongo_use *u, msg_err *err) {
   constexpr long OLDEST_MAJOR = 7;
   msg_auto_bson *command = MSG_BSON({"buildInfo": 1});

@@ -4,8 +4,8 @@
 
 #include "store/mongo/client/store.h"
 
-/* PoppyDB is Morphium's own server. Each of its transactions copies all its data, so we use none, and
- * `replicated` is false even if it has several members. It has change streams, but no journal.
+/* PoppyDB is Morphium's own server. Each of its transactions copies all its data, so we use none,
+ * and `replicated` is false even if it has several members. It has change streams, but no journal.
  *
  * It gets the same queries as MongoDB, so a template must allow for these limits of version 7.0.0:
  * - It refuses $sampleRate and $toHashedIndexKey.

@@ -54,10 +54,6 @@
 #define Take(bson)    MSG_VALUE(MSG_TEMPLATE_TAKE, .taken = (bson))
 #define If(condition) MSG_VALUE(MSG_TEMPLATE_IF, .flag = (condition))
 
-/** Copies a filter, or else a pipeline, command or options, for PoppyDB. Each Now then counts from
- *  `now_ms`. */
-bson_t *msg_mongo_template_at(const bson_t *doc, bool is_filter, int64_t now_ms);
-
 /* --- private --------------------------------------------------------------------------------- */
 
 /* A template is used twice: as a string, and as the list of its placeholders' values. For that

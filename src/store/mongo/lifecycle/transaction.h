@@ -10,8 +10,8 @@
 /** Runs the work, and again while it meets others, until the retry deadline. A commit whose result
  *  is unknown is repeated. A large work, and a repeat after a kill or a timeout, is a long
  *  transaction (transaction_leftovers.h). That replaces u->client for its duration.
- *  Without a replica set the work runs once, and nothing is atomic. A step that can lose a race must
- *  then repeat itself, with msg_mongo_alone. */
+ *  Without a replica set the work runs once, and nothing is atomic. A step that can lose a race
+ *  must then repeat itself, with msg_mongo_alone. */
 int msg_mongo_transact(msg_mongo_session *s, msg_mongo_use *u, const char *what,
                        msg_mongo_work work, void *arg, msg_err *err);
 

@@ -182,8 +182,8 @@ bool msg_mongo_lane_is_automatic(const char *lane) {
   return last && strspn(last + 1, "0123456789") > 10;
 }
 
-/* The name must be unique for an automatic id, whose lane many processes try to drop at once: a slow
- * one could otherwise drop a newer collection than the one that it found empty. */
+/* The name must be unique for an automatic id, whose lane many processes try to drop at once: a
+ * slow one could otherwise drop a newer collection than the one that it found empty. */
 static void name_aside(const char *home, char *out, size_t size) {
   char unique[MSG_OID_HEX + 1] = "";
   msg_oid id = msg_oid_new();

@@ -202,8 +202,8 @@ static int insert_batch(const struct putting *w, const struct batch *b, msg_err 
   return rc;
 }
 
-/* Fills the batch from the item w->next on. Without a transaction a head goes alone, so that nothing
- * is half done when it is refused. */
+/* Fills the batch from the item w->next on. Without a transaction a head goes alone, so that
+ * nothing is half done when it is refused. */
 static int next_batch(struct putting *w, struct batch *b, msg_err *err) {
   size_t bytes = 0;
   int rc = MSG_OK;

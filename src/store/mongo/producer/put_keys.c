@@ -371,8 +371,8 @@ int msg_mongo_keys_confirm(msg_mongo_session *s, msg_mongo_use *u, msg_put *item
 int msg_mongo_refuse_id(msg_mongo_session *s, msg_mongo_use *u, const msg_put *item, msg_err *err) {
   int rc = MSG_OK;
   if (item->message->key && !u->attempt.session) {
-    msg_auto_bson *filter = MSG_BSON({
-      "pending": {"$exists": true}, "_id": Take(key_of(item->message)), "msg": ObjectId(&item->id)});
+    msg_auto_bson *filter = MSG_BSON({"_id": Take(key_of(item->message)),
+                                      "msg": ObjectId(&item->id), "pending": {"$exists": true}});
     rc = msg_mongo_update(u, s->names.keys, "send", filter, NULL, NULL, err);
   }
   return rc == MSG_OK ? msg_mongo_taken(&item->id, err) : rc;

@@ -21,7 +21,7 @@ int msg_mongo_keys_confirm(msg_mongo_session *s, msg_mongo_use *u, msg_put *item
  *  the list, which has at most MSG_MONGO_BATCH_KEYS items. */
 int msg_mongo_keys_find(msg_mongo_session *s, msg_mongo_use *u, msg_put **items, size_t n,
                         msg_err *err);
-/** Returns MSG_EXISTS for an item whose id belongs to another message, and removes its pending key. */
+/** Returns MSG_EXISTS for an item whose id another message has, and removes its pending key. */
 int msg_mongo_refuse_id(msg_mongo_session *s, msg_mongo_use *u, const msg_put *item, msg_err *err);
 
 #endif
