@@ -8,7 +8,7 @@ import re
 import struct
 
 import wire
-from between import Between
+from between import Imitation
 
 MOST_STAGES, MOST_LEVELS, MOST_AGGREGATE_MS = 50, 50, 300_000
 MOST_DATABASE_BYTES, MOST_NAMESPACE_BYTES = 38, 95
@@ -153,7 +153,7 @@ def text_of_denial(reply):
     return f"(Unauthorized) {reply['errmsg']}"
 
 
-class Atlas(Between):
+class Atlas(Imitation):
     """`refused` lists a reason and the `Command` for each error with the code 8000.
 
     The reason is the name of what Atlas lacks, such as "killSessions" or "$currentOp", or of a limit, such as "stages".
@@ -163,10 +163,6 @@ class Atlas(Between):
     def __init__(self, host, **how):
         super().__init__(host, **how)
         self.refused = []
-        self.asked = {}  # This has the last command of each client's socket.
-
-    def holds_requests(self):
-        return True
 
     def error_for(self, command, message):
         request = wire.request_of(message)
@@ -177,19 +173,8 @@ class Atlas(Between):
         return super().error_for(command, message)
 
     def admit(self, client, message, command, is_held):
-        self.asked[client] = command
         message = super().admit(client, message, command, is_held)
         return without_disk_use(message) if message and command and command.name in ("find", "aggregate") else message
-
-    def replies(self, server, client):
-        unread = bytearray()
-        try:
-            for piece in super().replies(server, client):
-                unread += piece
-                while message := wire.take_message(unread):
-                    yield self.translate(message, self.asked[client])
-        finally:
-            self.asked.pop(client, None)
 
     def translate(self, reply, command):
         """Gives a denial the code and the text of Atlas."""

@@ -174,3 +174,32 @@ class Between:
                     sink.sendall(piece)
             finally:
                 sink.shutdown(socket.SHUT_RDWR)
+
+
+class Imitation(Between):
+    """A `Between` that poses as another server. A subclass changes each complete reply in `translate`."""
+
+    def __init__(self, host, **how):
+        super().__init__(host, **how)
+        self.asked = {}  # This has the last command of each client's socket.
+
+    def holds_requests(self):
+        return True
+
+    def admit(self, client, message, command, is_held):
+        self.asked[client] = command
+        return super().admit(client, message, command, is_held)
+
+    def replies(self, server, client):
+        unread = bytearray()
+        try:
+            for piece in super().replies(server, client):
+                unread += piece
+                while message := wire.take_message(unread):
+                    yield self.translate(message, self.asked[client])
+        finally:
+            self.asked.pop(client, None)
+
+    def translate(self, reply, command):
+        """Returns what the client gets instead of the reply to the command."""
+        raise NotImplementedError

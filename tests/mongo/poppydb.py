@@ -4,7 +4,7 @@ import re
 import struct
 
 import wire
-from between import Between
+from between import Imitation
 
 PROCESS_ID = "the first process"
 UNKNOWN_OPERATORS = "$sampleRate", "$toHashedIndexKey"
@@ -58,7 +58,7 @@ def with_duplicates_as_in_poppydb(reply, command):
     return re.sub(ANY_PATTERN, NO_PATTERN, reply)
 
 
-class PoppyDbProxy(Between):
+class PoppyDbProxy(Imitation):
     """`mistreated` lists the commands that it has refused, or in which it has taken $$NOW for null.
 
     `heartbeats` counts the refused heartbeats, after each of which the driver closes all its connections.
@@ -67,10 +67,6 @@ class PoppyDbProxy(Between):
     def __init__(self, host, version="7.0.0", **how):
         super().__init__(host, **how)
         self.version, self.mistreated, self.heartbeats = version, [], 0
-        self.asked = {}  # This has the last command of each client's socket.
-
-    def holds_requests(self):
-        return True
 
     def error_for(self, command, message):
         if text := refusal_of(command):
@@ -79,7 +75,6 @@ class PoppyDbProxy(Between):
         return super().error_for(command, message)
 
     def admit(self, client, message, command, is_held):
-        self.asked[client] = command
         message = super().admit(client, message, command, is_held)
         if not command and HELLO in message:
             self.heartbeats += 1
@@ -89,16 +84,6 @@ class PoppyDbProxy(Between):
             for at in times:
                 message = message[:at] + MISSING_FIELD + message[at + len(NOW) :]
         return message
-
-    def replies(self, server, client):
-        unread = bytearray()
-        try:
-            for piece in super().replies(server, client):
-                unread += piece
-                while message := wire.take_message(unread):
-                    yield self.translate(message, self.asked[client])
-        finally:
-            self.asked.pop(client, None)
 
     def translate(self, reply, command):
         if command and command.name == "buildInfo":
