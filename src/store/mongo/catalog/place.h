@@ -20,8 +20,8 @@ typedef struct msg_mongo_place {
   _Atomic int64_t event_index_due_ms;
   /* shared: guarded by the store's mtx */
   bool indexed;          /* its indexes were seen or made */
-  bool was_indexed;      /* That has been so at some time. */
-  uint64_t process;      /* This was the cluster's `process` then. */
+  bool was_indexed;      /* `indexed` has been true at some time. */
+  uint64_t process;      /* This was the cluster's `process` when the indexes were last checked. */
   bool lean;             /* That check left out Morphium's indexes. */
   bool building;         /* some that were seen could not be used */
   unsigned needs;        /* which of them somebody needed */

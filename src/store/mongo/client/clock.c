@@ -37,7 +37,7 @@ int64_t msg_mongo_now_ms(const msg_mongo_store *store) {
 }
 
 bson_t *msg_mongo_bind_now(const msg_mongo_store *store, const bson_t *doc, bool is_filter) {
-  if (!store->poppydb || !doc)
+  if (!store->poppydb)
     return NULL;
   /* Each Now has added the tests' shift already. */
   return msg_mongo_poppydb_query(doc, is_filter, msg_mongo_now_ms(store) - msg_clock_shifted());

@@ -22,7 +22,7 @@ int64_t msg_mongo_clock_offset_ms(const msg_mongo_store *store);
 /** PoppyDB takes $$NOW for null in a filter or an aggregation. For that server, this returns a copy
  *  of a query or command in which each Now counts from msg_mongo_now_ms. That includes updates, so
  *  that a filter never lags behind a time that this process has written. It returns NULL for
- *  MongoDB, and for a NULL document. */
+ *  MongoDB. */
 bson_t *msg_mongo_bind_now(const msg_mongo_store *store, const bson_t *doc, bool is_filter);
 
 /** Whether the last measurement is old, or the wall clock has stepped since. */

@@ -4,7 +4,8 @@
 
 #include "store/mongo/format/template.h"
 
-/** Copies a filter, or else a pipeline, command or options. Each Now then counts from `now_ms`. */
+/** Copies a filter, or else a pipeline, command or options. Each Now then counts from `now_ms`,
+ *  and a filter for an _id may get an empty $and, with which PoppyDB uses its index. */
 bson_t *msg_mongo_poppydb_query(const bson_t *doc, bool is_filter, int64_t now_ms);
 
 #endif
