@@ -484,6 +484,17 @@ class PoppyDb(OutboxCase, WithoutTransactions):
         self.fail_point("off")
         self.assertEqual((db.one("SELECT msg_flush()"), values(db, "t")), (0, [1, 2]))
 
+    def test_a_delivery_stores_the_job_of_a_key_that_an_early_release_has_entered(self):
+        """Those releases did not mark a key as pending."""
+        db = self.db()
+        db.enqueue("other", key="other")
+        self.stall("insert", namespace=f"{self.database}.msg")
+        commit(db, "SELECT msg_enqueue('t', 1, json_object('key', 'k'))")
+        until(lambda: self.find({"_id.k": "k"}, "msg_keys"))
+        self.admin.update(self.database, "msg_keys", {"_id.k": "k"}, {"$unset": {"pending": 1}})
+        self.fail_point("off")
+        self.assertEqual((db.one("SELECT msg_flush()"), values(db, "t")), (0, [1]))
+
 
 if __name__ == "__main__":
     main()

@@ -24,6 +24,7 @@ struct entering {
   size_t n;
   int64_t now_ms, offset_ms;
   bool resumes; /* Without a transaction, an interrupted send may have entered its key already. */
+  bool replays; /* An outbox may have entered the key in a release that did not write `pending`. */
   bool ahead;   /* One of the keys was entered under a clock that ran ahead. */
 };
 
@@ -85,6 +86,8 @@ static int note_known(void *arg, const bson_t *doc, msg_err *err) {
     e->known[i] = over;
     if (!over && is_pending && !m->copied)
       resume(e, i, &id);
+    else if (!over && e->replays && !m->copied && msg_oid_cmp(&id, &m->id) == 0)
+      e->left[i] = true;
     else if (!over)
       repeats(e, i, &id);
   }
@@ -315,7 +318,8 @@ int msg_mongo_keys_enter(msg_mongo_session *s, msg_mongo_use *u, msg_put *items,
                          msg_mongo_replaced *replaced, msg_err *err) {
   struct entering e = {.now_ms = msg_mongo_now_ms(s->store),
                        .offset_ms = msg_mongo_clock_offset_ms(s->store),
-                       .resumes = !u->attempt.session};
+                       .resumes = !u->attempt.session,
+                       .replays = !u->attempt.session && u->delivers};
   size_t keys = 0;
   for (size_t i = 0; i < n; i++)
     keys += items[i].message->key != NULL;
